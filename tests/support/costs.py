@@ -6,12 +6,12 @@ import gc
 import time
 from collections.abc import Callable
 
-# A verdict takes so many rounds that agree.
+# The comparison ends once this many rounds agree.
 ROUNDS_TO_WIN = 5
 
 
 def seconds(work: Callable[[], object]) -> float:
-    """Return the processor time of this thread, without the collector, as on a node."""
+    """Measure this thread's CPU time with garbage collection off, as on a node."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -26,7 +26,7 @@ def seconds(work: Callable[[], object]) -> float:
 def assert_cheaper(work: Callable[[], object], factor: float, other: Callable[[], object]) -> None:
     """Fail unless `work` costs less than `factor` times `other` in most rounds.
 
-    The two take turns, so that a slow moment hits both, or spoils one round only.
+    The two alternate, so a slow moment affects both or spoils only one round.
     """
     within: list[float] = []
     beyond: list[float] = []

@@ -53,7 +53,7 @@ def _turns(ports: range) -> Iterator[int]:
 
 
 def _take(ports: range, width: int, rows: Sequence[int]) -> int:
-    """Return the first of `width` of these ports, which are free at the offset of each row."""
+    """Return the first of `width` consecutive ports that are free at each row's offset."""
     for _ in ports:
         base, *_ = itertools.islice(_turns(ports), width)
         wanted = (base + row + place for row in rows for place in range(width))
@@ -68,5 +68,5 @@ def free_port(width: int = 1) -> int:
 
 
 def free_base_port(nodes: int = 3) -> int:
-    """Return a port from which a local cluster finds all three ports of each node free."""
+    """Return a base port at which all three ports of each node of a local cluster are free."""
     return _take(_own_block()[1:_ROW_PORTS], nodes, _ROWS)

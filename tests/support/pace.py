@@ -16,12 +16,12 @@ import pytest
 
 # Two keep the processors busy while the others wait for an election or a timeout.
 WORKERS = 4
-# The tests in these directories spend most of their time waiting.
+# Tests in these directories spend most of their time waiting.
 _WAITING = ("tests/integration/", "tests/unit/cli/", "tests/unit/client/")
-# The waiting files are spread over this share of the run, so that short ones end it.
+# Spread the waiting files over this share of the run, so that it ends with short files.
 _WAITING_SHARE = 0.8
-# With Python's 700, the collector walks the list of tests, or a test's store, again and again
-# while it is built.
+# With Python's default of 700, the collector repeatedly scans the test list or a test's store while
+# it is being built.
 _OBJECTS_PER_COLLECTION = 50_000
 
 # Container images often forbid bytecode. Every worker and every process that a test starts
@@ -33,9 +33,9 @@ gc.set_threshold(_OBJECTS_PER_COLLECTION)
 
 @pytest.hookimpl(wrapper=True)
 def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
-    """Run all tests in several processes, where pytest-xdist is installed, and chosen ones in one.
+    """Run the full suite in parallel if pytest-xdist is installed, and selected tests serially.
 
-    The tests of a file share what they set up, so one process runs them all.
+    The tests of a file share fixtures, so they all run in one process.
     """
     option = config.option
     if _worker_number(config) is None and config.pluginmanager.hasplugin("xdist"):
@@ -51,7 +51,7 @@ def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
 def pytest_make_collect_report(
     collector: pytest.Collector,
 ) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    """Let each worker begin a directory at another file, and find the rest compiled."""
+    """Start each worker at a different file of a directory, so that they share the compiling."""
     report = yield
     config = collector.config
     number = _worker_number(config)
@@ -74,7 +74,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.fixture(scope="module", autouse=True)
 def _short_collections() -> None:
-    """Spare the garbage collector the tests themselves: walking them takes a tenth of the time."""
+    """Exclude collected tests from garbage collection, which would take a tenth of the time."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(_OBJECTS_PER_COLLECTION)
@@ -85,7 +85,7 @@ def _waits(path: Path) -> bool:
 
 
 def _spread(files: set[Path], share: float) -> dict[Path, float]:
-    """Give each file a place between 0 and `share`, in the order of their names."""
+    """Give each file a position between 0 and `share`, in name order."""
     return {path: share * number / len(files) for number, path in enumerate(sorted(files))}
 
 

@@ -17,7 +17,7 @@ import pytest
 
 
 def require_tool(name: str) -> str:
-    """Return the path of a program, or skip the test; fail it where tools are required."""
+    """Return the path of a program, or skip the test; fail it if tools are required."""
     path = shutil.which(name)
     if path is None:
         report_absence(name)
@@ -25,7 +25,7 @@ def require_tool(name: str) -> str:
 
 
 def report_absence(name: str) -> NoReturn:
-    """Skip the test because something is not installed; fail it where tools are required."""
+    """Skip the test because something is not installed; fail it if tools are required."""
     message = f"{name} is not installed"
     if os.environ.get("RAFTKV_REQUIRE_TOOLS") == "1":
         pytest.fail(message)

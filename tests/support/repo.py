@@ -25,7 +25,7 @@ _FOREIGN = {
 
 @cache
 def tracked_files() -> tuple[Path, ...]:
-    """Return the files git knows, or everything that looks like a source where there is no git."""
+    """Return the files that git tracks; without git, all files that look like sources."""
     if not (ROOT / ".git").exists():
         return tuple(_walk(ROOT))
     try:
@@ -60,7 +60,6 @@ def modules() -> dict[str, Path]:
 
 @cache
 def parsed(path: Path) -> ast.Module:
-    """Parse one Python file."""
     return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
 
 

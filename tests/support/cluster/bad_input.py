@@ -11,15 +11,15 @@ from tests.support.cluster.wire import Wire
 
 MIB = 1024 * 1024
 
-# Room for what a busy process keeps anyway; a copy of what is declared would be far beyond.
+# Allows for a busy process's normal growth, but is far below the sizes that requests declare.
 GROWTH_BYTES_MAX = 64 * MIB
 
-# A probe that waits longer was disturbed. The machine may be busy: only a real stall counts.
+# A longer wait counts as a disruption. It is generous because the machine may be busy.
 PROBE_LIMIT_S = 2.0
 
 
 class Probe:
-    """A client that works quietly on one connection, in a thread of its own."""
+    """A background client with one connection and its own thread."""
 
     def __init__(self, address: str) -> None:
         self.slowest_s = 0.0
@@ -47,7 +47,7 @@ class Probe:
             self._wire.close()
 
     def stop(self) -> None:
-        # It must be able to go on behind whatever was done beside it.
+        # The probe must still make progress after the bad input.
         self._goal = self.count + 3
         self._stopping = True
         self._thread.join(30)
@@ -58,7 +58,7 @@ class Probe:
 
 
 def bomb_that_touches(path: Path) -> bytes:
-    """Return a pickle that makes a file when it is loaded."""
+    """Return a pickle that creates a file when it is loaded."""
 
     class Bomb:
         def __reduce__(self) -> tuple[object, ...]:

@@ -13,7 +13,7 @@ from tests.support.repo import PACKAGE
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-# Without these a browser asks its maker's hosts at every start.
+# Without these flags, the browser contacts its vendor's servers at every start.
 QUIET = (
     "--disable-quic",
     "--disable-background-networking",
@@ -27,7 +27,7 @@ DESK = {"width": 1280, "height": 800}
 
 
 def modules_of_page() -> Path:
-    """Where the packages are that the live page is built and tested with."""
+    """Return the directory of the packages that build and test the live page."""
     given = os.environ.get("NODE_MODULES_OF_PAGE")
     return Path(given or PACKAGE / "observe" / "dashboard" / "node_modules")
 
@@ -42,7 +42,7 @@ def headline(page: Page, text: str) -> None:
 
 
 def check_every_view(page: Page, views: list[str]) -> None:
-    """Each view is free of findings by axe, light and dark, and fits on a phone."""
+    """Check that each view passes axe in light and dark mode, and fits a phone screen."""
     script = modules_of_page() / "axe-core" / "axe.min.js"
     if not script.is_file():
         report_absence("axe-core, for the live page,")

@@ -23,7 +23,7 @@ from tests.support.cluster.processes import Cluster
 
 # `<file>, byte <position>: <what is wrong>`, then the advice.
 _DAMAGE = re.compile(r"^raftkv: (?P<file>/.+), byte (?P<position>\d+): (?P<detail>.+)$", re.M)
-# Leftovers that every start may remove, and the lock, which it writes.
+# Temporary files that any start may remove, and the lock file, which it writes.
 _TRANSIENT = ("lock", "next", "urgent", "writing")
 
 
@@ -40,7 +40,7 @@ class Place:
 
 @dataclass(frozen=True)
 class Report:
-    """What a node said of its damage before it ended."""
+    """The corruption error that a node printed before exiting."""
 
     file: Path
     position: int
@@ -49,7 +49,7 @@ class Report:
 
     @property
     def has_advice(self) -> bool:
-        """Whether it says what to do, where, and on what condition."""
+        """Whether the report gives a remedy, where to apply it, and its precondition."""
         words = (
             "away and start the node again",
             "Otherwise change nothing",
@@ -59,7 +59,7 @@ class Report:
 
 
 def parse_report(output: str, data_dir: Path) -> Report:
-    """Return what the output of a node that refused to start says."""
+    """Parse the output of a node that refused to start."""
     found = _DAMAGE.search(output)
     assert found is not None, f"no file and position in: {output}"
     assert str(data_dir) in output[found.end() :], f"no directory in the advice: {output}"
@@ -67,7 +67,7 @@ def parse_report(output: str, data_dir: Path) -> Report:
 
 
 def flip_bit(place: Place, bit: int) -> None:
-    """Turn one bit over; a second time, it is as before."""
+    """Flip one bit; a second call restores it."""
     with place.path.open("r+b") as file:
         file.seek(place.position)
         byte = file.read(1)[0]
@@ -84,7 +84,7 @@ def snapshots(data_dir: Path) -> list[Path]:
 
 
 def wait_for_snapshots(cluster: Cluster) -> None:
-    """Wait until every node has a snapshot: one that is due waits for a quorum to agree on it."""
+    """Wait until every node has a snapshot; a due snapshot first waits for a quorum to agree."""
     cluster.wait_until(
         lambda: all(snapshots(node.data_dir) for node in cluster.nodes),
         "a snapshot on every node",
@@ -93,10 +93,10 @@ def wait_for_snapshots(cluster: Cluster) -> None:
 
 @dataclass(frozen=True)
 class Covered:
-    """What of a WAL completed syncs had covered.
+    """The part of a WAL that completed syncs have covered.
 
     Attributes:
-        ranges: Files with how many of their first bytes.
+        ranges: Files, each with the length of its covered prefix.
         marks: Number of sync marks that were read.
     """
 
@@ -108,7 +108,7 @@ class Covered:
         return sum(size for _, size in self.ranges)
 
     def choose(self, source: random.Random) -> Place:
-        """Return a random place, each byte as likely as any other."""
+        """Return a covered byte, chosen uniformly at random."""
         position = source.randrange(self.byte_count)
         for path, size in self.ranges:
             if position < size:
@@ -118,7 +118,7 @@ class Covered:
 
 
 def covered_by_sync(data_dir: Path) -> Covered:
-    """Read an undamaged WAL."""
+    """Return the covered part of an undamaged WAL."""
     proof = (0, 0)
     marks = 0
     for path in segments(data_dir):
@@ -144,7 +144,7 @@ def covered_by_sync(data_dir: Path) -> Covered:
 
 
 def digest_of(data_dir: Path) -> str:
-    """Return a digest over names and contents of all files that say something."""
+    """Hash the names and contents of all files except transient ones."""
     digest = hashlib.blake2b()
     for path in sorted(data_dir.rglob("*")):
         if path.is_file() and path.name not in _TRANSIENT:

@@ -43,12 +43,12 @@ NODE_CLIENTS = {
     "node-redis sentinel": "redis",
 }
 
-# Redirected clients follow the leader; the others are carried by the node that they ask.
+# These clients follow redirects to the leader; the others rely on forwarding.
 REDIRECTED = tuple(kind for kind in (*PYTHON_CLIENTS, *NODE_CLIENTS) if "cluster" in kind)
 PROXIED = tuple(kind for kind in (*PYTHON_CLIENTS, *NODE_CLIENTS) if "cluster" not in kind)
 
-# What users of these libraries look for when a server is gone, and what raftkv says of a
-# call that was under way or could not be carried out.
+# Expected errors: the libraries' own for a lost server, and raftkv's for a call that was in flight
+# or could not be executed.
 _LOST = (
     "(ConnectionError|TimeoutError|BusyLoadingError|MasterNotFoundError"
     "|Error: (Connection is closed|(read|write|connect) E[A-Z]+)|MaxRetriesPerRequestError"
@@ -61,29 +61,29 @@ _REFUSED = (
 EXPECTED_ERROR = re.compile(f"{_LOST}|{_REFUSED}")
 
 BRIDGE_LIMIT_S = 30.0
-# Calls which a client makes before the first fault, and behind each of them.
+# Calls that a client makes before the first fault and after each fault.
 CALLS = 10
-# Whoever comes over TLS is this user.
+# The user that TLS clients log in as.
 LOGIN = ("app", "a-long-password")
 PAUSE_S = 0.01
 
 
 def knows_one_node(kind: str) -> bool:
-    """Whether a client connects to the node it was told and to no other."""
+    """Whether a client only ever connects to its configured node."""
     return "cluster" not in kind and "sentinel" not in kind
 
 
 class Diary:
-    """What one client met; written by the thread that hears the client, read by the run.
+    """One client's results; written by its reader thread and read by the run.
 
     Attributes:
-        kind: The client.
-        counter: Key that it counts in.
-        answers: Number that a call returned, and when (seconds of the monotonic clock).
-        failures: Text of an error, and when.
-        used_types: Whether each type of value gave what it should.
-        read: What the client read from its counter at the end.
-        defect: Why it ended early.
+        kind: The kind of client.
+        counter: The key that it increments.
+        answers: Each call's result and time (monotonic seconds).
+        failures: Each error's text and time.
+        used_types: Whether all data types returned the expected results.
+        read: The counter value that the client read at the end.
+        defect: Why the client exited early.
     """
 
     def __init__(self, kind: str) -> None:
@@ -105,7 +105,7 @@ class Diary:
         return sum(at_s >= start_s for at_s, _ in self.answers)
 
     def longest_gap_s(self, start_s: float, end_s: float) -> float:
-        """Return the longest time between two answers of which the second is in a span."""
+        """Return the longest gap between replies that ends within a time span."""
         times = [at_s for at_s, _ in self.answers if at_s < end_s]
         pairs = itertools.pairwise(times)
         return max((later - sooner for sooner, later in pairs if later >= start_s), default=0.0)
@@ -119,7 +119,7 @@ class Diary:
 
 
 class Client:
-    """The program of one client in a process of its own, and the thread that hears it."""
+    """A client's subprocess, and the thread that reads its output."""
 
     def __init__(
         self, diary: Diary, addresses: Sequence[str], certificates: Path | None = None
@@ -134,7 +134,7 @@ class Client:
         self._thread.start()
 
     def stop(self) -> None:
-        """Let the program read its counter and end."""
+        """Make the client read its counter and exit."""
         assert self._process.stdin is not None
         self._process.stdin.close()
 
@@ -166,7 +166,7 @@ class Client:
 
 
 def program(kind: str) -> list[str]:
-    """Return how the program of one client is run."""
+    """Return the command line of one client."""
     if kind in PYTHON_CLIENTS:
         return [sys.executable, "-m", "tests.support.cluster.python_clients"]
     return ["node", str(NODE_PROGRAM)]
@@ -180,7 +180,7 @@ def environment(certificates: Path | None) -> dict[str, str]:
 
 
 def is_installed(kind: str) -> bool:
-    """Whether the library of a client is there."""
+    """Whether a client's library is installed."""
     if kind in PYTHON_CLIENTS:
         return importlib.util.find_spec(PYTHON_CLIENTS[kind][0]) is not None
     return has_node_package(NODE_CLIENTS[kind])
@@ -190,13 +190,13 @@ def is_installed(kind: str) -> bool:
 
 
 class Run:
-    """One cluster, its clients, and the faults they live through together.
+    """One cluster, its clients, and a sequence of faults.
 
     Attributes:
-        diaries: By kind of client.
-        done_s: Fault -> when it was done.
-        spans: Fault -> when it began and when everybody had got over it.
-        counters: Kind -> what the cluster holds at the end.
+        diaries: Results, by kind of client.
+        done_s: Fault -> when it was injected.
+        spans: Fault -> when it began and when all clients had recovered.
+        counters: Kind of client -> final counter value in the cluster.
     """
 
     def __init__(
@@ -210,7 +210,7 @@ class Run:
         self.counters: dict[str, int] = {}
 
     def live_through(self) -> None:
-        """Start the clients, do every fault, stop the clients and read their counters."""
+        """Start the clients, inject every fault, stop the clients and read their counters."""
         leader = self.cluster.wait_for_leader()
         if self._certificates is not None:
             name, password = LOGIN
@@ -225,11 +225,11 @@ class Run:
         try:
             self._wait_for_answers(time.monotonic())
             if self._certificates is not None:
-                # A cluster client may be connected to the leader alone by now.
+                # By now a cluster client may be connected only to the leader.
                 is_asked = any(map(knows_one_node, self.diaries))
                 serving = asked if is_asked else self.cluster.wait_for_leader()
                 assert b"user=app" in serving.call("CLIENT", "LIST")
-            # Looked for only now: a busy machine may have changed its leader meanwhile.
+            # Look the leader up late: on a busy machine it may have changed.
             leader = self._leader_other_than(asked)
             self._fault("leader killed", leader.kill)
             self._fault("killed node returns", leader.start)
@@ -258,7 +258,7 @@ class Run:
         self._leader_other_than(self.cluster.wait_for_leader())
 
     def _leader_other_than(self, node: ClusterNode) -> ClusterNode:
-        """Return the leader, after a transfer where a node leads that is not to."""
+        """Return the leader, after transferring leadership away from the given node if needed."""
 
         def other() -> ClusterNode | None:
             leader = self.cluster.wait_for_leader()
@@ -283,16 +283,16 @@ class Run:
             )
 
         end_s = start_s + BRIDGE_LIMIT_S
-        # Whoever is not answered in time is found by its own test.
+        # A client that gets no reply in time fails its own test later.
         while not all_answered() and time.monotonic() < end_s:
             time.sleep(PAUSE_S)
 
     def check(self, kind: str) -> None:
-        """Assert what must hold of one client.
+        """Check one client's results.
 
         Raises:
-            AssertionError: An acknowledged call is lost, a call counted twice, an error is
-                of a kind that nobody expects, or the client did not get over a fault.
+            AssertionError: An acknowledged call was lost, a call was counted twice, an error was
+                unexpected, or the client did not recover from a fault.
         """
         diary = self.diaries[kind]
         assert diary.defect is None, diary.defect
@@ -318,7 +318,7 @@ def finished_run(
     overrides: Sequence[str] = (),
     certificates: Path | None = None,
 ) -> Iterator[Run]:
-    """Run a cluster and clients through every fault; with certificates over TLS, and logged in."""
+    """Run clients through every fault; with certificates, they use TLS and log in."""
     with Cluster(directory, overrides=overrides) as cluster:
         if certificates is not None:
             encrypt(cluster, certificates, "tls.peers=required")
@@ -329,7 +329,7 @@ def finished_run(
 
 
 PROXY = ("writes.on_follower=proxy",)
-# A leader of a busy machine is not to be lost by chance.
+# Avoids unplanned elections on a busy machine.
 PATIENT = ("timing.election_timeout_ms=[1000,2000]",)
 
 
@@ -344,7 +344,7 @@ def _report(run: Run) -> list[str]:
 
 
 def main() -> None:
-    """Print how long each client was without an answer, and which errors it showed."""
+    """Print each client's longest gaps and the errors that it raised."""
     argparse.ArgumentParser(description=__doc__.splitlines()[0]).parse_args()
     for kinds, overrides in ((REDIRECTED, ()), (PROXIED, PROXY)):
         with (

@@ -32,7 +32,7 @@ from tests.support.repo import ROOT
 
 _POLL_S = 0.005
 _DIE_WITH_PARENT = 1
-# Everything that a node imports until it serves, and its page.
+# Everything that a node imports before it serves, including the live page.
 _IMPORTED = (
     "raftkv.cli.main", "raftkv.cli.commands.node", "raftkv.node", "raftkv.observe.admin_http",
     "raftkv.observe.live", "raftkv.observe.prometheus_metrics", "uvloop",
@@ -40,7 +40,7 @@ _IMPORTED = (
 
 
 class BornProcess:
-    """A node's process, with the methods of `subprocess.Popen` that clusters use."""
+    """A forked node process, with the methods of `subprocess.Popen` that clusters use."""
 
     def __init__(self, nursery: Nursery, pid: int) -> None:
         self._nursery = nursery
@@ -69,12 +69,12 @@ class BornProcess:
 
 
 class Nursery:
-    """The end of whoever starts nodes.
+    """A handle to one fork server.
 
     Args:
-        number: Of the node; chooses the salt of its hashes.
-        log: For what the nursery itself has to say; None for standard error.
-        inside: To put before its command, so that it runs on another network.
+        number: The node's number, which determines the hash seed.
+        log: Receives the fork server's own output; None for standard error.
+        inside: Command prefix that runs it in another network namespace.
     """
 
     def __init__(self, number: int, log: Path | None = None, inside: Sequence[str] = ()) -> None:
@@ -91,14 +91,14 @@ class Nursery:
         self, arguments: Sequence[str], *, directory: Path, log: Path,
         environment: Mapping[str, str] | None = None, plant: Sequence[str] = (),
     ) -> BornProcess:  # fmt: skip
-        """Start `raftkv` with these arguments.
+        """Fork a process that runs `raftkv`.
 
         Args:
-            arguments: Behind `raftkv`.
-            directory: To run in.
-            log: For its standard output and error.
-            environment: Of its own; None for that of whoever asks, without settings.
-            plant: Module whose function `plant` is called first, and arguments for it.
+            arguments: Command-line arguments after `raftkv`.
+            directory: Working directory.
+            log: Receives its standard output and error.
+            environment: Its environment; None for the caller's, without raftkv settings.
+            plant: A module whose `plant` function is called first, and the arguments for it.
         """
         pid = self._call({
             "start": [*arguments], "directory": str(directory), "log": str(log),
@@ -108,11 +108,11 @@ class Nursery:
         return BornProcess(self, pid)
 
     def poll(self, pid: int) -> int | None:
-        """Return the exit code as `subprocess` gives it; None while it runs."""
+        """Return the exit code as `subprocess` does; None while the process runs."""
         return self._call({"poll": pid})
 
     def close(self) -> None:
-        """End the nursery and all of its children."""
+        """End the fork server and all of its children."""
         self._process.kill()
         self._process.wait()
         for pipe in (self._process.stdin, self._process.stdout):
@@ -131,7 +131,7 @@ class Nursery:
 
 @cache
 def nursery_of(number: int) -> Nursery:
-    """Return the nursery of all nodes of that number which this process starts."""
+    """Return this process's fork server for nodes with the given number."""
     nursery = Nursery(number)
     atexit.register(nursery.close)
     return nursery
@@ -142,13 +142,13 @@ class _Switch:
 
 
 def is_in_use() -> bool:
-    """Whether clusters shall have their nodes born here."""
+    """Whether clusters should start their nodes from fork servers."""
     return _Switch.is_on
 
 
 @contextlib.contextmanager
 def in_use() -> Iterator[None]:
-    """Let clusters have their nodes born here for a while, where that can be."""
+    """Make clusters use fork servers within this context, if the platform allows."""
     _Switch.is_on = sys.platform == "linux"
     try:
         yield
@@ -157,17 +157,17 @@ def in_use() -> Iterator[None]:
 
 
 def die_with_parent() -> None:
-    """For `preexec_fn`: a process started here must not outlive the one that started it."""
+    """For `preexec_fn`: end the child when its parent exits."""
     ctypes.CDLL(None).prctl(_DIE_WITH_PARENT, signal.SIGKILL)
 
 
 def _environment() -> dict[str, str]:
-    """Return the environment of a node: no setting of the caller."""
+    """Return a node's environment, without the caller's raftkv settings."""
     return {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
 
 
 def main() -> int:
-    """Answer requests until the input ends."""
+    """Serve requests until the input ends."""
     for name in _IMPORTED:
         importlib.import_module(name)
     for line in sys.stdin:
@@ -190,7 +190,7 @@ def _start(request: dict[str, Any]) -> int:
     try:
         code = _be_node(request)
     finally:
-        # The last lines of the log are written by a thread.
+        # Flush the log, which a thread writes.
         logging.shutdown()
         for stream in (sys.stdout, sys.stderr):
             with contextlib.suppress(OSError):
@@ -199,7 +199,7 @@ def _start(request: dict[str, Any]) -> int:
 
 
 def _be_node(request: dict[str, Any]) -> int:
-    """Become what a fresh process would be, and run it; returns its exit code."""
+    """Set the child up like a fresh process, run `raftkv`, and return the exit code."""
     die_with_parent()
     log = os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     nothing = os.open(os.devnull, os.O_RDONLY)

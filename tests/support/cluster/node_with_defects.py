@@ -24,7 +24,7 @@ def has(name, *values):
 
 
 def plant(owner, attribute, fires):
-    """Let a function fail after it has done its work, if `fires` says so of its arguments."""
+    """Make a function raise after doing its work, if `fires` is true for its arguments."""
     original = getattr(owner, attribute)
 
     def defective(*arguments, **options):
@@ -69,7 +69,7 @@ def with_defects(handler):
             raise ZeroDivisionError
         if has("unhashable", command):
             return [1 << 70]
-        # MessagePack has a form for it, RESP has none.
+        # MessagePack can encode this value, but RESP cannot.
         return [bytearray(1)] if has("unencodable", command) else result
 
     return defective

@@ -20,7 +20,7 @@ _FILES = 0b1110
 
 
 def become(user_id: int) -> None:
-    """Be somebody whose threads are limited, which those of root are not."""
+    """Switch to another user, because the thread limit does not apply to root."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0)
     os.setresuid(user_id, user_id, user_id)
@@ -31,20 +31,20 @@ def become(user_id: int) -> None:
 
 
 def take_threads(number: int, _frame: object) -> None:
-    """From SIGUSR1 on there is no further thread, until SIGUSR2."""
+    """Make thread creation fail from SIGUSR1 until SIGUSR2."""
     _, hard = resource.getrlimit(resource.RLIMIT_NPROC)
     resource.setrlimit(resource.RLIMIT_NPROC, (0 if number == signal.SIGUSR1 else hard, hard))
 
 
 if __name__ == "__main__":
     if "DESCRIPTORS" in os.environ:
-        # As after `ulimit -Sn 128`: the node may take more, up to N.
+        # Like `ulimit -Sn 128`: the node may raise the limit up to N.
         resource.setrlimit(resource.RLIMIT_NOFILE, (128, int(os.environ["DESCRIPTORS"])))
     if "DATA_BYTES" in os.environ:
         size = int(os.environ["DATA_BYTES"])
         resource.setrlimit(resource.RLIMIT_DATA, (size, size))
     if "ADDRESS_BYTES" in os.environ:
-        # As after `ulimit -v`.
+        # Like `ulimit -v`.
         size = int(os.environ["ADDRESS_BYTES"])
         resource.setrlimit(resource.RLIMIT_AS, (size, size))
     if "USER_ID" in os.environ:

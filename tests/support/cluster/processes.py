@@ -29,15 +29,15 @@ from tests.support.cluster.wire import Wire, call
 from tests.support.free_ports import can_listen
 from tests.support.repo import ROOT
 
-# The machine may be busy with other work: only failures take this long.
+# Generous, because the machine may be busy; only failures wait this long.
 WAIT_S = 60.0
 LOG_TAIL_LINES = 25
 
-# For tests whose leader has to stay in office, also where the machine is busy.
+# For tests that need a stable leader, even on a busy machine.
 PATIENT = ("timing.election_timeout_ms=[2000, 4000]",)
-# The least that snapshots can be asked for: one after every 64 KiB of log.
+# The lowest allowed threshold: one snapshot per 64 KiB of log.
 SMALL_LOG = ("limits.snapshot_log_bytes=65536", "limits.snapshot_keep_log_bytes=0")
-# Log is dropped in whole segments only, so these are the smallest that are allowed.
+# The log is compacted in whole segments, so use the smallest allowed size.
 SMALL_SEGMENTS = (
     "limits.value_bytes_max=65536",
     "limits.request_bytes_max=196608",
@@ -45,8 +45,8 @@ SMALL_SEGMENTS = (
     "limits.wal_segment_bytes=589824",
 )
 
-# A cluster takes ports from base to base + 204: three rows of five. Rows of
-# several clusters lie side by side in one block of 300 ports.
+# A cluster uses three rows of five ports, from base to base + 204. Several clusters share a block
+# of 300 ports.
 _PORT_BLOCKS = range(28000, 30700, 300)
 _PORT_ROW = 5
 _CLAIM_STEP = 270
@@ -58,9 +58,9 @@ class ClusterNode(Node):
     """One member, with its ports.
 
     Attributes:
-        client: `host:port` of the Redis protocol; `peer` and `admin` likewise.
-        module: What to run, for a test that plants something.
-        environment: Variables for its processes, beside those of all nodes.
+        client: `host:port` for the Redis protocol; likewise `peer` and `admin`.
+        module: The module to run; tests replace it to plant a bug.
+        environment: Extra environment variables for this node.
     """
 
     def __init__(self, cluster: Cluster, number: int, config: Path) -> None:
@@ -77,10 +77,10 @@ class ClusterNode(Node):
     # --------------------------------------------------------------- processes
 
     def spawn(self, *overrides: str) -> None:
-        """Start the process and return at once.
+        """Start the process without waiting for it.
 
         Args:
-            overrides: For `--set`, behind those of the cluster and of this node.
+            overrides: `--set` values, applied after those of the cluster and of this node.
         """
         self._log_start = self.log.stat().st_size if self.log.exists() else 0
         super().spawn(*self.cluster.overrides, *self.overrides, *overrides)
@@ -101,7 +101,7 @@ class ClusterNode(Node):
             )
 
     def start(self, *overrides: str) -> None:
-        """Start the process and wait until it answers clients."""
+        """Start the process and wait until it replies to clients."""
         self.spawn(*overrides)
         self.wait_until_serving()
 
@@ -113,7 +113,7 @@ class ClusterNode(Node):
         self.cluster.wait_until(serving, f"{self.id} answers")
 
     def run_to_exit(self, *overrides: str, limit_s: float = WAIT_S) -> tuple[int, str]:
-        """Start a process that should end by itself; return its exit code and what it wrote."""
+        """Start a process that is expected to exit; return its exit code and output."""
         self.spawn(*overrides)
         code = self.wait_for_exit(limit_s)
         return code, self.log_since_start()
@@ -141,17 +141,17 @@ class ClusterNode(Node):
         raise AssertionError(f"{self.id} has no memory")
 
     def forget_memory_peak(self) -> None:
-        """Let `memory_peak_bytes` begin anew."""
+        """Reset the peak that `memory_peak_bytes` reports."""
         Path(f"/proc/{self.pid}/clear_refs").write_text("5")
 
     def memory_peak_bytes(self) -> int:
-        """Most resident memory that the process ever had, or since it was told to forget."""
+        """Peak resident memory since the process started or the peak was reset."""
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
             if line.startswith("VmHWM:"):
                 return int(line.split()[1]) * 1024
         raise AssertionError(f"{self.id} has no memory")
 
-    # ---------------------------------------------------------------- questions
+    # ------------------------------------------------------------------ queries
 
     def info(self, section: str) -> dict[str, str]:
         """Return the fields of one section of INFO."""
@@ -160,7 +160,7 @@ class ClusterNode(Node):
         return dict(line.split(":", 1) for line in lines)
 
     def log_since_start(self) -> str:
-        """Return what the newest process wrote."""
+        """Return the log of the most recent process."""
         with self.log.open("rb") as log:
             log.seek(self._log_start)
             return log.read().decode("utf-8", "replace")
@@ -172,11 +172,11 @@ class ClusterNode(Node):
         return "\n".join(self.log_text().splitlines()[-LOG_TAIL_LINES:])
 
     def call(self, *arguments: str | bytes | int) -> Any:
-        """Send one request over a connection of its own."""
+        """Send one request over a new connection."""
         return call(self.client, *arguments)
 
     def status(self, timeout_s: float = 1.0) -> dict[str, Any] | None:
-        """Return RAFT STATUS without the prefix of the names, or None if it does not answer."""
+        """Return the RAFT STATUS fields without their prefix, or None if there is no reply."""
         try:
             with Wire(self.client, timeout_s=timeout_s, connect_timeout_s=timeout_s) as wire:
                 reply = wire.call("RAFT", "STATUS")
@@ -189,7 +189,7 @@ class ClusterNode(Node):
         return dict(zip(names, words[1::2], strict=True))
 
     def http(self, path: str) -> tuple[int, str]:
-        """Ask the admin port; returns status and body."""
+        """Send a request to the admin port; return status and body."""
         try:
             with urllib.request.urlopen(f"http://{self.admin}{path}", timeout=10) as response:
                 return response.status, response.read().decode()
@@ -199,13 +199,13 @@ class ClusterNode(Node):
 
 
 class Cluster:
-    """Processes of one cluster; close it, or use it as a context manager.
+    """The processes of one cluster; close it, or use it as a context manager.
 
     Args:
-        directory: Empty; holds configs, data and logs.
-        size: Number of nodes, 1..5; more where `base_port` is given.
+        directory: An empty directory for configs, data and logs.
+        size: Number of nodes, 1..5; more if `base_port` is given.
         overrides: `section.key=value` for every node.
-        base_port: Of three rows of free ports, `PEER_PORT_STEP` apart; None to find one.
+        base_port: Start of three rows of free ports, `PEER_PORT_STEP` apart; None to find one.
     """
 
     def __init__(
@@ -233,7 +233,7 @@ class Cluster:
         self.close()
 
     def close(self) -> None:
-        """End every process; also one that is paused or hangs."""
+        """End every process, even if it is paused or hung."""
         for node in self.nodes:
             with contextlib.suppress(ProcessLookupError):
                 node.kill()
@@ -255,7 +255,7 @@ class Cluster:
         return [node for node in self.nodes if node not in nodes]
 
     def start(self) -> None:
-        """Start every node that does not run, and wait for a leader of all."""
+        """Start all stopped nodes and wait for a leader."""
         for node in self.nodes:
             if not node.is_running:
                 node.spawn()
@@ -264,7 +264,7 @@ class Cluster:
         self.wait_for_leader()
 
     def heal(self) -> None:
-        """Bring every node back, and wait until all of them agree."""
+        """Bring every node back and wait until all have converged."""
         for node in self.nodes:
             node.resume()
             if node.is_running and node.status(timeout_s=5.0) is None:
@@ -277,10 +277,10 @@ class Cluster:
     def wait_until(
         self, condition: Callable[[], Result], what: str, limit_s: float = WAIT_S
     ) -> Result:
-        """Return the first true value of a condition.
+        """Poll a condition and return its first true value.
 
         Raises:
-            AssertionError: It did not come true; tells the last lines of every log.
+            AssertionError: It timed out; the message has the last lines of every log.
         """
         end_s = time.monotonic() + limit_s
         while not (result := condition()):
@@ -290,7 +290,7 @@ class Cluster:
         return result
 
     def leader(self) -> ClusterNode | None:
-        """Return the node which leads, and which a majority of all nodes says leads."""
+        """Return the node that claims leadership and that a majority of all nodes follows."""
         statuses = {node: node.status() for node in self.running}
         known = [status for status in statuses.values() if status is not None]
         for node, status in statuses.items():
@@ -306,7 +306,7 @@ class Cluster:
         return None
 
     def wait_for_leader(self, *, other_than: ClusterNode | None = None) -> ClusterNode:
-        """Wait until a majority follows one leader, which answers a read of its own term."""
+        """Wait until a majority follows one leader that can serve a read in its term."""
 
         def led() -> ClusterNode | None:
             leader = self.leader()
@@ -323,7 +323,7 @@ class Cluster:
         return found
 
     def wait_until_upgraded(self) -> None:
-        """Wait until no command is refused any more for the sake of older members."""
+        """Wait until the cluster version allows all commands."""
 
         def upgraded() -> bool:
             status = self.wait_for_leader().call("RAFT", "STATUS")
@@ -332,7 +332,7 @@ class Cluster:
         self.wait_until(upgraded, "the newest formats")
 
     def wait_until_settled(self) -> ClusterNode:
-        """Wait until every node, and not only a majority, follows the leader."""
+        """Wait until all nodes, not just a majority, follow the leader."""
 
         def settled() -> ClusterNode | None:
             leader = self.wait_for_leader()
@@ -368,9 +368,9 @@ class Cluster:
         return statuses[0] if applied == last and admitted == 1 else None
 
     def wait_until_converged(self, limit_s: float = WAIT_S) -> dict[str, Any]:
-        """Wait for equal state hashes at equal index, everything applied and every disk counted.
+        """Wait until all nodes are admitted and have applied the whole log with equal hashes.
 
-        Only for a time without writes. A difference at equal index is told at once.
+        Use only while there are no writes. Fails at once if hashes differ at the same index.
         """
 
         def converged() -> dict[str, Any] | None:
@@ -382,7 +382,7 @@ class Cluster:
         return found
 
     def wait_until_caught_up(self, node: ClusterNode) -> None:
-        """Wait until a node has what the leader has now, and its disk counts; writes may go on."""
+        """Wait until a node is admitted and has the leader's current log; writes may continue."""
 
         def caught_up() -> bool:
             assert node.is_running, f"{node.id} ended: {node.log_since_start()}"
@@ -423,18 +423,18 @@ class Cluster:
 
 
 def _is_synced(status: dict[str, Any]) -> bool:
-    """Whether a node's own disk has its whole log; released versions do not say."""
+    """Whether a node has synced its whole log; released versions do not report this."""
     return bool(status.get("durable_index", status["last_index"]) == status["last_index"])
 
 
 def node_environment() -> dict[str, str]:
-    """Return the environment of a node: this package, and no setting of the caller."""
+    """Return a node's environment: this package, without the caller's raftkv settings."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
     return kept | {"PYTHONPATH": str(ROOT)}
 
 
 def run_raftkv(*arguments: str, directory: Path) -> subprocess.CompletedProcess[str]:
-    """Run one command of raftkv to its end."""
+    """Run one `raftkv` command to completion."""
     return subprocess.run(
         [sys.executable, "-m", "raftkv", *arguments],
         cwd=directory, env=node_environment(), stdin=subprocess.DEVNULL,

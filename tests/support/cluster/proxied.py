@@ -11,14 +11,14 @@ from tests.support.cluster.wire import Wire, split_address
 
 
 def proxied(node: ClusterNode) -> Wire:
-    """Connect a client that hides nothing."""
+    """Connect a raw client with proxy routing."""
     wire = Wire(node.client)
     assert wire.call("RAFT", "ROUTING", "proxy") == b"OK"
     return wire
 
 
 def proxied_redis(node: ClusterNode, *, protocol: int = 2, **settings: Any) -> redis.Redis:
-    """Return a client of redis-py, with settings of its own, whose every connection is proxied."""
+    """Return a redis-py client with the given settings whose connections use proxy routing."""
 
     def set_up(connection: redis.Connection) -> None:
         connection.on_connect()

@@ -28,12 +28,12 @@ from typing import Any
 from raftkv.server.commands.sentinel import MASTER_NAME
 from tests.support.cluster.wire import split_address
 
-# Above what a node may take to answer, so that no client gives up before it.
+# Longer than a node may take to reply, so that clients do not time out first.
 SOCKET_TIMEOUT_S = 5.0
 SENTINEL_NAME = MASTER_NAME.decode()
 
 PAUSE_S = 0.01
-# A busy machine may lose its leader while the types are used; anything else is a defect.
+# On a busy machine, an election may interrupt the type checks; any other error is a bug.
 _LEADER_LOST = re.compile("UNKNOWN|NOTAPPLIED|CLUSTERDOWN|no leader elected|Connection")
 
 Addresses = Sequence[tuple[str, int]]
@@ -41,7 +41,7 @@ Opened = Callable[[AsyncExitStack, Addresses], Any]
 
 
 def secured() -> dict[str, Any]:
-    """Return the settings of redis-py and valkey-py for TLS and a login, if they are wanted."""
+    """Return the TLS and login settings for redis-py and valkey-py, if configured."""
     authority = os.environ.get("CLIENT_CACERT")
     if not authority:
         return {}
@@ -50,7 +50,7 @@ def secured() -> dict[str, Any]:
 
 
 async def settle(value: Any) -> Any:
-    """Return what a call of either kind of client gives."""
+    """Return the result of a synchronous or asynchronous call."""
     return await value if inspect.isawaitable(value) else value
 
 
@@ -58,7 +58,7 @@ async def settle(value: Any) -> Any:
 
 
 def _once(family: str) -> Any:
-    """Return a policy of redis-py or valkey-py: nothing is sent a second time."""
+    """Return a retry policy for redis-py or valkey-py that never retries."""
     retry = importlib.import_module(f"{family}.retry")
     backoff = importlib.import_module(f"{family}.backoff")
     return retry.Retry(backoff.NoBackoff(), 0)
@@ -71,7 +71,7 @@ def _once_async(family: str) -> Any:
 
 
 def _cluster_settings(family: str, retry: Any) -> dict[str, Any]:
-    # valkey-py counts its repetitions over a cluster apart from those of a connection.
+    # valkey-py configures cluster retries separately from connection retries.
     if family == "redis":
         return {"retry": retry}
     return {"retry": retry, "cluster_error_retry_attempts": 0}
@@ -188,8 +188,11 @@ def coredis_cluster(_stack: AsyncExitStack, addresses: Addresses) -> Any:
     from coredis.retry import NoRetryPolicy
 
     class ReportErrors(NoRetryPolicy):
-        """Repeats nothing. The library itself reports errors only when it repeats, and asks
-        for the leader anew only when they are reported."""
+        """A policy that reports errors without retrying.
+
+        The library reports errors only when it retries, and looks up the leader again only after an
+        error is reported.
+        """
 
         async def call_with_retries(
             self, func: Any, before_hook: Any = None, failure_hook: Any = None
@@ -207,7 +210,7 @@ def coredis_cluster(_stack: AsyncExitStack, addresses: Addresses) -> Any:
     )  # fmt: skip
 
 
-# Kind -> package, how it is opened.
+# Kind of client -> its package and the function that opens it.
 PYTHON_CLIENTS: dict[str, tuple[str, Opened]] = {
     "redis-py": ("redis", plain("redis")),
     "redis-py asyncio": ("redis", plain_async("redis")),
@@ -225,13 +228,13 @@ PYTHON_CLIENTS: dict[str, tuple[str, Opened]] = {
     "coredis cluster": ("coredis", coredis_cluster),
 }
 
-# Its pipelines, of which its DEL is one, are not even begun when nothing may be sent twice.
+# With retries off, this client never sends its pipelines, and its DEL uses one.
 WITHOUT_PIPELINES = ("valkey-py asyncio cluster",)
 
 
 @asynccontextmanager
 async def connected(kind: str, addresses: Sequence[str]) -> AsyncIterator[Any]:
-    """Open one client; plain ones know the first address only."""
+    """Open one client; plain clients get only the first address."""
     async with AsyncExitStack() as stack:
         client = PYTHON_CLIENTS[kind][1](stack, [split_address(one) for one in addresses])
         if kind.startswith("coredis"):
@@ -240,9 +243,9 @@ async def connected(kind: str, addresses: Sequence[str]) -> AsyncIterator[Any]:
 
 
 async def use_every_type(kind: str, client: Any) -> None:
-    """Assert what a client gets back for each type, in a pipeline and from iterators.
+    """Check a client's results for each data type, for a pipeline and for iterators.
 
-    All keys are in one slot, as a client over a cluster wants those of one pipeline to be.
+    All keys are in one hash slot, as cluster clients require within a pipeline.
     """
     is_coredis = kind.startswith("coredis")
     key = f"{{{kind}}}".replace(" ", "_")
@@ -307,7 +310,7 @@ async def _each(items: Any) -> AsyncIterator[Any]:
 
 
 async def count_until_told(kind: str, key: str, addresses: Sequence[str]) -> None:
-    """Use each type, then count in one key and print what came of it, until input ends."""
+    """Use each type, then increment one key and print each outcome until the input ends."""
     loop = asyncio.get_running_loop()
     ended = loop.run_in_executor(None, sys.stdin.read)
     async with connected(kind, addresses) as client:

@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.processes import Cluster, ClusterNode
 
-# A leader outlasts such a stall, and an election takes half as long as with `PATIENT`.
+# A leader survives such a stall, and an election takes half as long as with `PATIENT`.
 STEADY = ("timing.election_timeout_ms=[1100, 1500]",)
 _SAMPLE_S = 0.02
 

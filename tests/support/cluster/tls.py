@@ -10,13 +10,13 @@ from raftkv.deploy.ca import write_certificates
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 
-# Below the ports of clusters, and above those of labs.
+# TLS ports lie below the ports of clusters and above those of labs.
 _TLS_STEP = -2600
 CLIENT = "ada"
 
 
 def make_certificates(directory: Path, *, cluster: str = "test", days: int = 365) -> Path:
-    """Write a CA and what it signs for three nodes and a client; renews those that exist."""
+    """Write a CA and certificates for three nodes and a client, renewing existing ones."""
     write_certificates(
         directory, ["127.0.0.1"] * 3, cluster=cluster, clients=[CLIENT], days=days,
         now=datetime.now(UTC),
@@ -25,13 +25,13 @@ def make_certificates(directory: Path, *, cluster: str = "test", days: int = 365
 
 
 def address_of(node: ClusterNode) -> str:
-    """Return where a node listens for clients with TLS."""
+    """Return a node's TLS address for clients."""
     host, _, port = node.client.rpartition(":")
     return f"{host}:{int(port) + _TLS_STEP}"
 
 
 def certificate_settings(node: ClusterNode, certificates: Path) -> tuple[str, ...]:
-    """Return the settings with which a node finds its certificate."""
+    """Return the settings that point a node to its certificate."""
     name = f"node{node.id.removeprefix('n')}"
     return (
         f"tls.cert_file={certificates / name}.pem",
@@ -41,7 +41,7 @@ def certificate_settings(node: ClusterNode, certificates: Path) -> tuple[str, ..
 
 
 def encrypt(cluster: Cluster, certificates: Path, *overrides: str) -> None:
-    """Let every node of a cluster that does not run yet listen for clients with TLS."""
+    """Enable TLS for clients on every node of a cluster that has not started."""
     for node in cluster.nodes:
         node.overrides = (
             f"listen.client_tls={address_of(node)}",
@@ -51,7 +51,7 @@ def encrypt(cluster: Cluster, certificates: Path, *overrides: str) -> None:
 
 
 def client_context(certificates: Path, *, name: str = "") -> ssl.SSLContext:
-    """Return what a client needs that trusts the CA, perhaps with a certificate of its own."""
+    """Return a client context that trusts the CA, optionally with a client certificate."""
     context = ssl.create_default_context(cafile=certificates / "ca.pem")
     if name:
         context.load_cert_chain(certificates / f"{name}.pem", certificates / f"{name}-key.pem")

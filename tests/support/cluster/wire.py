@@ -15,7 +15,7 @@ from typing import Any
 import hiredis
 
 ReplyError = hiredis.ReplyError
-# Longer than any deadline of the server, so that silence is the server's fault.
+# Longer than any server deadline, so a timeout is the server's fault.
 REPLY_TIMEOUT_S = 20.0
 CONNECT_TIMEOUT_S = 5.0
 
@@ -34,7 +34,7 @@ class Wire:
     """One connection to one node.
 
     Raises:
-        OSError: It cannot be made.
+        OSError: The connection failed.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Wire:
 
         Raises:
             ConnectionError: The node closed the connection first.
-            TimeoutError: Nothing came in time.
+            TimeoutError: No reply arrived in time.
         """
         while (reply := self._reader.gets()) is False:
             data = self.socket.recv(65536)
@@ -110,6 +110,6 @@ class Wire:
 
 
 def call(address: str, *arguments: str | bytes | int, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
-    """Make a connection for one request."""
+    """Send one request over a new connection."""
     with Wire(address, timeout_s=timeout_s) as wire:
         return wire.call(*arguments)

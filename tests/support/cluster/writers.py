@@ -30,7 +30,7 @@ from tests.support.cluster.wire import ReplyError, Wire, encode
 HOT_KEYS = 12
 PIPELINE_MAX = 12
 DEFINITE = ("MOVED", "CLUSTERDOWN", "NOTAPPLIED")
-# The first number is given to no write, so that 0 says: never written.
+# No write has the number 0, so it means "never written".
 _NEVER = 0
 
 
@@ -40,7 +40,7 @@ class BrokenPromiseError(AssertionError):
 
 @dataclass(slots=True)
 class KeyHistory:
-    """What is known of the writes to one key, by their numbers."""
+    """The known outcomes of the writes to one key, by write number."""
 
     acknowledged: int = _NEVER
     unknown: list[int] = field(default_factory=list)
@@ -56,7 +56,7 @@ class KeyHistory:
 
 @dataclass(slots=True)
 class Totals:
-    """What the writers of one run met."""
+    """Counters for all writers of one run."""
 
     acknowledged: int = 0
     refused: int = 0
@@ -76,11 +76,11 @@ class Totals:
 
 
 class Writer:
-    """One client; runs in a thread of its own.
+    """One writing client, in its own thread.
 
     Attributes:
-        histories: By key.
-        in_flight: Whether requests are sent and not answered.
+        histories: Write history by key.
+        in_flight: Whether it is waiting for replies.
     """
 
     def __init__(
@@ -140,7 +140,7 @@ class Writer:
                     self._write_some()
                 if self._think_s:
                     time.sleep(self._think_s)
-        except BaseException as error:  # told by join, in the thread of the test
+        except BaseException as error:  # reported by join, in the test's thread
             self.failure = error
         finally:
             self._disconnect()
@@ -185,7 +185,7 @@ class Writer:
         return f"{self.name}:new:{self._number}"
 
     def _exchange(self, commands: list[tuple[str | bytes | int, ...]]) -> list[Any]:
-        """Return the replies up to the end of the connection."""
+        """Send the requests; return the replies that arrive before the connection ends."""
         assert self._wire is not None
         replies: list[Any] = []
         self.in_flight = True
@@ -207,7 +207,7 @@ class Writer:
             yield self._wire.read()
 
     def _note(self, key: str, number: int, reply: Any) -> None:
-        """Write down the outcome of one write; None stands for no reply."""
+        """Record the outcome of one write; None means no reply."""
         history = self.histories.setdefault(key, KeyHistory())
         if reply is None or (isinstance(reply, ReplyError) and str(reply).startswith("UNKNOWN")):
             self.counted.unknown += 1
@@ -241,7 +241,7 @@ class Writer:
         self._counter_seen = reply
 
     def _change_target(self, replies: list[Any]) -> None:
-        """Follow a redirect, else try anybody."""
+        """Follow a redirect, or else try any node."""
         self._disconnect()
         self._target = self._random.choice(self._addresses)
         for reply in replies:
@@ -249,7 +249,7 @@ class Writer:
                 self._target = str(reply).split()[2]
 
     def _read_one(self) -> None:
-        """Read one key that was written before, alone, so that nothing else is in flight."""
+        """Read a previously written key while nothing else is in flight."""
         hot = [key for key in self.histories if ":hot:" in key]
         if not hot:
             self._write_some()
@@ -264,13 +264,13 @@ class Writer:
             self.histories[key].acknowledge(number)
         self.counted.reads += 1
 
-    # ---------------------------------------------------------------- judgement
+    # ------------------------------------------------------------------- checks
 
     def check_value(self, key: str, value: bytes | None, where: str) -> int:
-        """Return the number of the write that a value shows.
+        """Return the number of the write that stored a value.
 
         Raises:
-            BrokenPromiseError: It is not among those which the key may hold.
+            BrokenPromiseError: The key must not hold this value.
         """
         number = _NEVER if value is None else int(value.split(b":", 1)[0])
         allowed = self.histories[key].allowed
@@ -303,13 +303,13 @@ class Writer:
 
 
 class Load:
-    """Several writers at once.
+    """Several concurrent writers.
 
     Args:
         addresses: Client addresses of all nodes.
-        writers: How many.
-        random_source: Decides what is written; not when.
-        prefix: Of every key, so that several loads share a cluster.
+        writers: Number of writers.
+        random_source: Chooses the writes, but not their timing.
+        prefix: Prefix of every key, so that several loads can share a cluster.
         think_s: Pause of a writer between two pipelines, in seconds.
     """
 
@@ -341,10 +341,10 @@ class Load:
         self.stop(quietly=kind is not None)
 
     def stop(self, *, quietly: bool = False) -> None:
-        """End the writing.
+        """Stop the writers.
 
         Raises:
-            BrokenPromiseError: A writer met what must not be, unless `quietly`.
+            BrokenPromiseError: A writer found a violation, and `quietly` is not set.
         """
         for writer in self.writers:
             writer.stop()
@@ -356,7 +356,7 @@ class Load:
                     raise
 
     def check_alive(self) -> None:
-        """Raise at once what a writer met."""
+        """Raise the error of a failed writer, if any."""
         for writer in self.writers:
             if writer.failure is not None:
                 raise writer.failure
@@ -367,7 +367,7 @@ class Load:
 
     @property
     def in_flight(self) -> int:
-        """How many writers wait for replies just now."""
+        """Number of writers that are waiting for replies."""
         return sum(writer.in_flight for writer in self.writers)
 
     def check(self, addresses: list[str]) -> None:
@@ -391,7 +391,7 @@ class Load:
 
 
 def fill(address: str, *, prefix: str, count: int, value_bytes: int) -> dict[str, bytes]:
-    """Write `count` keys through one node that leads, and return them."""
+    """Write `count` keys through the leader, and return them."""
     written = {
         f"{prefix}:{number}": b"%d:" % number + b"v" * value_bytes for number in range(count)
     }
@@ -405,7 +405,7 @@ def fill(address: str, *, prefix: str, count: int, value_bytes: int) -> dict[str
 
 
 def read_all(address: str, keys: list[str]) -> dict[str, bytes | None]:
-    """Return what one node has applied, without asking another."""
+    """Read from one node's local state, without contacting other nodes."""
     found: dict[str, bytes | None] = {}
     with Wire(address) as wire:
         assert wire.call("RAFT", "READS", "stale") == b"OK"

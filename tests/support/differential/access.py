@@ -31,7 +31,7 @@ _PLAIN: Final = [
     "AllKeys", "sanitize-payload",
 ]  # fmt: skip
 _PATTERNS: Final = ["a*", "b", "*b", "[ab]", "?", "{t}*", "ab*", "*", "", "[^a]*", "\\*"]
-# Refused, or of no effect.
+# Rules that are rejected or have no effect.
 _WRONG: Final = [
     "foo", "+", "-", "+foo", "-foo", "+@foo", "%", "%~a", "%RR~a", "%X~a", "~a\tb", "&a b", "+get|",
     "+client|", "+client|foo", "-select|0", "+config|get|x", "+get|a|b", "#12", "!12", "<no", ")",
@@ -48,12 +48,12 @@ _REQUESTS: Final = [
     "command count", "memory usage a", "object encoding b", "readonly", "cluster info", "reset",
     "wait 0 0", "type a", "role", "lastsave", "time", "hello 3",
 ]  # fmt: skip
-# Where ours refuses more, because the answer would tell of keys that may not be read.
+# We deny these in more cases, because the reply could reveal unreadable keys.
 _STRICTER: Final = frozenset((b"RANDOMKEY", b"SORT", b"SORT_RO"))
 
 
 class Access:
-    """Draws rules and requests, and compares what they do."""
+    """Generates rules and requests, and compares their effects."""
 
     def __init__(self, redis: RedisConnection, seed: int) -> None:
         self.redis = redis
@@ -111,7 +111,7 @@ class Access:
             return
         expected = self.redis.call(b"ACL", b"DRYRUN", _NAME, *words)
         if isinstance(expected, Failed):
-            return  # The request itself is wrong.
+            return  # The request itself is invalid.
         refusal = self.acl_checker.refusal(words)
         actual = b"OK"
         if refusal is not None:
@@ -121,11 +121,11 @@ class Access:
         self.seen["allowed" if refusal is None else refusal.reason] += 1
         theirs = expected if isinstance(expected, bytes) else expected.text.encode()
         if theirs != actual:
-            # Redis looks for no keys where it finds something wrong with their number.
+            # Redis finds no keys if their count is invalid.
             keys = self.redis.call(b"COMMAND", b"GETKEYS", *words)
             assert isinstance(keys, Failed), (words, self.user.rules(), theirs, actual)
 
-    # ------------------------------------------------------------ what is drawn
+    # --------------------------------------------------------------- generators
 
     def _rules(self) -> Words:
         return [self._rule() for _ in range(self.random.randint(1, 5))]
@@ -170,7 +170,7 @@ class Access:
 
 
 def _without_secret(text: str) -> str:
-    """Return an error of Redis without what may be a password."""
+    """Return a Redis error with any possible password removed."""
     head, quote, rest = text.partition("modifier '")
     if rest[:1] in ("<", ">", "#", "!"):
         return f"{head}{quote}{rest[0]}'{rest.partition(chr(39))[2]}"
@@ -178,7 +178,6 @@ def _without_secret(text: str) -> str:
 
 
 def main() -> int:
-    """Run by the command line, and report."""
     parser = argparse.ArgumentParser(description="Compare rules of access with redis-server.")
     parser.add_argument("--rules", type=int, default=5000, help="changes of a user")
     parser.add_argument("--seed", type=int, default=1)

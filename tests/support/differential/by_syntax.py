@@ -13,7 +13,7 @@ from raftkv.kv.catalog.table import Row
 from tests.support.differential.draw import PATTERNS, Draw, Words
 
 TYPES = {"bitmap": "string", "sorted-set": "zset", "geo": "zset", "generic": "any"}
-# By name of the argument; every other one is an element.
+# Generators by argument name; all other arguments are elements.
 ARGUMENTS: dict[str, Callable[[Draw], bytes]] = {
     **dict.fromkeys(("amount", "first", "last", "index", "rank", "offset"), Draw.integer),
     **dict.fromkeys(("count", "limit", "length"), Draw.count),
@@ -27,7 +27,7 @@ ARGUMENTS: dict[str, Callable[[Draw], bytes]] = {
 
 
 def drawn(draw: Draw, row: Row) -> Words:
-    """Return the words after the name."""
+    """Return the arguments after the command name."""
     kind = TYPES.get(row.group, row.group)
     return _all(draw, arguments_of(row.syntax), kind, row.name.endswith("STORE"))
 

@@ -26,7 +26,7 @@ def fields(draw: Draw) -> Words:
 
 
 def count_and(draw: Draw, option: bytes | None) -> Words:
-    """Return nothing, or a count and perhaps an option."""
+    """Return nothing, or a count and possibly an option."""
     if draw.chance(0.3):
         return []
     count = draw.pick([b"0", b"1", b"2", b"5", b"-1", b"-5", b"30"])
@@ -82,8 +82,8 @@ STRINGS: Catalog = {
 def sorting(draw: Draw) -> Words:
     """Return a key and the options of SORT, without STORE.
 
-    Not what Redis leaves open: the order of a set that is not sorted, of elements whose
-    weights are equal texts, and of those which differ behind a NUL only.
+    Avoids orders that Redis leaves unspecified: an unsorted set, elements whose weights are equal
+    strings, and elements that differ only after a NUL.
     """
     kind = draw.pick([b"list", b"list", b"zset", b"set"]).decode()
     patterns = [b"nosort", b"a", b"*", b"{t}*", b"*->7", b"a*->m1"]
@@ -102,7 +102,7 @@ def sorting(draw: Draw) -> Words:
     ]
 
 
-# Readable ones: others are refused earlier than by Redis, which looks for the key first.
+# Only readable payloads: we reject others earlier than Redis, which checks the key first.
 DUMPS = [seal(body, 10) for body in PAYLOADS.values() if body[0] not in (0x0F, 0x13, 0x14, 0x15)]
 
 GENERIC: Catalog = {
@@ -149,7 +149,7 @@ LISTS: Catalog = {
 
 
 def scored(draw: Draw) -> Words:
-    """Return scores and members; mostly the score that keeps the order of names defined."""
+    """Return scores and members; often with equal scores, as lexicographic ranges require."""
     same = draw.chance(0.5)
     return [
         word for member in draw.elements() for word in (b"1" if same else draw.decimal(), member)
@@ -157,7 +157,7 @@ def scored(draw: Draw) -> Words:
 
 
 def score(draw: Draw) -> bytes:
-    """Return a bound of a range of scores."""
+    """Return a bound of a score range."""
     if draw.chance(0.03):
         return draw.pick([b"x", b"", b"(", b"nan", b" 1", b"1x", b"[1", b"-", b"+"])
     bound = draw.pick([*FLOATS, b"-inf", b"+inf", b"inf"])
@@ -165,7 +165,7 @@ def score(draw: Draw) -> bytes:
 
 
 def name(draw: Draw) -> bytes:
-    """Return a bound of a range of names."""
+    """Return a bound of a lexicographic range."""
     if draw.chance(0.03):
         return draw.pick([b"x", b"", b"++", b"1"])
     if draw.chance(0.4):
@@ -187,7 +187,7 @@ def zrange(draw: Draw) -> Words:
 
 
 def combined(draw: Draw, *, weighted: bool = True) -> Words:
-    """Return the keys and options of ZUNION and its sisters."""
+    """Return the keys and options of ZUNION and related commands."""
     keys = draw.counted_keys("zset" if draw.chance(0.9) else "set")
     weights = [draw.decimal() for _ in keys[1:]]
     if not weighted:
@@ -232,7 +232,7 @@ SORTED_SETS: Catalog = {
 
 
 def coordinates(draw: Draw) -> Words:
-    """Return a place, seldom none; no two are equally far from a third."""
+    """Return coordinates, rarely invalid ones; no two points are equally far from a third."""
     if draw.chance(0.03):
         return [draw.pick([b"181", b"x", b"-180.1"]), draw.pick([b"0", b"90", b"86"])]
     return [
@@ -252,7 +252,7 @@ def metres(draw: Draw) -> bytes:
 
 
 def near(draw: Draw) -> Words:
-    """Return the options of a search; none that chooses among members which are equally far."""
+    """Return geo search options, except those that would choose among equidistant members."""
     return draw.shuffled(
         draw.one_of([b"ASC"], [b"DESC"]),
         draw.option(b"COUNT", draw.pick([b"9999", b"0", b"x"])),
@@ -264,7 +264,7 @@ def shown(draw: Draw) -> Words:
 
 
 def searched(draw: Draw) -> Words:
-    """Return where GEOSEARCH looks."""
+    """Return the search area of GEOSEARCH."""
     center = draw.one_of(
         [b"FROMMEMBER", draw.element()], [b"FROMLONLAT", *coordinates(draw)], share=0.98
     )
@@ -293,14 +293,14 @@ PLACES: Catalog = {
 
 
 def position(draw: Draw) -> bytes:
-    """Return the position of a bit."""
+    """Return a bit offset."""
     if draw.chance(0.03):
         return draw.pick([b"-1", b"x", b"4294967296", b"#1", b""])
     return draw.pick([b"0", b"1", b"7", b"8", b"13", b"100", b"64", b"33"])
 
 
 def place(draw: Draw) -> Words:
-    """Return the type and position of a field."""
+    """Return the type and offset of a bit field."""
     kind = draw.pick([b"u8", b"i8", b"u1", b"i1", b"i64", b"u63", b"u13", b"i5", b"i33"])
     if draw.chance(0.02):
         kind = draw.pick([b"u64", b"i65", b"x8", b"u0", b"u", b"I8"])
@@ -338,9 +338,9 @@ BITS: Catalog = {
         d.key("string"), *d.option(b"GET", *place(d), share=0.9), *d.option(b"GET", *place(d))],
 }  # fmt: skip
 
-# Redis 7.0 does not have the first; it reads the radius of the others only if there is such a key,
-# and test_options has them. HyperLogLogs are encoded differently; test_hyperloglog
-# has them, and test_stream_groups the commands on streams. Scripts call what is drawn.
+# Redis 7.0 parses the radius of the GEORADIUSBYMEMBER commands only if the key exists; test_options
+# covers them. HyperLogLogs are encoded differently; test_hyperloglog covers them, and
+# test_stream_groups the stream commands. Scripts are used to call the generated commands.
 NOT_DRAWN = {
     # Redis 7.0 does not have them.
     *(row.name for row in ROWS if is_newer(row.name.lower())),
@@ -352,7 +352,7 @@ BY_SYNTAX: Catalog = {
     for row in ROWS
     if row.name.encode() in PARSERS and row.name not in NOT_DRAWN and row.group != "stream"
 }
-# They are drawn seldom, so mostly with an option.
+# These are generated rarely, so they usually get an option.
 FLUSHES: Catalog = dict.fromkeys(
     ("flushall", "flushdb"), lambda d: d.one_of([b"SYNC"], [b"ASYNC"], share=0.85)
 )
@@ -361,7 +361,7 @@ CATALOG: Catalog = {
     **STRINGS, **GENERIC, **HASHES, **SETS, **LISTS, **SORTED_SETS, **PLACES, **BITS
 }  # fmt: skip
 
-# How often a command is drawn, where not as often as the others.
+# Relative frequency of the commands that differ from the default.
 WEIGHTS = {
     **dict.fromkeys(FLUSHES, 0.25),
     **dict.fromkeys(("del", "unlink", "ltrim", "zremrangebyrank", "spop", "getdel"), 0.4),

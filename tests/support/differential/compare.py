@@ -16,7 +16,7 @@ from raftkv.kv.commands.sets import Set
 from raftkv.kv.rdb.dump_restore import TYPE_STRING, parse_restore
 from tests.support.differential.replies import Double, Failed, Map
 
-# Both sides read the clock, one after the other.
+# The two servers read the clock at slightly different times.
 TOLERANCE_MS = 1000
 
 _SECONDS = frozenset(("ttl", "expiretime"))
@@ -39,10 +39,10 @@ _UNORDERED = frozenset(
         "georadiusbymember_ro",
     )
 )
-# What is answered in pairs, in an open order.
+# Commands that reply with pairs in unspecified order.
 _UNORDERED_PAIRS = frozenset(("hgetall",))
 
-# Where this store differs from Redis, each with its reason. At most fifteen.
+# Known differences from Redis, each with its reason. At most fifteen.
 EXCEPTIONS = {
     "encoding": "OBJECT ENCODING follows from the present content; in Redis a collection "
     "that has grown never goes back, and an integer that APPEND made is raw",
@@ -63,12 +63,12 @@ assert len(EXCEPTIONS) <= 15
 
 
 def pairs(flat: list[Any]) -> list[tuple[Any, Any]]:
-    """Return a flat list as couples."""
+    """Group a flat list into pairs."""
     return list(zip(flat[::2], flat[1::2], strict=True))
 
 
 def with_plain_zeros(reply: Any) -> Any:
-    """Return the reply to a command on sorted sets without negative zeros."""
+    """Replace negative zeros in the reply to a sorted set command."""
     if reply in (b"-0", Double(b"-0")):
         return Double(b"0") if isinstance(reply, Double) else b"0"
     if isinstance(reply, list | tuple):
@@ -77,12 +77,12 @@ def with_plain_zeros(reply: Any) -> Any:
 
 
 def up_to_nul(element: bytes | None) -> bytes | None:
-    """Return what Redis looks at when it sorts by text."""
+    """Return the part before the first NUL, which is all that Redis compares in ALPHA order."""
     return None if element is None else element.split(b"\0", 1)[0]
 
 
 def restored(payload: bytes) -> Any:
-    """Return what a dump stands for: the same value may be written in several ways."""
+    """Decode a DUMP payload, because one value can have several encodings."""
     type_code, packed = parse_restore([b"", b"", b"0", payload], Limits())[-2:]
     if type_code == TYPE_STRING:
         return packed
@@ -93,7 +93,7 @@ def restored(payload: bytes) -> Any:
 
 
 def same(name: str, expected: Any, actual: Any) -> bool:
-    """Whether our reply to a request is that of Redis."""
+    """Whether our reply to a request matches that of Redis."""
     if type(expected) is not type(actual):
         return False
     if name in _SECONDS | _MILLISECONDS and isinstance(actual, int) and actual > 0:

@@ -25,19 +25,19 @@ BLOCKING = frozenset(row.name.encode() for row in ROWS if "blocking" in row.flag
 
 HIT_SHARE = 0.9
 BAD_SHARE = 0.03
-# A whole word of a request that may be replaced or dropped, to draw errors.
+# Share of requests that get a missing or extra argument, to provoke errors.
 SPOILED_SHARE = 0.02
 
 Words = list[bytes]
 
 
 class Draw:
-    """Source of chance for one stream of requests.
+    """The random generator for one sequence of requests.
 
     Attributes:
-        random: The generator.
-        options: (command, option) -> how often it was drawn.
-        hits, misses: Keys of the right type, and others, that commands got.
+        random: The underlying generator.
+        options: (command, option) -> how often it was generated.
+        hits, misses: How often commands got a key of the right or the wrong type.
     """
 
     def __init__(self, seed: int, type_of: Callable[[bytes], str]) -> None:
@@ -48,19 +48,18 @@ class Draw:
         self._name = ""
 
     def begin(self, name: str) -> None:
-        """The next options are of this command."""
+        """Count the following options for this command."""
         self._name = name
 
     def pick(self, values: Sequence[bytes]) -> bytes:
-        """Return one of the values."""
         return self.random.choice(values)
 
     def chance(self, share: float) -> bool:
-        """Return True with a probability."""
+        """Return True with the given probability."""
         return self.random.random() < share
 
     def key(self, wanted: str) -> bytes:
-        """Return a key, mostly one of a type; `any` for every type."""
+        """Return a key, usually of the given type; `any` accepts every type."""
         held = {key: self._type_of(key) for key in KEYS}
         fitting = [
             key for key in KEYS if held[key] == wanted or (wanted == "any" and held[key] != "none")
@@ -75,15 +74,15 @@ class Draw:
         return chosen
 
     def target(self) -> bytes:
-        """Return any key, to store to."""
+        """Return a destination key of any type."""
         return self.pick(KEYS)
 
     def keys(self, wanted: str, most: int = 3) -> Words:
-        """Return one or several keys, mostly of a type."""
+        """Return one or more keys, usually of the given type."""
         return [self.key(wanted) for _ in range(self.random.randint(1, most))]
 
     def counted_keys(self, wanted: str, most: int = 3) -> Words:
-        """Return keys behind their number, which is seldom wrong."""
+        """Return a key count, which is rarely wrong, followed by the keys."""
         keys = self.keys(wanted, most)
         number = b"%d" % len(keys)
         return [self.pick([b"0", b"-1", b"9", b"x"]) if self.chance(BAD_SHARE) else number, *keys]
@@ -95,27 +94,27 @@ class Draw:
         return self.pick(ELEMENTS)
 
     def elements(self, most: int = 4) -> Words:
-        """Return one or several elements; once in a while many."""
+        """Return one or a few elements, occasionally many."""
         if self.chance(0.01):
             return [b"r%d" % number for number in range(self.random.choice([140, 400]))]
         return [self.element() for _ in range(self.random.randint(1, most))]
 
     def integer(self) -> bytes:
-        """Return a small integer, seldom something else."""
+        """Return a small integer, or rarely another value."""
         return self.pick(BAD_INTEGERS if self.chance(BAD_SHARE) else INTEGERS)
 
     def decimal(self) -> bytes:
-        """Return a decimal number, seldom something else."""
+        """Return a decimal number, or rarely another value."""
         return self.pick(BAD_FLOATS if self.chance(BAD_SHARE) else FLOATS)
 
     def timeout(self) -> bytes:
-        """Return a timeout so short that nobody has to wait for it, seldom something else."""
+        """Return a negligibly short timeout, or rarely another value."""
         if self.chance(BAD_SHARE):
             return self.pick([b"-1", b"x", b"", b"nan", b"inf", b"1e300", b"99999999999999999999"])
         return self.pick([b"0.001", b"0.0011", b"1e-3", b"0x1p-10"])
 
     def count(self) -> bytes:
-        """Return how many, seldom something that is no number of things."""
+        """Return a count, or rarely an invalid one."""
         return self.pick([*BAD_INTEGERS, b"0", b"-3"] if self.chance(0.1) else [b"1", b"2", b"7"])
 
     def option(self, *words: bytes, share: float = 0.3) -> Words:
@@ -131,17 +130,17 @@ class Draw:
         return self.option(*self.random.choice(choices), share=share)
 
     def always_one_of(self, *choices: bytes) -> bytes:
-        """Return one of the words which the command must have."""
+        """Return one of the tokens of a required choice."""
         return self.one_of(*([choice] for choice in choices), share=1)[0]
 
     def shuffled(self, *options: Words) -> Words:
-        """Return options in any order."""
+        """Return the options in random order."""
         chosen = [option for option in options if option]
         self.random.shuffle(chosen)
         return [word for option in chosen for word in option]
 
     def spoiled(self, request: Words) -> Words:
-        """Return a request, seldom with a word too few or too many."""
+        """Return the request, rarely with one argument missing or added."""
         if not self.chance(SPOILED_SHARE) or len(request) < 2:
             return request
         position = self.random.randrange(1, len(request) + 1)

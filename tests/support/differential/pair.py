@@ -33,7 +33,7 @@ class Pair:
             self.redis.call(*RESET_OF_SORTS)
         expected = self.redis.call(*arguments)
         if name == b"DBSIZE":
-            # Redis counts dead keys until it happens to remove them.
+            # Redis counts expired keys until it removes them.
             expected = len(self.redis.call(b"KEYS", b"*"))
         actual = self.ours.call(*arguments)
         assert same(name.decode().lower(), expected, actual), (

@@ -34,7 +34,6 @@ class RedisConnection:
         self._reader = self._socket.makefile("rb")
 
     def close(self) -> None:
-        """Close the connection."""
         self._reader.close()
         self._socket.close()
 
@@ -43,7 +42,7 @@ class RedisConnection:
         return self.call_all([arguments])[0]
 
     def call_all(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
-        """Send requests in one piece and return their replies."""
+        """Send requests as a pipeline and return their replies."""
         parts = []
         for arguments in requests:
             parts.append(b"*%d\r\n" % len(arguments))
@@ -54,11 +53,11 @@ class RedisConnection:
 
 @contextlib.contextmanager
 def running_redis(program: str, *settings: str) -> Iterator[RedisConnection]:
-    """Run a server that saves nothing by itself; yield a connection to it.
+    """Run a server without automatic persistence; yield a connection to it.
 
     Args:
-        program: Its path.
-        settings: Such as `--port` and a number.
+        program: Path of redis-server.
+        settings: Extra arguments, such as `--port` and a number.
     """
     directory = Path(tempfile.mkdtemp(prefix="raftkv-redis-"))
     path = str(directory / "redis.sock")

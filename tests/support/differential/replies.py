@@ -11,14 +11,14 @@ from typing import Any, Protocol
 
 
 class Reader(Protocol):
-    """What replies are read from."""
+    """A byte source from which replies are read."""
 
     def readline(self) -> bytes:
         """Return the bytes up to the next line end."""
         ...
 
     def read(self, size: int, /) -> bytes:
-        """Return exactly so many bytes."""
+        """Return exactly the requested number of bytes."""
         ...
 
 
@@ -38,7 +38,7 @@ class Failed:
 
 @dataclass(frozen=True)
 class Double:
-    """A floating point number of RESP3, as it was written."""
+    """A RESP3 double, in its original text form."""
 
     text: bytes
 
@@ -49,15 +49,15 @@ class NullArray:
 
 
 class Map(list[Any]):
-    """A map of RESP3: keys and values in turn."""
+    """A RESP3 map, as alternating keys and values."""
 
 
 class Set(list[Any]):
-    """A set of RESP3."""
+    """A RESP3 set."""
 
 
 class Push(list[Any]):
-    """A message of RESP3 that answers no request."""
+    """A RESP3 push message."""
 
 
 _LISTS = {b"*": list, b"%": Map, b"~": Set, b">": Push}
@@ -67,8 +67,8 @@ def read_reply(reader: Reader) -> Any:
     """Read one reply.
 
     Raises:
-        EOFError: There is none.
-        ValueError: It is not valid RESP.
+        EOFError: The input has ended.
+        ValueError: The input is not valid RESP.
     """
     line = reader.readline()
     if not line:

@@ -45,17 +45,17 @@ CLEAR_EVERY = 20_000
 PIPELINE_SHARE = 0.15
 PIPELINE_MAX = 12
 MULTI_SHARE = 0.4  # of the pipelines
-# Of all requests, so that one in ten is called by a script.
+# Chosen so that scripts call one in ten of all requests.
 SCRIPT_SHARE = 0.4  # of the other pipelines
 HIT_SHARE_MIN = 0.6
 OPTION_COUNT_MIN = 100
-# Not those on places: members with other scores are in corners of the map, where Redis does not
-# find everything.
+# Excludes geo commands: members with arbitrary scores lie in the corners of the map, where Redis
+# misses some.
 EVERYWHERE = CATALOG.keys() - PLACES.keys()
-# No key of database 0 may begin with a database prefix, so it comes in the middle.
+# Keys of database 0 must not begin with a database prefix, so put it in the middle.
 ODD_TEXTS = (NOT_UTF8, b"", b"m" + PREFIXED)
 ODD_NUMBERS = (b"-9223372036854775807", b"18446744073709551615", b"1e308", b"9" * 30)
-# Parts of the names of commands whose numbers have other limits, errors or precision here.
+# Name fragments of commands whose numbers have different limits, errors or precision in raftkv.
 _WITHOUT_ODD_NUMBERS = ("RAND", "INCRBYFLOAT", "GEO", "SWAPDB", "MOVE", "COPY")
 _WRITES = (
     frozenset(
@@ -69,7 +69,7 @@ _WRITES = (
 
 @dataclass
 class Outcome:
-    """What a run did."""
+    """Statistics of a run."""
 
     commands: int = 0
     pipelines: int = 0
@@ -83,7 +83,7 @@ class Outcome:
 
 
 class Stream:
-    """Draws requests from the catalog."""
+    """Generates requests from the catalog."""
 
     def __init__(self, seed: int, sides: SideBySide, names: Iterable[str]) -> None:
         self.draw = Draw(seed, sides.type_of)
@@ -92,7 +92,6 @@ class Stream:
         self._weights = [WEIGHTS.get(name, 1.0) for name in self._names]
 
     def request(self) -> Words:
-        """Return one request."""
         (name,) = self.draw.random.choices(self._names, self._weights)
         self.calls[name] += 1
         self.draw.begin(name)
@@ -125,10 +124,10 @@ class Stream:
 def compare(
     sides: SideBySide, commands: int, seed: int, names: Iterable[str] = EVERYWHERE
 ) -> Outcome:
-    """Compare so many requests of some commands.
+    """Compare the given number of random requests for some commands.
 
     Raises:
-        Difference: The two sides do not agree.
+        Difference: The two sides disagree.
     """
     stream = Stream(seed, sides, names)
     outcome = Outcome(calls=stream.calls, options=stream.draw.options)
@@ -191,7 +190,6 @@ def running_connection(first: RedisConnection) -> Iterator[RedisConnection]:
 
 
 def main() -> int:
-    """Run by the command line, and report."""
     parser = argparse.ArgumentParser(description="Compare random requests with redis-server.")
     parser.add_argument("--commands", type=int, default=200_000)
     parser.add_argument("--seed", type=int, default=1)

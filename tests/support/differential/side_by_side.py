@@ -26,17 +26,17 @@ DUMPS = {
     "set": (b"SMEMBERS",),
     "zset": (b"ZRANGE", b"0", b"-1", b"WITHSCORES"),
 }
-# Commands on ranges of names, which Redis defines among equal scores only.
+# Commands on lexicographic ranges, which Redis defines only for equal scores.
 _NAMED = frozenset(
     ("zlexcount", "zrangebylex", "zrevrangebylex", "zremrangebylex", "zrange", "zrangestore")
 )
-# Redis refuses numbers in SORT behind any number that was out of range, because it looks at
-# what errno was before; reading this number sets it back.
+# After any out-of-range number, Redis' SORT rejects valid numbers because it checks a stale errno.
+# Parsing this number resets it.
 SORTS = frozenset(("sort", "sort_ro"))
 RESET_OF_SORTS = (b"CONFIG", b"SET", b"maxmemory", b"0")
 # Refused inside MULTI.
 NEVER_INSIDE = frozenset(("keys", "lcs"))
-# Their replies are in no order that a script keeps.
+# Excluded from scripts, which do not preserve the order of their replies.
 NOT_SCRIPTED = NEVER_INSIDE
 # Compared in `check_alone` only.
 ALONE = (
@@ -44,7 +44,7 @@ ALONE = (
 )
 
 
-# Calls what it is told, and returns all replies.
+# Calls the given commands and returns all replies.
 SCRIPT = b"""
 redis.setresp(tonumber(ARGV[1]))
 local at, replies = 2, {}
@@ -61,12 +61,12 @@ class Difference(AssertionError):
 
 
 class SideBySide:
-    """Both sides, in the same protocol.
+    """Redis and our store, using the same protocol version.
 
     Attributes:
         redis: Connections by RESP version.
         ours: The store.
-        compared: Replies that were compared.
+        compared: Number of replies compared.
     """
 
     def __init__(self, redis: dict[int, RedisConnection]) -> None:
@@ -76,27 +76,27 @@ class SideBySide:
         self.protocol = 2
 
     def use(self, protocol: int) -> None:
-        """Go on in RESP2 or RESP3."""
+        """Switch to RESP2 or RESP3."""
         self.protocol = self.ours.protocol = protocol
 
     def select(self, database: int) -> None:
-        """Go on in a database."""
+        """Switch to another database."""
         if database != self.ours.database:
             self.ours.database = database
             for connection in self.redis.values():
                 connection.call(b"SELECT", b"%d" % database)
 
     def type_of(self, key: bytes) -> str:
-        """Return the type that a key has here."""
+        """Return a key's type in our store."""
         text: str = self.ours.call(b"TYPE", key).text
         return text
 
     def their(self, *arguments: bytes) -> Any:
-        """Ask Redis only."""
+        """Send a request to Redis only."""
         return self.redis[self.protocol].call(*arguments)
 
     def check(self, requests: Sequence[Words]) -> None:
-        """Send requests to both in one piece and compare the replies."""
+        """Send requests to both as a pipeline and compare the replies."""
         if len(requests) == 1 and requests[0][0].decode().lower() in ALONE:
             self.check_alone(requests[0])
             return
@@ -123,7 +123,7 @@ class SideBySide:
                 self._expect([*inside, b"(inside MULTI)"], one, other, equal=None)
 
     def check_script(self, requests: Sequence[Words], protocol: int) -> None:
-        """Let a script on either side call them, and compare what it saw."""
+        """Run requests from a script on both sides, and compare the replies that it got."""
         words = [word for one in requests for word in (b"%d" % len(one), *one)]
         call = [b"EVAL", SCRIPT, b"0", b"%d" % protocol, *words]
         theirs, our = self.their(*call), self.ours.call(*call)
@@ -145,7 +145,7 @@ class SideBySide:
             )
 
     def check_alone(self, request: Words) -> None:
-        """Compare what needs more than one request to be compared."""
+        """Compare a command whose check needs additional requests."""
         name = request[0].decode().lower()
         if name in _SCANS:
             self._check_scan(request)
@@ -160,7 +160,7 @@ class SideBySide:
         elif name in SORTS:
             self.their(*RESET_OF_SORTS)
             words = [word.upper() for word in request]
-            # A set may not be sorted at all, unless that is stored.
+            # A set may be left unsorted unless the result is stored.
             is_open = b"BY" in words and b"STORE" not in words and self._is_set(request)
             theirs, our = self.their(*request), self.ours.call(*request)
             self._expect(request, theirs, our, equal=type(theirs) is type(our) if is_open else None)

@@ -26,7 +26,7 @@ from tests.support.kv.driver import apply_scripts, scripting
 
 
 class StoreUnderTest:
-    """A store that executes requests, each in a batch of its own."""
+    """A store that executes each request in its own batch."""
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.store = KvStore()
@@ -38,11 +38,11 @@ class StoreUnderTest:
         self.scripts = scripting(self.limits)
 
     def call(self, *arguments: bytes) -> Any:
-        """Execute one request at the present wall clock and return its reply."""
+        """Execute one request at the current wall time and return its reply."""
         return self.call_at(time.time_ns() // 1_000_000, *arguments)
 
     def call_all(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
-        """Execute requests in one batch at the present wall clock."""
+        """Execute requests in one batch at the current wall time."""
         return self.call_all_at(time.time_ns() // 1_000_000, requests)
 
     def call_at(self, log_time_ms: int, *arguments: bytes) -> Any:
@@ -50,7 +50,7 @@ class StoreUnderTest:
         return self.call_all_at(log_time_ms, [arguments])[0]
 
     def call_all_at(self, log_time_ms: int, requests: Sequence[Sequence[bytes]]) -> list[Any]:
-        """Execute requests in one batch; a parser's error takes its place in the replies."""
+        """Execute requests in one batch; a parse error becomes that request's reply."""
         seed = self.seeds.getrandbits(63)
         stored = [self._stored(list(arguments)) for arguments in requests]
         understood = [self._understand(arguments) for arguments in stored]
@@ -74,7 +74,7 @@ class StoreUnderTest:
         ]
 
     def _stored(self, arguments: list[bytes]) -> list[bytes]:
-        """Return a request with its keys named as in the selected database."""
+        """Add the selected database's prefix to the keys of a request."""
         if not self.database:
             return arguments
         try:
@@ -90,7 +90,7 @@ class StoreUnderTest:
         return self.call_all([once, once, [b"KV", b"SESSION", b"CLOSE", session]])[1]
 
     def _waits(self, arguments: Sequence[bytes]) -> bool:
-        """Whether a client of this request would wait, and get a null array at its timeout."""
+        """Whether the request would block, and return a null array on timeout."""
         return self.table.resolve(list(arguments)).kind == Kind.BLOCKING
 
     def call_multi(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:

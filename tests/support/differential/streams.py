@@ -12,7 +12,7 @@ CONSUMERS = [b"x", b"y", b"z"]
 
 
 def an_id(draw: Draw) -> bytes:
-    """Return an id that there may be; wrong ones are in test_options."""
+    """Return a plausible stream id; test_options covers invalid ones."""
     ms = draw.random.randint(0, 60)
     return b"%d" % ms if draw.chance(0.4) else b"%d-%d" % (ms, draw.random.randint(0, 2))
 

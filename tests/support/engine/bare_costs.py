@@ -17,9 +17,9 @@ _TICK_S = 0.001
 
 
 def transfer_begun_anew() -> dict[str, Any]:
-    """H: every new dump begins the transfer anew, so none ends while the leader is busy."""
+    """H: every new dump restarts the transfer, so none completes while the leader is busy."""
     world = world_that_needs_a_dump(logCompactionBatchSize=_PIECE_BYTES)
-    # A turn has time for a few pieces.
+    # Only a few chunks fit into one tick.
     world.sending_s = 0.02
     pieces: list[tuple[bytes, bool, bool]] = []
     answers: list[bytes] = []
@@ -53,7 +53,7 @@ def transfer_begun_anew() -> dict[str, Any]:
 
 
 class _Copied(bytes):
-    """Bytes that count what is copied when something is added to them."""
+    """Bytes that count how much each concatenation copies."""
 
     count = 0
 
@@ -64,7 +64,7 @@ class _Copied(bytes):
 
 
 def pieces_of_a_value() -> dict[str, Any]:
-    """I: a follower copies all that it has of a value with every piece of it."""
+    """I: for every chunk of a value, a follower copies all the chunks received so far."""
     world = led_world(appendEntriesBatchSizeBytes=_BATCH_BYTES)
     world.cut_off("C")
     follower = world.nodes["B"]
@@ -86,7 +86,7 @@ def pieces_of_a_value() -> dict[str, Any]:
 
 
 def lone_client() -> dict[str, Any]:
-    """P: who writes one after the other waits for the period, or everybody for its messages."""
+    """P: with batching, each write waits for the append period; without, it costs more messages."""
     seen: dict[str, Any] = {}
     for mode, is_batched in ("batch", True), ("single", False):
         world = led_world(appendEntriesUseBatch=is_batched)
@@ -97,10 +97,10 @@ def lone_client() -> dict[str, Any]:
 
 
 def _write(world: World, count: int) -> tuple[int, int]:
-    """Add some at once, and tick until all are acknowledged.
+    """Submit several increments at once, and tick until all are acknowledged.
 
     Returns:
-        Milliseconds until then, and messages from A to B.
+        The elapsed milliseconds, and the number of messages from A to B.
     """
     told = world.add("A", count)
     ticks = appends = 0

@@ -21,7 +21,7 @@ from tests.support.engine.bare_world import World
 
 
 def deaf_leader() -> dict[str, Any]:
-    """E: a leader that nobody hears goes on for half a minute, beside its successor."""
+    """E: an isolated leader keeps its role for half a minute, alongside its successor."""
     world = World("ABC")
     world.run(5)
     (first,) = world.leaders()
@@ -31,7 +31,7 @@ def deaf_leader() -> dict[str, Any]:
 
 
 def rejoining_node() -> dict[str, Any]:
-    """E: one that was cut off raises its term alone, and deposes a healthy leader."""
+    """E: an isolated node raises its term, and deposes a healthy leader when it rejoins."""
     world = World("ABC")
     world.run(5)
     (leader,) = world.leaders()
@@ -48,7 +48,7 @@ def rejoining_node() -> dict[str, Any]:
 
 
 def silent_callback() -> dict[str, Any]:
-    """G: where there is no leader, nobody is ever told what became of a command."""
+    """G: without a leader, a command's callback is never called."""
     world = World("ABC")
     told: list[Any] = []
     world.nodes["A"].add(1, callback=lambda result, error: told.append((result, error)))
@@ -57,7 +57,7 @@ def silent_callback() -> dict[str, Any]:
 
 
 def unsynced_journal() -> dict[str, Any]:
-    """C: nothing of the journal is synced, and a bit that has rotted is not noticed."""
+    """C: the journal is never synced, and a flipped bit goes undetected."""
     synced: list[int] = []
     os.fsync = os.fdatasync = synced.append  # type: ignore[assignment]
     with tempfile.TemporaryDirectory() as directory:
@@ -74,7 +74,7 @@ def unsynced_journal() -> dict[str, Any]:
 
 
 def damaged_dump() -> dict[str, Any]:
-    """D: behind a damaged dump the node goes on with nothing, and leads."""
+    """D: with a corrupt dump, the node starts with an empty state and becomes leader."""
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "dump"
         path.write_bytes(b"this was a dump with a thousand keys")

@@ -15,7 +15,7 @@ from pysyncobj.node import Node
 
 from tests.support.engine.bare_world import PATIENT, World, led_world, world_that_needs_a_dump
 
-# Three commands or so a batch.
+# About three commands per batch.
 _BATCH = {"appendEntriesBatchSizeBytes": 300}
 _PADDING = "x" * 100
 
@@ -54,7 +54,7 @@ def repeated_batch() -> dict[str, Any]:
     told = world.add("A", 6, padding=_PADDING)
     world.turn("A")
     world.turn("A")
-    # This burst goes down with the connection.
+    # This burst is lost with the connection.
     world.settle("")
     told += world.add("A", 6, padding=_PADDING)
     world.turn("A")
@@ -81,7 +81,7 @@ def repeated_batch() -> dict[str, Any]:
 
 
 def snapshot_under_way() -> dict[str, Any]:
-    """N1: the first piece of a snapshot commits a tail that nobody else has."""
+    """N1: the first chunk of a snapshot commits a log tail that no other node has."""
     world = led_world(logCompactionBatchSize=50)
     world.cut_off("A")
     told = world.add("A", 3)
@@ -106,7 +106,7 @@ def snapshot_under_way() -> dict[str, Any]:
 
 
 def killed_behind_the_dump() -> dict[str, Any]:
-    """N2: a node is killed when its dump is in place and its journal not yet compacted."""
+    """N2: a node is killed after writing its dump but before compacting its journal."""
     with tempfile.TemporaryDirectory() as directory:
         files = {"journalFile": f"{directory}/{{}}.journal", "fullDumpFile": f"{directory}/{{}}"}
         world = led_world(**files)
@@ -131,7 +131,7 @@ def killed_behind_the_dump() -> dict[str, Any]:
 
 
 def two_changes_at_once() -> dict[str, Any]:
-    """N3: a leader of three adds two at once and forms a majority with them alone."""
+    """N3: the leader of three adds two members at once and forms a majority with only them."""
     knowing = {"A": "ABC", "B": "ABC", "C": "ABC"}
     world = World("ABCDE", knowing=knowing, **PATIENT, dynamicMembershipChange=True)
     world.elect("A", "ABC")
@@ -149,7 +149,7 @@ def two_changes_at_once() -> dict[str, Any]:
 
 
 def rejected_bursts() -> dict[str, Any]:
-    """N4: a follower with a divergent tail and several batches behind never catches up."""
+    """N4: a follower that has a divergent tail and lags by several batches never catches up."""
     world = led_world(**_BATCH)
     world.cut_off("A")
     world.add("A", 3)
@@ -166,7 +166,7 @@ def rejected_bursts() -> dict[str, Any]:
 
 
 def forgotten_members() -> dict[str, Any]:
-    """K: of five members two start again, and elect one of them with two votes."""
+    """K: two of five members restart, and elect one of themselves with two votes."""
     with tempfile.TemporaryDirectory() as directory:
         knowing = {"A": "ABC", "B": "ABC", "C": "ABC", "D": "ABCD"}
         world = World(
@@ -175,7 +175,7 @@ def forgotten_members() -> dict[str, Any]:
         )  # fmt: skip
         world.elect("C", "ABC")
         world.beat("ABC", times=2)
-        # All within the second after which the library would save a commit index.
+        # All within one second, before the library saves a commit index.
         for name, names in ("D", "ABCD"), ("E", "ABCDE"):
             world.nodes["C"].addNodeToCluster(Node(name))
             world.nodes["C"].doTick()
@@ -201,7 +201,7 @@ def forgotten_members() -> dict[str, Any]:
 
 
 def raising_command() -> dict[str, Any]:
-    """AP: a command that raises stops every node, for ever."""
+    """AP: a command that raises blocks every node permanently."""
     world = led_world()
     world.nodes["A"].add("no number")
     told = world.add("A")
@@ -218,7 +218,7 @@ def raising_command() -> dict[str, Any]:
 
 
 def raising_callback() -> dict[str, Any]:
-    """AP: where a callback raises, the command is applied again."""
+    """AP: if a callback raises, the command is applied again."""
     world = led_world()
     raised: list[Any] = []
 
@@ -236,7 +236,7 @@ def raising_callback() -> dict[str, Any]:
 
 
 def repeated_vote() -> dict[str, Any]:
-    """V: one vote of five, heard twice, makes a leader."""
+    """V: one duplicated vote elects a leader in a cluster of five."""
     world = World("ABCDE", **PATIENT)
     world.campaign("A")
     (request,) = world.take("A", "B")
@@ -249,7 +249,7 @@ def repeated_vote() -> dict[str, Any]:
 
 
 def late_snapshot() -> dict[str, Any]:
-    """SN: a snapshot that comes late takes back what was applied since."""
+    """SN: a delayed snapshot reverts entries that were applied after it."""
     world = world_that_needs_a_dump()
     snapshot: list[bytes] = []
     for _ in range(4):

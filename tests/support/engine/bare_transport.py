@@ -29,18 +29,18 @@ from tests.support.free_ports import free_port
 _HOST = "127.0.0.1"
 _WAIT_S = 60.0
 _POLL_S = 0.001
-# Longer than the period of append entries, so that a tick after it sends.
+# Longer than the append entries period, so that the next tick sends.
 _TURN_S = 0.11
 _SECRET = "told to nobody"
 
 
 class _Network:
-    """Nodes of the library that speak TCP, on ports that were free.
+    """PySyncObj nodes connected by TCP on free ports.
 
     Attributes:
-        clock: What the nodes read.
-        addresses: Of the nodes; the last one dials.
-        nodes: In the same order.
+        clock: The nodes' clock.
+        addresses: Node addresses; the last node initiates the connections.
+        nodes: The nodes, in the same order.
     """
 
     def __init__(self, count: int, **settings: Any) -> None:
@@ -61,11 +61,11 @@ class _Network:
         self.until(self.are_linked)
 
     def until(self, is_so: Callable[[], Any], *, turn_s: float = 0.0) -> None:
-        """Let all nodes tick until something is so.
+        """Tick all nodes until a condition holds.
 
         Args:
-            is_so: Asked between ticks.
-            turn_s: Time that passes for the nodes with every tick.
+            is_so: The condition, checked between ticks.
+            turn_s: Simulated time per tick.
         """
         deadline_s = time.monotonic() + _WAIT_S
         while not is_so():
@@ -83,18 +83,18 @@ class _Network:
         )
 
     def campaign(self, node: Counter) -> None:
-        """Let a node stand for election."""
+        """Make a node start an election."""
         node._SyncObj__raftElectionDeadline = 0
         node.doTick()
 
 
 def _free_addresses(count: int) -> list[str]:
-    """Return addresses with ports that were free, as the library sorts them."""
+    """Return addresses with free ports, in the library's sort order."""
     return sorted(f"{_HOST}:{free_port()}" for _ in range(count))
 
 
 class _Stranger:
-    """Whoever reaches the port, with nothing but the format of the frames."""
+    """An unauthenticated client that knows only the frame format."""
 
     def __init__(self, address: str) -> None:
         self.socket = socket.create_connection((_HOST, int(address.rpartition(":")[2])))
@@ -120,7 +120,7 @@ class _Stranger:
         return self._heard
 
     def entries(self) -> list[tuple[bytes, int, int]]:
-        """Return the log entries that were told: command, index, term."""
+        """Return the log entries received, as (command, index, term)."""
         return [
             tuple(entry)
             for message in self.heard() if isinstance(message, dict)
@@ -141,7 +141,7 @@ def _go_off() -> None:
 
 
 def stranger() -> dict[str, Any]:
-    """S: who reaches the port runs code, writes, reads the log and adds a member."""
+    """S: any client of the port can run code, write, read the log and add a member."""
     network = _Network(1, dynamicMembershipChange=True)
     (node,) = network.nodes
     network.campaign(node)
@@ -168,7 +168,7 @@ def stranger() -> dict[str, Any]:
 
 
 def forged_hello() -> dict[str, Any]:
-    """T: who says the address of a peer takes its place, and its word makes a majority."""
+    """T: a client that claims a peer's address replaces it, and counts towards a majority."""
     network = _Network(2)
     peer, leader = network.nodes
     network.campaign(leader)
@@ -189,7 +189,7 @@ def forged_hello() -> dict[str, Any]:
 
 
 def frame_without_limit() -> dict[str, Any]:
-    """T: a stranger declares 2 GiB, and the node keeps whatever comes of it."""
+    """T: a client declares a 2 GiB frame, and the node buffers everything that it sends."""
     network = _Network(1)
     (node,) = network.nodes
     flood = _Stranger(network.addresses[0])
@@ -209,7 +209,7 @@ def frame_without_limit() -> dict[str, Any]:
 
 @contextlib.contextmanager
 def _no_more_descriptors() -> Iterator[None]:
-    """Let the process open none: its limit becomes the lowest number that is free."""
+    """Prevent new descriptors by setting the limit to the lowest free number."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     free = os.open(os.devnull, os.O_RDONLY)
     os.close(free)
@@ -221,13 +221,13 @@ def _no_more_descriptors() -> Iterator[None]:
 
 
 def failed_accept() -> dict[str, Any]:
-    """T: one accept that fails, for want of a descriptor, ends the listener for good."""
+    """T: one accept that fails for lack of a descriptor closes the listener permanently."""
     network = _Network(1)
     (node,) = network.nodes
     transport = node._SyncObj__transport
     client = socket.socket()
     with _no_more_descriptors():
-        # Returns at once: the kernel accepts on its own account.
+        # Returns at once, because the kernel completes the handshake.
         client.connect((_HOST, int(network.addresses[0].rpartition(":")[2])))
         network.until(lambda: transport._server._TcpServer__fileno is None)
     client.close()
@@ -242,12 +242,12 @@ def failed_accept() -> dict[str, Any]:
 
 
 def idle_link() -> dict[str, Any]:
-    """T: over a link that was idle for its timeout, the first request for votes is lost."""
+    """T: the first vote request is lost on a link that was idle for its timeout."""
     return {"heard_soon": _is_heard_after(0), "heard_when_idle": _is_heard_after(4)}
 
 
 def _is_heard_after(idle_s: float) -> bool:
-    """Let a follower campaign when its link has been idle, until its voice came or was lost."""
+    """Start an election after the link was idle; return whether the vote request arrived."""
     network = _Network(2, raftMinTimeout=0.4, raftMaxTimeout=1.4, connectionTimeout=3.5)
     voter, candidate = network.nodes
     voter._SyncObj__raftElectionDeadline = math.inf

@@ -15,9 +15,9 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 _TICK_S = 0.05
-# Longer than the period of append entries, so that a tick after it sends.
+# Longer than the append entries period, so that the next tick sends.
 _TURN_S = 0.11
-# Elections begin only where a scenario begins them.
+# Only a scenario starts elections.
 PATIENT = {
     "raftMinTimeout": 1e6, "raftMaxTimeout": 2e6, "connectionTimeout": 2e6,
     "leaderFallbackTimeout": 1e6,
@@ -25,7 +25,7 @@ PATIENT = {
 
 
 class Clock:
-    """A time that moves where a scenario moves it."""
+    """A clock that only the scenario advances."""
 
     def __init__(self) -> None:
         self.now_s = 1000.0
@@ -62,7 +62,7 @@ class Counter(SyncObj):
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
-        # Here, because attributes from before are left out of the library's dumps.
+        # Set here, because the library's dumps omit attributes that were set earlier.
         self.total = 0
 
     @replicated
@@ -72,13 +72,13 @@ class Counter(SyncObj):
 
 
 class World:
-    """Nodes of the bare library, links and time.
+    """PySyncObj nodes with their links and clock.
 
     Attributes:
-        messages: What is under way: source, target, and the pickled message.
-        apart: Nodes that nobody can reach.
-        nodes: By name.
-        sending_s: How long it takes to send a message.
+        messages: Messages in flight, as (source, target, pickled message).
+        apart: The isolated nodes.
+        nodes: Nodes by name.
+        sending_s: Time that sending one message takes.
     """
 
     def __init__(
@@ -87,9 +87,9 @@ class World:
         """Start nodes.
 
         Args:
-            names: One letter a node.
-            knowing: The members that a node is started with, where these are not all.
-            settings: Of `SyncObjConf`. `{}` in a string stands for the name of the node.
+            names: One letter per node.
+            knowing: Initial members of the nodes that do not start with all of them.
+            settings: Arguments for `SyncObjConf`. `{}` in a string is replaced by the node's name.
         """
         self.clock = Clock()
         pysyncobj.syncobj.monotonicTime = self.clock
@@ -104,7 +104,7 @@ class World:
         self.meet()
 
     def start(self, name: str, members: str) -> None:
-        """Start a node, perhaps again: on the files that an earlier one of its name left."""
+        """Start a node, or restart it on its existing files."""
         others = [Node(other) for other in members if other != name]
         settings = {
             key: value.format(name) if isinstance(value, str) else value
@@ -127,7 +127,7 @@ class World:
                     links._onNodeConnected(peer)
 
     def cut_off(self, names: str) -> None:
-        """Cut these off, and nobody else."""
+        """Isolate exactly these nodes."""
         self.apart = set(names)
         self.messages = [one for one in self.messages if not self.is_cut(*one[:2])]
         for one, links in self._links.items():
@@ -147,16 +147,16 @@ class World:
                 if target in (of or self.nodes) and not self.is_cut(source, target):
                     self.deliver(source, target, message)
 
-    # ------------------------------------------------------- by single messages
+    # ---------------------------------------------------------- single messages
 
     def turn(self, names: str) -> None:
-        """Let these nodes tick once, at a time at which a leader sends."""
+        """Tick these nodes once, late enough for a leader to send."""
         self.clock.now_s += _TURN_S
         for name in names:
             self.nodes[name].doTick()
 
     def take(self, source: str, target: str) -> list[bytes]:
-        """Take what is under way between two nodes off their link."""
+        """Remove and return the messages in flight between two nodes."""
         taken = [one for one in self.messages if one[:2] == (source, target)]
         self.messages = [one for one in self.messages if one[:2] != (source, target)]
         return [message for _, _, message in taken]
@@ -167,41 +167,41 @@ class World:
             links._onMessageReceived(links.peers[source], pickle.loads(message))
 
     def settle(self, names: str) -> None:
-        """Deliver among these nodes until nothing is under way; lose the rest."""
+        """Deliver messages among these nodes until none are in flight; drop all others."""
         while self.messages:
             source, target, message = self.messages.pop(0)
             if source in names and target in names:
                 self.deliver(source, target, message)
 
     def beat(self, names: str, *, times: int = 3) -> None:
-        """Let these nodes tick and hear each other, and nobody else."""
+        """Tick these nodes and deliver only the messages among them."""
         for _ in range(times):
             self.turn(names)
             self.settle(names)
 
     def campaign(self, name: str) -> None:
-        """Let a node stand for election."""
+        """Make a node start an election."""
         self.nodes[name]._SyncObj__raftElectionDeadline = 0
         self.nodes[name].doTick()
 
     def elect(self, name: str, names: str) -> None:
-        """Make a node the leader of these."""
+        """Elect a node with the votes of the given nodes."""
         self.campaign(name)
         self.settle(names)
         assert self.nodes[name]._isLeader()
 
     def add(self, name: str, count: int = 1, *, padding: str = "") -> list[int]:
-        """Add one, some times.
+        """Submit increments of one.
 
         Returns:
-            The reasons that callbacks were called with, as they come; 0 is success.
+            A list that collects the callbacks' result codes; 0 is success.
         """
         told: list[int] = []
         for _ in range(count):
             self.nodes[name].add(1, padding, callback=lambda _, reason: told.append(reason))
         return told
 
-    # ------------------------------------------------------------------ looking
+    # --------------------------------------------------------------- inspection
 
     def log(self, name: str) -> list[tuple[int, int]]:
         """Return index and term of every entry."""
@@ -218,7 +218,7 @@ class World:
 
 
 def led_world(**settings: Any) -> World:
-    """Start three nodes, of which A leads and none is ever impatient."""
+    """Start three nodes with A as leader and no spontaneous elections."""
     world = World("ABC", **PATIENT, **settings)
     world.elect("A", "ABC")
     world.beat("ABC")
@@ -226,7 +226,7 @@ def led_world(**settings: Any) -> World:
 
 
 def world_that_needs_a_dump(**settings: Any) -> World:
-    """Start a `led_world` in which C missed three commands that A has in its dump alone."""
+    """Start a `led_world` in which C missed three commands that A has only in its dump."""
     world = led_world(**settings)
     world.cut_off("C")
     world.add("A", 3)

@@ -51,7 +51,7 @@ SETTINGS = EngineSettings()
 
 
 class Dice:
-    """A random source that always throws the same number."""
+    """A random generator that always returns the same number."""
 
     def __init__(self, value: float = 1.0) -> None:
         self.value = value
@@ -61,14 +61,14 @@ class Dice:
 
 
 def members(names: str) -> Configuration:
-    """A configuration as the config file gives it: no cluster id, no disks."""
+    """A configuration as in the config file, without cluster id or disk ids."""
     return Configuration(
         "", tuple(Member(id=NodeId(name), client=f"{name}:1", peer=f"{name}:2") for name in names)
     )
 
 
 def named(names: str, *, disks: dict[str, str] | None = None) -> Configuration:
-    """A configuration as the log holds it: every disk is named."""
+    """A configuration as in the log, with every disk id set."""
     disks = disks or {}
     return Configuration(
         CLUSTER_ID,
@@ -106,7 +106,7 @@ def recovered(
     base: tuple[int, int] = (0, 0),
     hint: int = 0,
 ) -> RecoveredLog:
-    """A recovered log of (command, term) pairs behind a base."""
+    """A recovered log of (command, term) pairs after a base."""
     return RecoveredLog(
         hard_state=HardState(Term(term), None if vote is None else NodeId(vote)),
         base_index=Index(base[0]),
@@ -150,7 +150,7 @@ def core(
 
 
 class Node:
-    """One core, what it wrote, and what its messages wait for."""
+    """One core, its disk contents, and its messages that wait for a sync."""
 
     def __init__(
         self,
@@ -172,7 +172,7 @@ class Node:
         self.start(now_ms)
 
     def wipe(self) -> None:
-        """A new, empty directory."""
+        """Replace the disk with an empty one."""
         self.life += 1
         self.disk_id = f"disk-{self.name}" + ("" if self.life == 1 else str(self.life))
         self.writes: list[tuple[int, list[WalRecord], int]] = []
@@ -239,7 +239,7 @@ class Node:
         return [f"{index}@{term}" for _, index, term in self.core.log[1:]]
 
     def applied(self) -> list[bytes]:
-        """Payloads of the commands handed out since the start."""
+        """Payloads of the commands applied since the start."""
         return [bytes(entry.payload) for entry in self.committed if entry.kind == 0]
 
 
@@ -271,7 +271,7 @@ class Cluster:
     # ------------------------------------------------------------------- links
 
     def connect(self, one: str, other: str) -> None:
-        """Bring one link up; both sides say hello as they are now."""
+        """Bring one link up; both sides send a hello with their current state."""
         self.up.add(frozenset((one, other)))
         for here, there in ((one, other), (other, one)):
             self.queues[here, there] = deque()
@@ -284,7 +284,7 @@ class Cluster:
                     self.connect(one, other)
 
     def disconnect(self, one: str, other: str) -> None:
-        """Break one link; what is on it is lost."""
+        """Break one link and drop its messages in flight."""
         if frozenset((one, other)) not in self.up:
             return
         self.up.discard(frozenset((one, other)))
@@ -301,7 +301,7 @@ class Cluster:
                 self.disconnect(name, other)
 
     def restart(self, name: str, *, wipe: bool = False, power_cut: bool = False) -> None:
-        """End one process and start it again; its links are down then."""
+        """Restart one node, leaving its links down."""
         self.isolate(name)
         if wipe:
             self.nodes[name].wipe()
@@ -349,7 +349,7 @@ class Cluster:
         return ready
 
     def sync(self, name: str) -> None:
-        """Make everything written durable; the core hears of it in its next step."""
+        """Make all writes durable; the core is notified in its next step."""
         node = self.nodes[name]
         if node.core.log.last_sequence > node.synced:
             node.synced = node.core.log.last_sequence
@@ -357,7 +357,7 @@ class Cluster:
         self._release(node)
 
     def read(self, name: str) -> None:
-        """Read what was asked for; the core gets it in its next step."""
+        """Perform the requested log reads; the core gets the results in its next step."""
         node = self.nodes[name]
         wanted, node.wanted = node.wanted, []
         for first, last, bytes_max in wanted:
@@ -382,11 +382,11 @@ class Cluster:
         return self.step(name, (), [Proposal(payload, token)])
 
     def pending(self, source: str, target: str) -> list[messages.Message]:
-        """What is on its way, decoded."""
+        """The messages in flight, decoded."""
         return [messages.decode(body) for body in self.queues.get((source, target), ())]
 
     def deliver(self, source: str, target: str, count: int | None = None) -> list[Ready]:
-        """Deliver messages of one direction, each in a step of its own."""
+        """Deliver the messages of one direction, one per step."""
         queue = self.queues.get((source, target), deque())
         readies = []
         for _ in range(len(queue) if count is None else count):
@@ -398,7 +398,7 @@ class Cluster:
         return self.step(target, [PeerMessage(NodeId(source), messages.encode(message))])
 
     def settle(self, hold: set[tuple[str, str]] | None = None, only: str = "") -> None:
-        """Deliver and step until nothing moves, apart from what is held back."""
+        """Deliver and step until the cluster is idle, except for held messages."""
         hold = hold or set()
         for _ in range(10_000):
             moved = False
@@ -428,7 +428,7 @@ class Cluster:
             self.settle(hold, only)
 
     def expire(self, name: str) -> Ready:
-        """Let the election timeout of one node pass, and of no other."""
+        """Expire the election timeout of only this node."""
         self.advance(SETTINGS.election_timeout_min_ms + 1)
         self.nodes[name].engine._SyncObj__raftElectionDeadline = 0.0
         return self.step(name)
@@ -441,7 +441,7 @@ class Cluster:
 
     @classmethod
     def led_by_first(cls, names: str = "ABC", **arguments: Any) -> Cluster:
-        """A founded cluster whose first node leads and whose first entries are committed."""
+        """A bootstrapped cluster whose first node leads and whose first entries are committed."""
         cluster = cls(names, **arguments)
         cluster.connect_all()
         cluster.settle()

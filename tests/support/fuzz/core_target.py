@@ -16,12 +16,12 @@ from raftkv.types import NodeId
 from tests.support.engine.harness import Cluster, named
 from tests.support.fuzz.target import Script, Target, some
 
-# What a turn of the script does, besides delivering a message of B or C.
+# Script actions other than delivering a message from B or C.
 _READ, _PASS_TIME, _SETTLE, _PROPOSE = 251, 252, 253, 254
 
 
 def run_core(data: bytes) -> None:
-    """Any messages to a leader or a follower: taken, reported, or a stop by name."""
+    """Send arbitrary messages to a core; each is accepted, reported, or raises a named error."""
     script = Script(data)
     subject = "A" if script.number() & 1 else "B"
     others = [name for name in "ABC" if name != subject]
@@ -40,7 +40,7 @@ def run_core(data: bytes) -> None:
             elif action == _PROPOSE:
                 cluster.propose(subject, b"command")
             elif action == _READ:
-                # A leader begins a round, a follower asks its leader and has a ticket.
+                # A leader starts a read round; a follower asks its leader and holds a ticket.
                 cluster.step(subject, reads=True, asks=True)
             else:
                 sender = NodeId(others[action & 1])

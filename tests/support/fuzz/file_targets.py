@@ -50,7 +50,7 @@ def _whole_entries() -> tuple[object, ...]:
 
 
 def _sign_segment(data: bytearray) -> None:
-    """Make header and frames of one segment fit each other again."""
+    """Recompute the checksums of a segment's header and frames."""
     tag = b""
     for first, end in frame_ends(data):
         if first == 0:
@@ -62,7 +62,7 @@ def _sign_segment(data: bytearray) -> None:
 
 
 def run_wal(data: bytes) -> None:
-    """Any change of the segments: refused as damage, or a log without gaps that stays."""
+    """Modified segments must be rejected as corrupt, or recover to a stable log without gaps."""
     script = Script(data)
     flags = script.number()
     disk = copy.deepcopy(_whole_wal())
@@ -135,7 +135,7 @@ def _whole_snapshot() -> tuple[str, bytes, str]:
 
 
 def _sign_snapshot(data: bytes) -> bytes:
-    """Make checksums and the digest of the whole file fit."""
+    """Recompute the checksums and the digest of the whole file."""
     buffer = bytearray(signed(data))
     first = len(buffer) - FOOTER_SIZE
     if first > 0 and buffer[first + 4 : first + 5] == bytes((KIND_FOOTER,)):
@@ -146,7 +146,7 @@ def _sign_snapshot(data: bytes) -> bytes:
 
 
 def run_snapshot(data: bytes) -> None:
-    """Any bytes in the place of a snapshot file: refused as damage, or whole pieces."""
+    """An arbitrary snapshot file must be rejected as corrupt, or yield complete chunks."""
     script = Script(data)
     flags, found = script.number(), script.rest()
     if flags & 1:
@@ -164,7 +164,7 @@ def run_snapshot(data: bytes) -> None:
     else:
         assert flags & 1 or found == whole
         assert all(type(piece) is bytes for piece in pieces)
-    # The same bytes from a peer, under the name of the whole content.
+    # Also receive the same bytes from a peer, under the intact snapshot's content id.
     with contextlib.suppress(ProtocolError):
         receiver = SnapshotStore(CrashingDisk()).receiver(content_id, len(found))
         receiver.write(0, found)
@@ -182,7 +182,7 @@ _KEYS = DataKeys([make_key(b"k" * 32)])
 
 
 def run_encrypted_snapshot(data: bytes) -> None:
-    """Any bytes in the place of an encrypted snapshot: refused, or the whole one."""
+    """An arbitrary encrypted snapshot must be rejected, or yield the original contents."""
     script = Script(data)
     flags, found = script.number(), script.rest()
     name, _, _ = _whole_snapshot()
@@ -194,7 +194,7 @@ def run_encrypted_snapshot(data: bytes) -> None:
         reader.close()
     except (ConfigError, DamagedDataError):
         return
-    # No change that keeps the checksums right gets past the tags, but for a plain file.
+    # The authentication tags catch every change with valid checksums, unless the file is plain.
     assert not isinstance(reader._file, EncryptedFile) or pieces == _PIECES
     keys_in_use(disk)
 
@@ -209,7 +209,7 @@ def encrypted_snapshot_seeds() -> list[bytes]:
 
 
 def run_data_keys(data: bytes) -> None:
-    """Any bytes in the place of the file of keys: a problem that tells no key, or keys."""
+    """An arbitrary key file must yield keys, or an error that reveals no key."""
     try:
         keys, _ = parse_keys("data.keys", data.decode("ascii", "replace"))
     except ConfigError as error:
@@ -238,7 +238,7 @@ def _identity_bytes(identity: Identity) -> bytes:
 
 
 def run_identity(data: bytes) -> None:
-    """Any bytes in the place of the identity: refused, or an identity that comes back."""
+    """An arbitrary identity file must be rejected, or survive a round trip."""
     script = Script(data)
     flags, found = script.number(), script.rest()
     disk = CrashingDisk()
@@ -266,7 +266,7 @@ _SEPARATOR = b"\0"
 
 
 def run_config(data: bytes) -> None:
-    """Any text of a file and of flags: settings, or problems that a terminal can show."""
+    """Arbitrary config text and flags must yield settings, or printable errors."""
     file, *flags = data.split(_SEPARATOR)
     try:
         loaded = parse_config(
@@ -311,7 +311,7 @@ def config_seeds() -> list[bytes]:
 
 
 def run_rdb(data: bytes) -> None:
-    """Any file is refused, or gives keys whose parts can be read or are refused."""
+    """An arbitrary RDB file must be rejected, or yield keys that are parsed or rejected."""
     with contextlib.suppress(RaftKvError):
         for _, group in RdbFile(BytesIO(data)).groups():
             for record in group:
@@ -324,7 +324,7 @@ def rdb_seeds() -> list[bytes]:
 
 
 def run_kv_dump(data: bytes) -> None:
-    """Any text is refused with its place, or gives keys and places to go on from."""
+    """An arbitrary dump must be rejected with a position, or yield keys and resume positions."""
     for maker in get_args(Maker):
         places: list[int] = []
         with contextlib.suppress(RaftKvError):

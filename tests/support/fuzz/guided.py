@@ -21,9 +21,9 @@ from pathlib import Path
 from tests.support.repo import ROOT
 
 SKIPPED = 77
-# Set for the process that fuzzes: libFuzzer ends its process, so it gets one of its own.
+# Set in the fuzzing subprocess, which is needed because libFuzzer exits its process.
 _CHILD = "RAFTKV_FUZZ_TARGET"
-# An input that takes longer is reported as found.
+# An input that takes longer is reported as a failure.
 _INPUT_S_MAX = 10
 _MEMORY_MB_MAX = 1024
 
@@ -68,7 +68,7 @@ def _names() -> list[str]:
 
 
 def _fuzz(name: str, options: argparse.Namespace) -> bool:
-    """Fuzz one target in a process of its own; returns whether nothing was found."""
+    """Fuzz one target in a subprocess; return True if no failure was found."""
     output = options.output / name
     output.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as temporary:

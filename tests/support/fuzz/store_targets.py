@@ -16,7 +16,7 @@ from tests.support.fuzz.target import Script, Target, chunks
 from tests.support.kv.redis_payloads import PAYLOADS
 from tests.support.repo import GOLDEN_KV
 
-# A leader puts the limit of a value into the command; no limit, no bounded memory.
+# The leader puts the value size limit into each command; without it, memory use is unbounded.
 _BYTES_MAX = 4096
 
 
@@ -34,7 +34,7 @@ def _image(store: KvStore) -> tuple[bytes, bytes]:
 
 
 def run_batch(data: bytes) -> None:
-    """Any payload is refused, or a batch that comes back and has one effect everywhere."""
+    """An arbitrary payload must be rejected, or round-trip and apply deterministically."""
     try:
         batch = decode_batch(data)
         payload = encode_batch(*batch[:4])
@@ -92,7 +92,7 @@ def batch_seeds() -> list[bytes]:
 
 
 def run_image(data: bytes) -> None:
-    """Any bytes of an image are refused, or a store whose own image loads again."""
+    """Arbitrary snapshot data must be rejected, or yield a store whose own snapshot loads."""
     script = Script(data)
     size, content = script.number(), script.rest()
     loader = SnapshotLoader()
@@ -104,7 +104,7 @@ def run_image(data: bytes) -> None:
         again = SnapshotLoader()
         again.feed(written)
         assert _image(again.finish()) == (written, image_hash)
-        # The log goes on behind it.
+        # The log must be able to continue after the snapshot.
         store.apply(store.applied_index + 1, encode_batch(0, 0, 0, [(Opcode.SET, b"k", b"v")]))
 
 
@@ -117,7 +117,7 @@ def image_seeds() -> list[bytes]:
 
 
 def run_dump(data: bytes) -> None:
-    """Anything behind a right checksum is refused, or a value that DUMP returns as it is read."""
+    """A payload with a valid checksum must be rejected, or survive a round trip through DUMP."""
     store = KvStore()
     try:
         command = dump_restore.parse_restore(

@@ -19,11 +19,11 @@ _LENGTH = struct.Struct("<I")
 
 @dataclass(frozen=True)
 class Target:
-    """One reader under test.
+    """One parser under test.
 
     Attributes:
-        run: Raises if, and only if, a promise is broken.
-        seeds: Makes valid inputs to start from.
+        run: Raises if and only if a guarantee is violated.
+        seeds: Builds the valid inputs to start from.
     """
 
     run: Callable[[bytes], None]
@@ -31,7 +31,7 @@ class Target:
 
 
 class Script:
-    """Reads choices off the input; behind its end every choice is 0 or empty."""
+    """Reads choices from the input; past its end, every choice is 0 or empty."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -44,7 +44,7 @@ class Script:
         return int.from_bytes(self._take(size), "little")
 
     def some(self) -> bytes:
-        """Bytes behind their length of two bytes."""
+        """Read a byte string with a two-byte length prefix."""
         return self._take(self.number(2))
 
     def rest(self) -> bytes:
@@ -61,7 +61,7 @@ def some(data: bytes) -> bytes:
 
 
 def chunks(data: bytes, size: int) -> Iterator[bytes]:
-    """Cut into pieces of `size` bytes; 0 for one piece."""
+    """Split into chunks of `size` bytes; 0 means one chunk."""
     if size == 0:
         if data:
             yield data
@@ -71,7 +71,7 @@ def chunks(data: bytes, size: int) -> Iterator[bytes]:
 
 
 def frame_ends(data: bytes | bytearray) -> Iterator[tuple[int, int]]:
-    """Yield first byte and end of everything that claims to be a frame and fits."""
+    """Yield the start and end of every apparent frame that fits in the data."""
     position = data.find(MAGIC)
     while position >= 0 and position + HEADER_SIZE <= len(data):
         (length,) = _LENGTH.unpack_from(data, position + 8)
@@ -84,13 +84,13 @@ def frame_ends(data: bytes | bytearray) -> Iterator[tuple[int, int]]:
 
 
 def sign(data: bytearray, first: int, end: int) -> None:
-    """Give one frame a checksum that fits, so that what is inside gets read."""
+    """Give one frame a valid checksum, so that its contents get parsed."""
     crc = zlib.crc32(data[first + HEADER_SIZE : end], zlib.crc32(data[first : first + 12]))
     _LENGTH.pack_into(data, first + 12, crc)
 
 
 def signed(data: bytes) -> bytes:
-    """Give every frame a checksum that fits."""
+    """Give every frame a valid checksum."""
     buffer = bytearray(data)
     for first, end in frame_ends(buffer):
         sign(buffer, first, end)

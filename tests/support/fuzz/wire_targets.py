@@ -39,7 +39,7 @@ from tests.support.server.harness import Cluster, encode
 
 REQUEST_BYTES_MAX = 1000
 ARGUMENTS_MAX = 100
-# Where hiredis sees them, other types of strings and arrays are taken for words.
+# hiredis also accepts these string and array types as arguments.
 _LENIENT = set(b"+=(~>|")
 
 
@@ -55,7 +55,7 @@ def _parse(data: bytes, size: int) -> tuple[list[list[bytes]], str | None]:
 
 
 def run_requests(data: bytes) -> None:
-    """Any bytes of a client, whole and in pieces: the same requests, within the limits."""
+    """Arbitrary client bytes must parse alike whole and in chunks, and respect the limits."""
     size, text = (data[0], data[1:]) if data else (0, b"")
     requests, error = _parse(text, size)
     for request in requests:
@@ -67,7 +67,7 @@ def run_requests(data: bytes) -> None:
     if not _LENIENT & set(text):
         assert _parse(text, 1) == (requests, error)
         assert _parse(text, 0) == (requests, error)
-    # What was accepted is accepted again, in the form that clients send.
+    # Accepted requests must be accepted again when encoded as a client would.
     written = [one for one in requests if len(one) <= ARGUMENTS_MAX]
     written = [one for one in written if sum(map(len, one)) <= REQUEST_BYTES_MAX]
     assert _parse(b"".join(encode(*one) for one in written), size) == (written, None)
@@ -93,7 +93,7 @@ BODY_BYTES_MAX = 4096
 
 
 def run_frames(data: bytes) -> None:
-    """Any stream of a peer: only whole, verified frames come out, and little is kept."""
+    """An arbitrary peer stream must yield only whole, verified frames, with bounded buffering."""
     script = Script(data)
     size, flags = script.number(), script.number()
     stream = script.rest()
@@ -122,7 +122,7 @@ def frame_seeds() -> list[bytes]:
 
 
 def run_raft_message(data: bytes) -> None:
-    """Any body of a Raft frame is refused, or a message that comes back."""
+    """An arbitrary Raft message must be rejected, or survive a round trip."""
     with contextlib.suppress(ProtocolError):
         message = messages.decode(data)
         assert messages.decode(messages.encode(message)) == message
@@ -149,7 +149,7 @@ def raft_message_seeds() -> list[bytes]:
 
 
 def run_snapshot_message(data: bytes) -> None:
-    """Any body of a snapshot frame is refused, or a message that comes back."""
+    """An arbitrary snapshot message must be rejected, or survive a round trip."""
     with contextlib.suppress(ProtocolError):
         message = transfer.decode(data)
         assert message.term >= 0
@@ -165,7 +165,7 @@ def snapshot_message_seeds() -> list[bytes]:
 
 
 def run_state_report(data: bytes) -> None:
-    """Any body of a state report is refused, or a report that comes back."""
+    """An arbitrary state report must be rejected, or survive a round trip."""
     with contextlib.suppress(ProtocolError):
         report = corruption_check.decode(data)
         assert len(report.state_hash) == (16 if report.index else 0)
@@ -188,8 +188,8 @@ _SECRET = b"0123456789abcdef0123456789abcdef"
 _HELLO = LocalHello(
     cluster_id="c" * 32, disk_id="d" * 32, term=7, last_index=9, founding=False, admitted=True
 )
-_PROVEN = 255  # in place of a kind: a hello with a proof that fits
-_CHALLENGED = 254  # a challenge of the other side, as it should be
+_PROVEN = 255  # pseudo frame kind: a hello with a valid proof
+_CHALLENGED = 254  # pseudo frame kind: a valid challenge from the other side
 _NONCE = bytes(32)
 
 
@@ -210,7 +210,7 @@ def _challenge() -> bytes:
 
 
 def run_handshake(data: bytes) -> None:
-    """Any frames before a link is up: nobody gets in without a proof, and no exception."""
+    """Arbitrary handshake frames must never raise, or authenticate without a valid proof."""
     script = Script(data)
     target = NodeId("n1") if script.number() & 1 else None
     subject = Handshake(_local("n2"), _NONCE, target=target)
@@ -265,7 +265,7 @@ _N1, _N2 = NodeId("n1"), NodeId("n2")
 
 
 def run_forwards(data: bytes) -> None:
-    """Any forward and any reply to one: dropped by name, or answered in whole frames."""
+    """An arbitrary forward or reply must be dropped with a reason, or get whole frames back."""
     script = Script(data)
     cluster = Cluster(on_follower="proxy")
     client = cluster["n2"].client()
@@ -282,7 +282,7 @@ def run_forwards(data: bytes) -> None:
         assert (node, kind) == (_N2, PEER_FORWARD_REPLY)
         assert body[0] == 1
         assert len(body) >= _REPLY.size
-    # Whatever came, the client's request is still answered once or pending.
+    # For any input, the client's request has one reply or is still pending.
     forwarder: Any = cluster["n2"].listener.service.forwarder
     assert all(size >= 0 for size in forwarder.pending_bytes.values())
     assert (sum(forwarder.pending_bytes.values()) > 0) == bool(forwarder._forwards)
@@ -307,7 +307,7 @@ _MESSAGE = struct.Struct("<BxxxII")
 
 
 def run_published(data: bytes) -> None:
-    """Any frame of published messages: dropped whole and reported, or heard in whole messages."""
+    """An arbitrary pub/sub frame must be dropped and reported, or deliver whole messages."""
     node = Cluster()["n1"]
     client = node.client()
     client.send(encode("PSUBSCRIBE", "*") + encode("SSUBSCRIBE", "s"))
@@ -334,7 +334,7 @@ def published_seeds() -> list[bytes]:
 
 
 def run_watch_replies(data: bytes) -> None:
-    """Whatever a node says to a watch: changes in order, or the node is left; nothing else."""
+    """Arbitrary replies to a watch must yield changes in order, or make it leave the node."""
     script = Script(data)
     core: WatchState[bytes] = WatchState(
         Route(("a:1", "b:2")), key=None, prefix=b"", from_revision=None, prev=False,
@@ -373,7 +373,7 @@ def watch_reply_seeds() -> list[bytes]:
 
 
 def run_observations(data: bytes) -> None:
-    """Any frames of a peer about the live page: reported or answered, and little is kept."""
+    """Arbitrary live page frames must be reported or answered, with bounded memory."""
     network = Network("n1", "n2")
     exchange = network.nodes["n1"].exchange
     exchange.ask([NodeId("n2")], [])

@@ -25,7 +25,7 @@ ADD: dict[str, Adder] = {
 REMOVE: dict[str, Adder] = {
     "hash": lambda key, names: (int(Opcode.HDEL), key, *names),
     "set": lambda key, names: (int(Opcode.SREM), key, *names),
-    # By number: the tests remove from front to back.
+    # By number, because the tests remove elements from front to back.
     "zset": lambda key, names: (int(Opcode.ZREM), key, *names),
     "list": lambda key, names: (int(Opcode.LTRIM), key, len(names), -1),
 }

@@ -30,7 +30,7 @@ def apply(store: KvStore, commands: Sequence[Command], *, at_ms: int = 0) -> lis
 
 
 def scripting(limits: Limits | None = None) -> Scripting:
-    """Return what runs scripts, without a limit of time."""
+    """Return a script runner without a time limit."""
     return Scripting(limits or Limits(), ScriptClock(lambda: 0, 1))
 
 
@@ -41,7 +41,7 @@ def rehearsed(
     commands: Sequence[Command],
     level: int = cluster_version.NEWEST,
 ) -> tuple[list[Command], dict[int, Any]]:
-    """Return commands as the leader would log them, and the results of scripts by their places."""
+    """Dry-run scripts; return the commands as logged, and the scripts' results by position."""
     rehearsal = store.start_dry_run(scripts, stamp, level)
     try:
         done = [rehearsal.perform(command) for command in commands]
@@ -54,14 +54,14 @@ def rehearsed(
 def apply_scripts(
     store: KvStore, scripts: Scripting, stamp: tuple[int, int, int], commands: Sequence[Command]
 ) -> list[Any]:
-    """Run scripts, apply the entry that comes of them, and return the results of all commands."""
+    """Run scripts, apply the resulting entry, and return the results of all commands."""
     logged, answers = rehearsed(store, scripts, stamp, commands)
     results = store.apply(store.applied_index + 1, encode_batch(*stamp, logged))
     return [answers.get(place, result) for place, result in enumerate(results)]
 
 
 def reload(store: KvStore) -> KvStore:
-    """Return the store that an image of this one gives."""
+    """Return a copy of the store, made by writing and loading a snapshot."""
     loader = SnapshotLoader()
     for piece in store.start_snapshot().slices():
         loader.feed(piece)
@@ -69,7 +69,7 @@ def reload(store: KvStore) -> KvStore:
 
 
 def check_invariants(store: KvStore) -> None:
-    """Check what must hold of the index between any two batches."""
+    """Check the keyspace invariants that hold between batches."""
     keyspace: Keyspace = store._keyspace
     with_deadline: list[tuple[int, ...]] = []
     with_fields: list[tuple[int, ...]] = []
@@ -116,7 +116,7 @@ def _check_databases(keyspace: Keyspace) -> None:
 
 
 def _check_times(value: ExpiringHash, deadline_ms: int) -> None:
-    """Check that the parts of a hash with mortal fields agree, and the deadline of its entry."""
+    """Check that a hash's expiring fields are consistent with each other and with its entry."""
     assert value.now_ms == 0
     times = dict(persistent_map.items(value.times))
     ordered = [one for leaf in persistent_list.leaves(value.order) for one in leaf]
@@ -130,7 +130,7 @@ def _check_times(value: ExpiringHash, deadline_ms: int) -> None:
 
 
 def _check_history(keyspace: Keyspace) -> None:
-    """Check counts, and that each entry before and after is that of the neighbours."""
+    """Check the counts, and that each change's old and new entries match its neighbours."""
     history = keyspace.history
     changes = [change for chunk in history.freeze() for change in chunk]
     for chunk, is_plain in zip(history._chunks, history._chunk_is_plain, strict=True):

@@ -25,7 +25,7 @@ class Leader:
         self.now_ms = 1000
 
     def take(self, *commands: tuple[Any, ...], level: int = cluster_version.NEWEST) -> list[Any]:
-        """Carry commands out as one entry on both nodes; return the results."""
+        """Execute commands as one entry on both nodes; return the results."""
         index = self.store.applied_index + 1
         stamp = (self.now_ms, self.now_ms, index)
         before = snapshot_bytes(self.store)
@@ -45,7 +45,7 @@ class Leader:
         return self.take(command("EVAL", script, keys, *words))[0]
 
     def get(self, key: str) -> Any:
-        """Read a string of the follower."""
+        """Read a string from the follower."""
         return self.follower.execute(command("GET", key))
 
 

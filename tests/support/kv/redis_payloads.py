@@ -69,7 +69,7 @@ a stream of Redis 7.2:
 
 
 def _read(text: str) -> dict[str, bytes]:
-    """Return the bytes by their names, which stand at the beginning of a line."""
+    """Parse the payloads; each begins with its name at the start of a line."""
     found: dict[str, bytes] = {}
     name = ""
     for line in text.strip().splitlines():

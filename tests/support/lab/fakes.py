@@ -11,7 +11,7 @@ from raftkv.lab.nodes import Node
 
 
 class FakeProcess:
-    """Ends at SIGKILL, and remembers what it was sent."""
+    """Records the signals that it receives, and exits on SIGKILL."""
 
     pid = 1
 

@@ -24,7 +24,7 @@ class Lab:
     def __init__(self, directory: Path, *arguments: str, limit_s: float = LIMIT_S) -> None:
         environment = {
             **os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(directory),
-            # Neither an address nor a setting of a real cluster may matter.
+            # The lab must ignore the addresses and settings of a real cluster.
             "RAFTKV_NODES": "127.0.0.1:1", "RAFTKV_NODE_DATA_DIR": str(directory / "precious"),
         }  # fmt: skip
         self.directory = directory
@@ -48,7 +48,7 @@ class Lab:
         return found
 
     def end(self) -> tuple[int, list[dict[str, Any]]]:
-        """Wait for the end; return the exit code and the events that were left."""
+        """Wait for the lab to exit; return the exit code and the remaining events."""
         left = list(self.events())
         return self.process.wait(), left
 

@@ -15,7 +15,7 @@ TAIL = LogTail(119, 119, (TailEntry(4, 0, 30), TailEntry(4, 0, 40)))
 
 
 class Network:
-    """Frames on their way; `deliver` brings them, answers included."""
+    """Frames in flight; `deliver` delivers them and their replies."""
 
     def __init__(self, *names: str) -> None:
         self.now_s = 100.0

@@ -11,7 +11,7 @@ from raftkv.types import NodeId
 
 
 class TestSlot:
-    """Keeps its answer, and refuses a second one."""
+    """Stores its result, and rejects a second one."""
 
     __test__ = False
 
@@ -80,7 +80,7 @@ class FakeObserver:
 
 
 class StepWorker:
-    """Runs a job when told to."""
+    """Runs a job only when the test asks for it."""
 
     def __init__(self) -> None:
         self.jobs: deque[tuple[Callable[[], Any], Callable[[Any], None]]] = deque()

@@ -24,7 +24,7 @@ from tests.support.observe.exchanges import Network
 from tests.support.observe.statuses import LEADER
 from tests.support.server.harness import Node, encode
 
-# How a browser on this machine looks when a proxy hands on the request of another one.
+# The header that a local proxy adds when it forwards a remote browser's request.
 ELSEWHERE = {"X-Forwarded-For": "10.0.0.9"}
 
 
@@ -55,7 +55,7 @@ class AdminPort:
         self.session: aiohttp.ClientSession
 
     async def answer_soon(self) -> None:
-        """Be the replica, the links and the timers of the node."""
+        """Simulate the node's replica, links and timers."""
         while True:
             self.links.deliver(after_s=0.001)
             self.node.replica.turn()
@@ -71,7 +71,7 @@ class AdminPort:
         )
 
     async def see_status(self, *login: str, **headers: str) -> str:
-        """Return the status of the answer, and why it is no other."""
+        """Return the response's HTTP status, followed by the error or the node id."""
         if login:
             packed = base64.b64encode(":".join(login).encode()).decode()
             headers["Authorization"] = f"Basic {packed}"
@@ -82,7 +82,7 @@ class AdminPort:
             return f"{reply.status} {document.get('error', document.get('node_id'))}"
 
     async def see_live(self, *login: str, **headers: str) -> str:
-        """Return what a page is told at last."""
+        """Open the live feed; return the node id, or why access was denied."""
         try:
             async with self.connect("/api/live", **headers) as socket:
                 told = await hear(socket)
@@ -94,7 +94,7 @@ class AdminPort:
             return str(error.status)
 
     async def act(self, *login: str, **headers: str) -> str:
-        """Return what a page gets that wants to see the status as a client."""
+        """Send RAFT STATUS through the page's client socket; return "seen" or the error."""
         requests = [[b"AUTH", *(word.encode() for word in login)]] if login else []
         reader = hiredis.Reader(replyError=str)
         try:
@@ -120,7 +120,7 @@ async def hear(socket: aiohttp.ClientWebSocketResponse) -> dict[str, Any]:
 
 
 def run(node: Node, scenario: Callable[[AdminPort], Awaitable[None]]) -> None:
-    """Let a scenario ask the admin port of a node."""
+    """Run a scenario against the admin port of a node."""
 
     async def main() -> None:
         flush_queue, loop = node.service.flush_queue, asyncio.get_running_loop()

@@ -9,7 +9,7 @@ TABLE = standard_commands()
 
 ALL = {spec.name: spec for spec in TABLE.all()}
 
-# What Redis has since 7.2, and this machine's redis-server may not know.
+# Added in Redis 7.2, so the installed redis-server may lack them.
 SINCE_7_2 = {"client|no-touch", "client|setinfo", "cluster|myshardid", "waitaof"}
 
 REQUESTS = {
@@ -87,7 +87,7 @@ REQUESTS = {
 
 
 def request_for(spec: CommandSpec) -> list[list[bytes]]:
-    """Well-formed requests of a command; numbers where numbers may be wanted."""
+    """Return well-formed requests for a command, using numbers where they may be required."""
     name = spec.name.upper()
     if name in REQUESTS:
         return [line.encode().split() for line in REQUESTS[name]]

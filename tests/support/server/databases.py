@@ -12,7 +12,7 @@ P1, P3 = prefix_of(1), prefix_of(3)
 
 
 def request(line):
-    """Split a line; <1> and <3> are the prefixes of these databases, and <M> is their start."""
+    """Split a line; <1> and <3> are those databases' prefixes, and <M> is their common start."""
     words = [word.encode() for word in shlex.split(line)]
     return [w.replace(b"<1>", P1).replace(b"<3>", P3).replace(b"<M>", MARK) for w in words]
 
@@ -27,7 +27,7 @@ class Session:
             self.all(*lines)
 
     def all(self, *lines):
-        """Send requests together; return all that comes back."""
+        """Send requests as a pipeline and return all replies."""
         self.client.send(b"".join(encode(*request(line)) for line in lines))
         for _ in range(len(lines) + 1):
             self.client.node.replica.answer_indexed()

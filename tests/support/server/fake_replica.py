@@ -62,7 +62,7 @@ PEER_SECRET = b"s" * 32
 
 
 class FakeClock:
-    """Time that tests move."""
+    """A clock that tests advance."""
 
     def __init__(self) -> None:
         self.ms = 1_000_000
@@ -76,7 +76,7 @@ class FakeClock:
 
 @dataclass
 class FakeObserver:
-    """Remembers events."""
+    """Records events."""
 
     events: list[tuple[str, dict[str, object]]] = field(default_factory=list)
 
@@ -85,7 +85,7 @@ class FakeObserver:
 
 
 class FakeNetwork:
-    """Hands frames to the other nodes' listeners, at once or when told."""
+    """Delivers frames to the other nodes' listeners, immediately or on demand."""
 
     def __init__(self, node: NodeId, nodes: dict[NodeId, Callable[..., None]]) -> None:
         self._node = node
@@ -114,11 +114,11 @@ class FakeNetwork:
 
 
 class SharedStore:
-    """One store for all fake nodes of a cluster: replication without any."""
+    """One store that all fake nodes share, in place of replication."""
 
     def __init__(self, clock: FakeClock | None = None) -> None:
         self.store = KvStore()
-        # All members know everything.
+        # All members support the newest cluster version.
         self.store._keyspace.cluster_version = cluster_version.NEWEST
         self.clock = clock or FakeClock()
         self.awaited: list[Container[bytes]] = []
@@ -129,7 +129,7 @@ class SharedStore:
         self.replicas: list[FakeReplica] = []
 
     def __contains__(self, key: object) -> bool:
-        """Whether the front-end of any node waits for a key."""
+        """Whether a client of any node is blocked on a key."""
         return any(key in keys for keys in self.awaited)
 
     def apply(self, commands: list[Command]) -> list[object]:
@@ -185,7 +185,7 @@ class FakeReplica:
         self.stale_ms: int | None = 0
         self.password_warning = ""
 
-    # ---------------------------------------------------------- what a server calls
+    # --------------------------------------------------------- called by the server
 
     @property
     def dataset_is_full(self) -> bool:
@@ -214,13 +214,13 @@ class FakeReplica:
         return self.shared.store.execute(command)
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
-        """Tell each step that the slots of an asker take, with a detail; None ends it."""
+        """Report each step of a client's completions, with a detail; None stops tracing."""
         self.followed[asker] = tell
         if tell is None:
             del self.followed[asker]
 
     def expect_large(self) -> None:
-        """Nothing to look for: every command is one entry."""
+        """Do nothing: here every command is a single entry."""
 
     def read_leased(self, commands: Sequence[Command], slot: Completion) -> None:
         if not self.leased:
@@ -325,10 +325,10 @@ class FakeReplica:
             ),
         )
 
-    # ---------------------------------------------------------- what tests call
+    # ---------------------------------------------------------- called by tests
 
     def lead(self, leader: str | None) -> None:
-        """Make a node of the configuration the leader, or nobody."""
+        """Set the leader to a member of the configuration, or to None."""
         self.term += 1
         self.has_leader = leader is not None
         if leader is not None:
@@ -348,7 +348,7 @@ class FakeReplica:
             asyncio.get_running_loop().call_soon(self.turn)
 
     def turn(self) -> None:
-        """Answer everything that was asked, then report the end of the turn."""
+        """Complete all pending requests, then report the end of the turn."""
         self._scheduled = False
         self.answer_proposed()
         self.answer_reading()
@@ -382,7 +382,7 @@ class FakeReplica:
             slot.resolve([self.shared.store.execute(command) for command in run])
 
     def answer_indexed(self) -> None:
-        """The leader has said how far the log is, and this node's store is as far."""
+        """Act as if the leader had sent its read index and this node had applied up to it."""
         indexed, self.indexed = self.indexed, []
         for run, slot in indexed:
             slot.resolve([self.shared.store.execute(command) for command in run])
@@ -390,7 +390,7 @@ class FakeReplica:
             self.end_turn()
 
     def fail_all(self, failure: Failure) -> None:
-        """Fail everything that was asked and end the turn."""
+        """Fail all pending requests and end the turn."""
         proposed, self.proposed = self.proposed, []
         reading, self.reading = self.reading, []
         sliced, self.sliced = self.sliced, []

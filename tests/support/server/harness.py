@@ -41,12 +41,12 @@ def encode(*words: bytes | str) -> bytes:
 
 
 def pipeline(*lines: str) -> bytes:
-    """Several requests, each a line of words."""
+    """Encode several requests, each given as one line."""
     return b"".join(encode(*line.split()) for line in lines)
 
 
 class FakeTransport:
-    """Remembers what was written and how the flow was controlled."""
+    """Records writes and flow control calls."""
 
     def __init__(self, address: str = "127.0.0.1") -> None:
         self.address = address
@@ -59,11 +59,11 @@ class FakeTransport:
         self._paused: ClientConnection | None = None
 
     def narrow(self, connection: ClientConnection) -> None:
-        """From now on bytes stay here until they are taken, and the connection is told."""
+        """Buffer all further writes until they are taken, and apply backpressure."""
         self._paused = connection
 
     def take_all(self) -> None:
-        """The client has read what was written."""
+        """Simulate the client reading all buffered bytes."""
         assert self._paused is not None
         was_full, self.buffered = self.buffered > self.high, 0
         if was_full:
@@ -111,7 +111,7 @@ class FakeTransport:
 
 
 class Client:
-    """One connection and what came back on it."""
+    """One connection and its replies."""
 
     def __init__(self, node: Node, address: str = "127.0.0.1") -> None:
         self.node = node
@@ -121,7 +121,7 @@ class Client:
         self._reader = hiredis.Reader(replyError=str)
 
     def send(self, data: bytes | str) -> None:
-        """Bytes as one chunk, or one line of words as one request."""
+        """Send bytes as one chunk, or a line of text as one request."""
         raw = encode(*data.split()) if isinstance(data, str) else data
         self.connection.data_received(raw)
 
@@ -142,7 +142,7 @@ class Client:
         return reply
 
     def lose(self) -> None:
-        """The socket is gone."""
+        """Simulate a lost connection."""
         self.transport.closed = True
         self.connection.connection_lost(None)
 

@@ -8,7 +8,7 @@ from tests.support.server.harness import Client, Node, pipeline
 
 
 def audit_lines(node: Node) -> list[tuple[Any, ...]]:
-    """What was noted since the last call."""
+    """Return the audit lines logged since the last call."""
     found = [fields for name, fields in node.observer.events if name == "audit"]
     node.observer.events.clear()
     return [(one["user"], one["action"], one["result"]) for one in found]
@@ -44,7 +44,7 @@ def ask(node: Node, *lines: str) -> list[Any]:
 
 
 def ask_slowly(client: Client, data: bytes | str, taken_ms: int) -> Any:
-    """Send requests that are answered after some time."""
+    """Send requests whose replies are delayed."""
     client.send(data)
     client.node.clock.ms += taken_ms
     client.node.replica.turn()

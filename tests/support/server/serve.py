@@ -38,7 +38,7 @@ class LoopClock(FakeClock):
 
 
 class PlainReplica(FakeReplica):
-    """SET and GET on a dict, everything else refused: the ceiling."""
+    """Supports only SET and GET on a dict; gives an upper bound for throughput."""
 
     values: dict[bytes, bytes]
 

@@ -15,9 +15,9 @@ WAIT_S = 60.0
 
 @contextmanager
 def serving() -> Iterator[str]:
-    """Serve one store without consensus; gives the address.
+    """Serve one store without consensus; yield its address.
 
-    Time moves in it only with what goes through the log.
+    Its time advances only with commands that go through the log.
     """
     port = free_port()
     program = [sys.executable, "-m", "tests.support.server.serve", str(port)]

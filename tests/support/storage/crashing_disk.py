@@ -24,7 +24,7 @@ Change = tuple[str, str, "Content | None"]
 
 
 class Content:
-    """Bytes of one file and the writes that no sync has covered."""
+    """A file's contents and its unsynced writes."""
 
     def __init__(self, data: bytes = b"") -> None:
         self.durable = bytearray(data)
@@ -48,7 +48,7 @@ def patch(target: bytearray, position: int, data: bytes) -> None:
 
 
 def apply_change(names: dict[str, Content], change: Change) -> None:
-    """Apply one change of names; what it needs may have been lost."""
+    """Apply one directory change, whose source file may have been lost."""
     target, source, created = change
     content = created if created is not None else names.pop(source, None)
     if target and content is not None:
@@ -100,7 +100,7 @@ class CrashingFile:
         if self._disk.fails_sync:
             raise DiskFailedError("the test disk fails its syncs")
         if self._disk.is_full_at_syncs and self.content.unsynced:
-            # What the system does then: the pages are dropped, and the next sync succeeds.
+            # Like the kernel: drop the dirty pages, so that the next sync succeeds.
             self.content.unsynced.clear()
             self.content.seen = bytearray(self.content.durable)
             raise NoSpaceAtSyncError("the test disk has no space for what it took")
@@ -111,7 +111,7 @@ class CrashingFile:
 
 
 class PowerCutError(BaseException):
-    """The process ends here; not an `Exception`, so that nothing handles it."""
+    """A simulated power cut; not an `Exception`, so that no handler catches it."""
 
 
 class CrashingDisk:
@@ -129,7 +129,7 @@ class CrashingDisk:
         self.changes: list[Change] = []
 
     def step(self) -> None:
-        """Count one change of the disk; the power is cut before number `steps_max`."""
+        """Count one disk operation; cut the power before operation number `steps_max`."""
         if self.steps == self.steps_max:
             raise PowerCutError
         self.steps += 1
@@ -170,7 +170,7 @@ class CrashingDisk:
         self.change(("", name, None))
 
     def change(self, change: Change) -> None:
-        """Change the names that a process sees, and remember it until they are synced."""
+        """Change the visible directory entries, and track the change until it is synced."""
         self.changes.append(change)
         apply_change(self.seen, change)
 
@@ -193,9 +193,9 @@ class CrashingDisk:
     # ------------------------------------------------------------ crashing
 
     def kill(self) -> CrashingDisk:
-        """Return what the next process finds when only this process died.
+        """Return the disk as the next process finds it after this process is killed.
 
-        That is everything, but a later power cut still loses what was not synced.
+        Nothing is lost yet, but a later power cut still loses the unsynced data.
         """
         disk = copy.deepcopy(self)
         disk.steps, disk.steps_max = 0, -1
@@ -204,12 +204,11 @@ class CrashingDisk:
     def crash(
         self, choose: Chooser | None = None, *, choose_names: NameChooser | None = None
     ) -> CrashingDisk:
-        """Return what the next process finds after a power cut.
+        """Return the disk as the next process finds it after a power cut.
 
         Args:
-            choose: How much of each unsynced write reached the disk; nothing
-                without it.
-            choose_names: Which unsynced changes of directories did; all without it.
+            choose: Chooses how much of each unsynced write survives; by default, nothing.
+            choose_names: Chooses which unsynced directory changes survive; by default, all.
         """
 
         def bytes_of(name: str, content: Content) -> bytes:
@@ -236,7 +235,7 @@ class CrashingDisk:
 
 
 class EventList:
-    """An observer that keeps what it hears; implements `seams.Observer`."""
+    """Records events; implements `seams.Observer`."""
 
     def __init__(self) -> None:
         self.events: list[tuple[str, dict[str, object]]] = []

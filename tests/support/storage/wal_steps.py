@@ -27,7 +27,7 @@ def recover(
 
 
 def entry(index: int, size: int = 100, term: int = 1) -> EntryRecord:
-    """An entry whose bytes tell its index and term."""
+    """An entry whose payload encodes its index and term."""
     command = (b"%d/%d " % (index, term) * size)[:size]
     return EntryRecord(Index(index), Term(term), command)
 
@@ -37,7 +37,7 @@ def hard_state(term: int, vote: str | None = None) -> HardStateRecord:
 
 
 def append(wal: Wal, *records: WalRecord, reserve: bool = False) -> int:
-    """Append under the next sequence number; returns the position behind the frame."""
+    """Append with the next sequence number; return the position after the frame."""
     sequence = WriteSequence(wal.last_sequence + 1)
     wal.append(sequence, records, Index(0), reserve=reserve)
     return wal._segments[-1].end
@@ -75,7 +75,7 @@ def segments(disk: CrashingDisk) -> list[str]:
 
 
 def three_segments() -> tuple[CrashingDisk, int]:
-    """A disk with three segments, synced and marked; and the position of the last mark."""
+    """Return a synced disk with three segments, and the position of its last sync mark."""
     disk = CrashingDisk()
     wal, _ = recover(disk)
     append(wal, hard_state(1, "n1"))

@@ -32,7 +32,7 @@ class Case(NamedTuple):
 
     Attributes:
         keys: Every key that it names, with its entry in `FIXTURES`, or None if it is missing.
-        odd: The word that was put in; None for an example as it is.
+        odd: The substituted argument; None for an unchanged example.
     """
 
     row: Row
@@ -57,7 +57,7 @@ def all_cases() -> list[Case]:
 
 
 def cases_of(row: Row, *, varied: bool = True) -> list[Case]:
-    """Return the examples of a command, and unless told otherwise their variations, each once."""
+    """Return a command's examples and, by default, their variations, without duplicates."""
     cases = {}
     for example in examples(row):
         for case in islice(_variations(row, example), None if varied else 1):
@@ -97,7 +97,7 @@ def _is_key(word: Word) -> bool:
 
 
 def _replacements(word: Word, own: str, example: list[Word]) -> Iterator[tuple[bytes, str | None]]:
-    """Yield what to put in the place of a word; for a key also what it holds."""
+    """Yield replacements for an argument; for a key, also the value that it holds."""
     yield word.text.swapcase(), None
     if word.role == "token":
         yield from ((odd, None) for odd in (NOT_UTF8, b""))

@@ -13,17 +13,17 @@ from tests.support.sweep.cases import Case
 from tests.support.sweep.client import Outcome
 from tests.support.sweep.contexts import Context
 
-# A defect, or an outage; the cluster of the sweep has no faults.
+# These errors mean a bug or an outage, and the sweep injects no faults.
 _NEVER = re.compile(
     r"internal error|^(UNKNOWN (?!session expired)|CLUSTERDOWN|MOVED|NOTAPPLIED not)"
 )
 _QUOTE_EARLIER_REQUESTS = ("SLOWLOG|GET", "ACL|LOG")
-# The two servers answer up to a whole pipeline apart.
+# The two servers may reply up to a whole pipeline apart.
 _TOLERANCE = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
 
 
 def leaves(reply: Any) -> Iterator[Any]:
-    """Yield everything in a reply that is no array."""
+    """Yield the non-array values of a nested reply."""
     if isinstance(reply, list):
         for one in reply:
             yield from leaves(one)
@@ -32,7 +32,7 @@ def leaves(reply: Any) -> Iterator[Any]:
 
 
 def faults(case: Case, context: Context, outcome: Outcome) -> Iterator[str]:
-    """Yield what is wrong with our replies, whatever Redis would say."""
+    """Yield the problems in our replies that need no comparison with Redis."""
     if outcome.failure and not _closes(case, outcome.replies):
         yield outcome.failure
     has_prefix = any(MARK in word for word in case.words)
@@ -59,14 +59,14 @@ def _is_redirect(case: Case, reply: Failed) -> bool:
 
 
 def _closes(case: Case, replies: list[Any]) -> bool:
-    """Whether the connection ends after these replies, as the manual says."""
+    """Whether the connection is documented to close after these replies."""
     if case.row.name == "SELECT":
         return any(isinstance(reply, Failed) for reply in replies)
     return case.row.name == "QUIT" and Simple("OK") in replies
 
 
 def agree(name: str, theirs: Any, ours: Any) -> bool:
-    """Whether our reply to a command is that of Redis, as far as Redis defines it."""
+    """Whether our reply to a command matches that of Redis, as far as Redis specifies it."""
     if name in _TOLERANCE and type(theirs) is type(ours) is int and min(theirs, ours) > 0:
         return abs(theirs - ours) <= _TOLERANCE[name]
     if name.endswith("SCAN") and type(theirs) is type(ours) is list:

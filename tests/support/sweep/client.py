@@ -23,9 +23,9 @@ MAXMEMORY = 65536
 _BALLAST = b"k:ballast"
 _MARKER = b"end of step"
 _END = (b"ECHO", _MARKER)
-# What shows the content of a key, where DUMP differs between the two servers.
+# Commands that read the types whose DUMP payloads differ between the two servers.
 _READS = {"stream": (b"XRANGE", b"-", b"+"), "hyperloglog": (b"PFCOUNT",)}
-# What commands need besides keys, and what undoes them, by the first word of their name.
+# Setup other than keys, and its cleanup, by the first word of the command name.
 _FUNCTIONS = [(b"FUNCTION", b"FLUSH"), (b"FUNCTION", b"LOAD", LIBRARY)]
 _USERS = ((b"ACL", b"SETUSER", b"other", b"reset", b"on", b"~k:*", b"+get"),)
 _REVOKE = (b"KV", b"LEASE", b"REVOKE")
@@ -54,11 +54,11 @@ class _Step(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """What came back for one case.
+    """The replies for one case.
 
     Attributes:
-        replies: To the request and its wrapper.
-        setup: To the requests that created its keys.
+        replies: Replies to the request and its wrapper.
+        setup: Replies to the requests that created its keys.
         contents: Each request that read a key afterwards, with its reply.
         failure: Why the replies ended early; empty if they did not.
     """
@@ -77,10 +77,10 @@ class Server:
         self._is_redis = is_redis
 
     def run(self, context: Context, cases: Sequence[Case]) -> list[Outcome]:
-        """Return an outcome for each case; those behind a failure get a new connection.
+        """Return an outcome for each case, reconnecting after a failure.
 
-        A node that aborts a connection drops the replies that it has not sent, so the cause of a
-        failure may be a later case of the pipeline.
+        A node that aborts a connection drops its unsent replies, so the cause of a failure may be a
+        later case of the pipeline.
         """
         outcomes: list[Outcome] = []
         while len(outcomes) < len(cases):
@@ -138,14 +138,14 @@ class Server:
             if context.is_full:
                 before += [(b"SETRANGE", _BALLAST, b"%d" % MAXMEMORY, b"x"), *self._limit(b"1")]
             if context.name in ("plain", "follower") and not row.logged:
-                # Without it, the read would join the writes before it in the log.
+                # Otherwise the read would go through the log together with the preceding writes.
                 before.append((b"WAIT", b"0", b"0"))
         if not (place + 1 < len(cases) and _can_share_keys(case, cases[place + 1])):
             after += [*self._limit(b"0"), (b"DEL", _BALLAST)] if context.is_full else []
             last = _clean_up(context, case)
         before[:0] = _BEFORE.get(row.name, _BEFORE.get(family, ()))
         after += _AFTER.get(row.name, _AFTER.get(family, ()))
-        # The id of a lease cannot be used again at once, so each case has new ones.
+        # A lease id cannot be reused immediately, so each case gets new ids.
         ids = {b"<session>": sessions[1], b"<lease>": b"%d" % next(_lease_ids)}
         ids[b"<new-lease>"] = b"%d" % next(_lease_ids)
         words = tuple(ids.get(word, word) for word in case.words)

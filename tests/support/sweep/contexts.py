@@ -38,7 +38,7 @@ class Context(NamedTuple):
         return [(b"HELLO", b"%d" % self.protocol, *auth), (b"SELECT", b"%d" % self.database)]
 
     def wrap(self, words: Words, session: bytes = b"", number: int = 0) -> list[Words]:
-        """Return the requests that carry one; without a session, KV ONCE is left out."""
+        """Return the requests that wrap a request; without a session, KV ONCE is omitted."""
         if self.wrapper == "multi":
             return [(b"MULTI",), words, (b"EXEC",)]
         if self.wrapper == "script":
@@ -48,7 +48,7 @@ class Context(NamedTuple):
         return [words]
 
     def unwrap(self, replies: list[Any]) -> Any:
-        """Return the reply to the request itself, or what refused it."""
+        """Return the reply to the wrapped request, or the error that rejected it."""
         if self.wrapper == "multi" and len(replies) >= 2:
             queued, results = replies[1], replies[:3][-1]
             if type(results) is list and len(results) == 1:
@@ -68,7 +68,7 @@ WAYS = (
 )
 CONTEXTS = tuple(way._replace(database=database) for way in WAYS for database in (0, 3))
 PLAIN = CONTEXTS[0]
-# Several at once.
+# Combinations of several conditions.
 COMBINED = (
     Context("multi-restricted", "multi", is_restricted=True, database=3),
     Context("multi-maxmemory", "multi", is_full=True, database=3),

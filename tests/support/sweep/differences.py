@@ -17,7 +17,7 @@ from tests.support.sweep.cases import LONG_NUMBER, NOT_UTF8, PREFIXED, Case
 from tests.support.sweep.contexts import Context
 
 ANY = "(?s).*"
-# As `ours` or `theirs`: a reply that is no error. If both are, they must have the same type.
+# For `ours` or `theirs`: any non-error reply. If both use it, the types must match.
 VALUE = ""
 _WITHOUT_LOG = frozenset(
     spec.name.upper() for spec in standard_commands().all() if not hasattr(spec, "parse")
@@ -30,13 +30,13 @@ class Difference(NamedTuple):
     """One accepted difference.
 
     Attributes:
-        commands: Pattern of their names, with a space in front of a subcommand.
-        ours: Pattern of the beginning of our error, or `VALUE`.
-        theirs: Likewise for Redis. None if Redis is not asked, because the request was refused
-            here and would do harm there.
-        when: What else must hold.
-        in_contents: It shows in the keys afterwards, not in the reply.
-        is_rare: The long test may not meet it: it needs one case in one context, or some timing.
+        commands: Pattern for the command names, with a space before a subcommand.
+        ours: Pattern for the beginning of our error, or `VALUE`.
+        theirs: Likewise for Redis. None if the request is not sent to Redis, because we reject it
+            and it would do harm there.
+        when: An additional condition.
+        in_contents: The difference is in the resulting keys, not in the reply.
+        is_rare: The long test may miss it: it needs one case in one context, or special timing.
     """
 
     reason: str
@@ -48,7 +48,7 @@ class Difference(NamedTuple):
     is_rare: bool = False
 
     def covers(self, case: Case, context: Context, ours: Any) -> bool:
-        """Whether this entry is about a case and our reply to it."""
+        """Whether this entry matches a case and our reply to it."""
         name = case.row.name.replace("|", " ")
         return (
             _matches(self.ours, ours)
@@ -123,7 +123,7 @@ ACCEPTED = (
     Difference("names with the prefix of a database are reserved in database 0", ANY,
                "ERR in database 0, key names must not", None, _names_another_database),
 
-    # What transactions, scripts and sessions do not take.
+    # Commands that transactions, scripts and sessions reject.
     Difference("a transaction takes no command that a node answers by itself", ANY,
                _NOT_IN_MULTI, None, _is_answered_locally),
     Difference("a transaction takes nothing that could stall every node, and no change of users",
@@ -183,7 +183,7 @@ ACCEPTED = (
     Difference("a snapshot may be under way on either side", "SAVE|BGSAVE",
                ANY, "ERR Background save already", is_rare=True),
 
-    # Commands that do something else here.
+    # Commands that behave differently in raftkv.
     Difference("that Redis is not in cluster mode", "CLUSTER.*|READONLY|READWRITE|ASKING",
                ANY, "ERR This instance has cluster support disabled"),
     Difference("they came with Redis 7.2", "CLIENT (SETINFO|NO-TOUCH)", ANY, "ERR [uU]nknown"),
@@ -224,8 +224,8 @@ ACCEPTED = (
 def same_but_for_quotation(case: Case, theirs: Any, ours: Any) -> bool:
     """Whether two errors differ only in how they quote an odd argument.
 
-    Redis cuts it at a NUL. We shorten a long one, and replace bytes that are not UTF-8 where the
-    text goes through the log.
+    Redis cuts it at a NUL. We shorten a long one, and replace bytes that are not UTF-8 if the text
+    goes through the log.
     """
     if not (isinstance(theirs, Failed) and isinstance(ours, Failed)):
         return False

@@ -22,7 +22,7 @@ redis.register_function{
   function_name = 'echo', flags = {'no-writes'},
   callback = function(keys, arguments) return {keys[1], arguments[1]} end}"""
 
-# What creates a key of each type; `None` stands for the key.
+# Requests that create a key of each type; `None` stands for the key.
 FIXTURES = {
     "string": [("SET", None, "10")],
     "hash": [("HSET", None, "m", "10", "n", "20")],
@@ -112,7 +112,7 @@ WRITTEN = {
     "HELLO": ["", "2", "3 AUTH default m SETNAME m"],
     "AUTH": ["default m"],
     "CLIENT|KILL": ["ID 999999999", "USER other SKIPME yes", "TYPE pubsub", "ADDR m LADDR m"],
-    # Redis would not take CLIENT UNPAUSE during a long pause of all commands.
+    # Redis would not accept CLIENT UNPAUSE during a long pause of all commands.
     "CLIENT|PAUSE": ["0 WRITE"],
     "CLIENT|TRACKING": [
         "ON", "OFF", "ON REDIRECT 999999999", "ON BCAST PREFIX k: NOLOOP", "ON OPTIN", "ON OPTOUT",
@@ -154,11 +154,11 @@ WRITTEN = {
 
 
 class Word(NamedTuple):
-    """One word of an example.
+    """One argument of an example.
 
     Attributes:
-        role: `token` for a word that is typed as it is, `key` or `value`.
-        is_varied: The sweep replaces it here; False if an earlier example has the same word.
+        role: `token` for a literal keyword, `key` or `value`.
+        is_varied: Whether the sweep replaces it; False if an earlier example has the same argument.
     """
 
     text: bytes
@@ -191,13 +191,13 @@ def _written(text: str) -> Word:
         return Word(VALUES["payload"], "value")
     if text in ("k:1", "k:2", "k:new"):
         return Word(text.encode(), "key")
-    # A wrong login is slow on purpose, so the user's name gets the few variations of a token.
+    # Failed logins are deliberately slow, so treat the user name as a token, with few variations.
     is_token = text.isupper() or text == "default"
     return Word(text.encode(), "token" if is_token else "value")
 
 
 def _forms(arguments: Sequence[Argument]) -> list[list[Word]]:
-    """Return the shortest form, and one for each other choice; a word's text is its name."""
+    """Return the shortest form and one per other choice; arguments have their names as text."""
     choices = [list(_choices(argument)) for argument in arguments]
     forms = [[word for one in choices for word in one[0]]]
     shared = [[word._replace(is_varied=False) for word in one[0]] for one in choices]

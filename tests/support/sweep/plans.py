@@ -27,7 +27,7 @@ def full_plan() -> Plan:
     """Return every case plain, the examples in all `CONTEXTS`, and the odd cases in some."""
     plan: Plan = {context: [] for context in EVERYWHERE}
     for row in ROWS:
-        # In an order of its own, so that a new command changes nothing for the others.
+        # Shuffle per command, so that adding a command does not affect the others.
         turns = cycle(Random(row.name).sample(EVERYWHERE[1:], len(EVERYWHERE) - 1))
         for number, case in enumerate(cases_of(row)):
             others = CONTEXTS[1:] if case.odd is None else islice(turns, _share(case, number))
@@ -41,7 +41,7 @@ def _share(case: Case, number: int) -> int:
     if _is_slow(case):
         return 0
     if case.odd in ODD_NUMBERS:
-        # The parser decides about most numbers, in the same way in every context.
+        # The parser handles most numbers, identically in every context.
         return int(number % 3 == 0)
     return 2 if case.odd == NOT_UTF8 else 1
 
@@ -59,5 +59,5 @@ def short_plan() -> Plan:
 
 
 def _is_slow(case: Case) -> bool:
-    """Whether it may be a wrong login, after each of which a node answers later."""
+    """Whether the case may be a failed login, which makes the node delay its replies."""
     return case.row.name in ("AUTH", "HELLO") and case.odd is not None

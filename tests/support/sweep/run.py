@@ -31,7 +31,7 @@ from tests.support.sweep.differences import ACCEPTED, Difference, same_but_for_q
 from tests.support.sweep.plans import Plan, exhaustive_plan, full_plan
 from tests.tools.absent_commands import is_newer
 
-# Small enough that the requests fit into the socket's buffer while nobody reads the replies.
+# Small enough for the requests to fit into the socket buffer while the replies are unread.
 PIPELINE_CASES = 150
 SETTINGS = (
     f"limits.maxmemory={MAXMEMORY}",
@@ -50,10 +50,10 @@ class Sweep:
     """A leader, a follower and a Redis server.
 
     Attributes:
-        findings: What was wrong, one line each.
-        used: How often each accepted difference was met.
-        sent: How many cases were sent.
-        compared: How many of them were compared with Redis.
+        findings: The problems found, one line each.
+        used: How often each accepted difference occurred.
+        sent: Number of cases sent.
+        compared: Number of cases compared with Redis.
     """
 
     def __init__(self, cluster: Cluster, redis: Server) -> None:
@@ -66,7 +66,7 @@ class Sweep:
         self._redis = redis
 
     def run(self, plan: Plan) -> None:
-        """Send and judge the cases of a plan."""
+        """Send and check the cases of a plan."""
         for context, cases in plan.items():
             for first in range(0, len(cases), PIPELINE_CASES):
                 batch = cases[first : first + PIPELINE_CASES]
@@ -108,7 +108,7 @@ class Sweep:
         for case, plain in zip(own, Server(self._leader.client).run(PLAIN, own), strict=True):
             expected, reply = PLAIN.unwrap(plain.replies), context.unwrap(ours[case].replies)
             is_same = without_numbers(expected) == without_numbers(reply)
-            # A script has its own words for a command that it cannot find.
+            # Scripts word the error for an unknown command differently.
             is_same |= all(_UNKNOWN.search(repr(one)) for one in (expected, reply))
             if not is_same and not same_but_for_quotation(case, expected, reply):
                 self._report(case, context, f"{reply!r:.300}, plain {expected!r:.300}")
@@ -155,7 +155,7 @@ def _is_like_plain(case: Case, context: Context) -> bool:
     is_on_keys = row.group in ("string", "hash", "kv") and "database" not in row.syntax
     is_neutral = context.protocol == 2 and not (context.is_full or context.is_restricted)
     is_own = is_newer(row.name.lower()) and is_on_keys and case.odd != PREFIXED
-    # Which leases there are depends on the cases before.
+    # The existing leases depend on the preceding cases.
     return (
         is_own and is_neutral and context != PLAIN and b"LIST" not in map(bytes.upper, case.words)
     )
@@ -177,7 +177,6 @@ def running_sweep(directory: Path, redis_server: str) -> Iterator[Sweep]:
 
 
 def main() -> int:
-    """Run a sweep, and print what it found."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

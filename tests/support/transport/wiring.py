@@ -71,7 +71,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 class RecordingObserver:
-    """Keeps every event."""
+    """Records every event."""
 
     def __init__(self) -> None:
         self.events: list[tuple[str, dict[str, object]]] = []
@@ -105,7 +105,7 @@ class Node:
         self.batches: list[tuple[str, list[Frame]]] = []
         self.refusals: list[tuple[str, Refusal]] = []
         self.observer = RecordingObserver()
-        # True while the test is inside a call after which no callback may have run.
+        # True while the test is inside a call that must not run callbacks.
         self.in_call = False
         self.mesh = PeerMesh(
             node_id=self.id,
@@ -176,7 +176,7 @@ class Cluster:
             await node.mesh.stop()
 
     async def linked(self) -> None:
-        """Wait until everybody is linked with everybody."""
+        """Wait until all pairs of nodes are linked."""
         ids = {node.id for node in self.nodes}
         await until(lambda: all(node.linked() >= ids - {node.id} for node in self.nodes))
 
@@ -186,7 +186,7 @@ def make_nodes(count: int, **options: Any) -> list[Node]:
 
 
 class RawPeer:
-    """A peer made of a bare connection: proves itself, then does as the test says."""
+    """A peer on a raw connection that authenticates and then follows the test's instructions."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -197,7 +197,7 @@ class RawPeer:
 
     @classmethod
     async def connect(cls, port: int) -> RawPeer:
-        """Open a connection and say nothing."""
+        """Open a connection without sending anything."""
         return cls(*await asyncio.open_connection("127.0.0.1", port))
 
     async def shake_hands(
@@ -209,7 +209,7 @@ class RawPeer:
         incarnation: bytes = b"i" * 16,
         hello: LocalHello = HELLO,
     ) -> Handshake:
-        """Dial as a member would; returns when the handshake is over either way."""
+        """Connect as a member would; return once the handshake has succeeded or failed."""
         local = LocalIdentity(
             node_id=NodeId(node_id),
             secret=secret,
@@ -240,7 +240,7 @@ class RawPeer:
         return self.frames.pop(0)
 
     async def closed_by_other_side(self) -> bool:
-        """Read to the end; whether it came before the deadline."""
+        """Read until the connection closes; return whether it closed before the deadline."""
         while await self.next_frame() is not None:
             pass
         return True
@@ -259,7 +259,7 @@ def numbers(count: int) -> Iterator[bytes]:
 
 
 class BlackHole:
-    """Stands between two nodes; swallows everything while it is open, without a word."""
+    """A proxy between two nodes that silently discards all data while `is_open` is set."""
 
     def __init__(self, target_port: int) -> None:
         self.is_open = False
@@ -290,6 +290,6 @@ class BlackHole:
             while data := await source.reader.read(65_536):
                 if not self.is_open:
                     target.writer.write(data)
-        # The end of a connection does not pass a black hole either.
+        # A black hole does not propagate the close either.
         if not self.is_open:
             target.writer.transport.abort()
