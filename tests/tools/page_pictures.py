@@ -29,13 +29,13 @@ from tests.support.repo import ROOT
 
 PICTURES = ROOT / "docs" / "pictures"
 SIZE = {"width": 1120, "height": 640}
-# What the charts show of the time before the leader dies, and after it.
+# How much time the charts show before and after the leader is killed.
 BEFORE_MS = 25_000
 AFTER_MS = 20_000
-# How long a lab runs calmly before and after each step.
+# How long a lab runs undisturbed before and after each step.
 CALM_MS = 4000
-# Pictures of the partition, and how many tenths of a second after its event each one is: the
-# first election, the split, the next election, the mending.
+# Screenshots of the partition, each with its delay after the event in tenths of a second: the first
+# election, the split, the next election and the recovery.
 MOMENTS = {
     "partition-1-healthy.png": 30,
     "partition-2-cut.png": 3,
@@ -45,7 +45,7 @@ MOMENTS = {
 
 
 def write_until(ended: threading.Event, cluster: Cluster) -> None:
-    """Keep the cluster busy, whoever leads."""
+    """Keep writing to the current leader."""
     while not ended.is_set():
         leader = cluster.leader()
         if leader is not None:
@@ -53,7 +53,7 @@ def write_until(ended: threading.Event, cluster: Cluster) -> None:
                 fill(leader.client, prefix="picture", count=200, value_bytes=100)
                 leader.call("GET", "picture")
             except (OSError, AssertionError):
-                continue  # The leader was killed in the middle.
+                continue  # The leader was killed during the request.
         ended.wait(0.05)
 
 
@@ -75,7 +75,7 @@ def tell(path: Path) -> None:
 
 
 def take_page(browser: Browser) -> None:
-    """The page of a node after the death of the leader."""
+    """Capture a node's page after the leader was killed."""
     ended = threading.Event()
     with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
         cluster.start()
@@ -96,7 +96,7 @@ def take_page(browser: Browser) -> None:
 
 
 def take_request(page: Page, cluster: Cluster) -> None:
-    """The steps of one write."""
+    """Capture the trace of one write."""
     page.get_by_role("link", name="Replication").click()
     card = page.get_by_role("region", name="Follow a request")
     card.get_by_role("button", name=f"Send to {cluster.wait_for_leader().id}").click()
@@ -119,7 +119,7 @@ SHOP = {
 
 
 def take_data(browser: Browser) -> None:
-    """Somebody edits a key that is changed at the same time."""
+    """Capture a user editing a key that is changed concurrently."""
     with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
         cluster.start()
         leader = cluster.wait_for_leader()
@@ -141,7 +141,7 @@ def take_data(browser: Browser) -> None:
 
 
 def take_partition(browser: Browser) -> None:
-    """The cluster of a lab before, while and after its leader is cut off."""
+    """Capture a lab cluster before, during and after the isolation of its leader."""
     with tempfile.TemporaryDirectory() as directory:
         saved = Path(directory) / "run.html"
         with running_lab(Path(directory), "--web", "partition", "--save", str(saved)) as lab:

@@ -81,7 +81,7 @@ DECISION_SUBJECTS = (
 
 
 def shown(value: object) -> str:
-    """Write a default as it would stand in the file."""
+    """Format a default as it would appear in the config file."""
     if value is MISSING:
         return "required"
     if isinstance(value, str):
@@ -90,7 +90,7 @@ def shown(value: object) -> str:
 
 
 def allowed(kind: SettingKind) -> str:
-    """Write the range without its unit, which has a column of its own."""
+    """Format the range without its unit, which has its own column."""
     text = kind.allowed
     return cell(text.removesuffix(f" {kind.unit}") if kind.unit else text)
 

@@ -20,7 +20,7 @@ from raftkv.cli.main import command as command_line
 from raftkv.config.loader import MEMBER_KEYS, MISSING, SETTINGS
 from raftkv.server.commands.registry import standard_commands
 
-# Groups of names -> name -> what is known of it.
+# Group -> name -> description.
 Surface = dict[str, dict[str, Any]]
 
 
@@ -64,7 +64,7 @@ def _python_names() -> Iterator[tuple[str, Any]]:
 
 
 def _parameters(value: object) -> list[list[str]] | None:
-    """Return name, kind and default of each parameter; None if it cannot be called."""
+    """Return each parameter's name, kind and default; None if the value is not callable."""
     if not callable(value):
         return None
     try:
@@ -72,7 +72,7 @@ def _parameters(value: object) -> list[list[str]] | None:
     except ValueError:
         return None
     if any(str(one.annotation) == "P.args" for one in signature.parameters.values()):
-        # Methods made of builders passed everything on and did not say what they take.
+        # Methods generated from builders forwarded all arguments, so use the builder's signature.
         signature = inspect.signature(inspect.getclosurevars(value).nonlocals["build"])  # type: ignore[arg-type]
     return [
         [one.name, one.kind.name, "" if one.default is one.empty else repr(one.default)]
@@ -103,7 +103,7 @@ def _command_lines(command: click.Command, path: str) -> Iterator[tuple[str, Any
 
 
 def losses(then: Surface, now: Surface) -> Iterator[str]:
-    """Yield what worked with `then` and does not, or means something else, with `now`."""
+    """Yield everything in `then` that is missing or has changed meaning in `now`."""
     for group, names in then.items():
         for name, facts in names.items():
             if name not in now[group]:
@@ -117,7 +117,7 @@ def losses(then: Surface, now: Surface) -> Iterator[str]:
 
 
 def _is_raised(name: str, before: object, after: object) -> bool:
-    """Whether a limit lets in all that it did before, and more."""
+    """Whether a limit was raised, so that it still allows everything it did before."""
     is_limit = name.startswith("limits.") and name.endswith("_max")
     return is_limit and str(before).isdigit() and str(after).isdigit() and int(after) > int(before)
 
@@ -143,7 +143,7 @@ def _fewer_words(before: list[int], after: list[int]) -> Iterator[str]:
 def _lost_parameters(
     before: list[list[str]] | None, after: list[list[str]] | None
 ) -> Iterator[str]:
-    """Compare parameters of a function: every call that was right has to be right still."""
+    """Compare a function's parameters; every previously valid call must remain valid."""
     if before is None or after is None:
         yield "can be called or cannot, not as before"
         return
@@ -187,7 +187,7 @@ _CHANGES: dict[tuple[str, str], Callable[[Any, Any], Iterator[str]]] = {
 
 
 def written(what: Surface) -> str:
-    """Return it as JSON with a line for each name."""
+    """Format a surface as JSON, with one line per name."""
     groups = []
     for group, names in what.items():
         lines = ",\n".join(

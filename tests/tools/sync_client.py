@@ -25,9 +25,9 @@ BY_HAND = {"__init__.py", "connection.py", "waiting.py"}
 
 NOTE = "# Made from client/_async/{name} by `python -m tests.tools.sync_client`: change it there.\n"
 
-# Types around what a function returns once it is awaited.
+# Generic types that wrap the result of an awaited function.
 WRAPPERS = ("Coroutine[Any, Any, ", "Awaitable[")
-# What is said of tasks and loops, as it is said of threads.
+# Phrases about tasks and event loops, and their equivalents for threads.
 PHRASES = {
     "A watch for asyncio: an asynchronous iterator over": "A watch for threads: an iterator over",
     "the asyncio client": "the blocking client",
@@ -51,7 +51,7 @@ WORDS = {
 
 
 def converted(source: str) -> str:
-    """Return the text of a module without what makes it asynchronous."""
+    """Return a module's source with the async constructs removed."""
     for wrapper in WRAPPERS:
         source = _unwrapped(source, wrapper)
     for phrase, replacement in PHRASES.items():
@@ -62,7 +62,7 @@ def converted(source: str) -> str:
 
 
 def _unwrapped(source: str, wrapper: str) -> str:
-    """Take away a generic type around another one."""
+    """Replace a generic wrapper type with the type that it wraps."""
     while (start := source.find(wrapper)) >= 0:
         end = first = start + len(wrapper)
         depth = 1
@@ -82,7 +82,7 @@ def _ruff(text: str, *arguments: str) -> str:
 
 
 def modules() -> Iterator[tuple[Path, str]]:
-    """Yield each module that is made, with the text that it has to have."""
+    """Yield each generated module with its expected source."""
     for path in sorted(SOURCE.glob("*.py")):
         if path.name not in BY_HAND:
             text = NOTE.format(name=path.name) + converted(path.read_text(encoding="utf-8"))

@@ -32,14 +32,14 @@ FILL_REQUESTS = 2 * KEYS
 
 @dataclass(frozen=True)
 class Workload:
-    """One line of the table.
+    """One row of the table.
 
     Attributes:
         command: `set` or `get`.
-        clients: Connections.
-        pipeline: Commands in flight on each.
-        requests: Of one measurement.
-        goal: Share of Redis' throughput that is aimed at, or None.
+        clients: Number of connections.
+        pipeline: Commands in flight per connection.
+        requests: Requests per measurement.
+        goal: Target share of Redis' throughput, or None.
     """
 
     name: str
@@ -61,7 +61,7 @@ WORKLOADS = (
 
 @dataclass(frozen=True)
 class Measurement:
-    """What redis-benchmark reports: operations a second, milliseconds."""
+    """The output of redis-benchmark: operations per second, and latencies in milliseconds."""
 
     rate: float
     p50_ms: float
@@ -72,7 +72,7 @@ def measure(port: int, workload: Workload) -> Measurement:
     """Run redis-benchmark once against one server.
 
     Raises:
-        RuntimeError: It did not run to its end.
+        RuntimeError: The benchmark did not finish.
     """
     command = [
         "redis-benchmark", "-h", "127.0.0.1", "-p", str(port), "-t", workload.command,
@@ -90,10 +90,10 @@ def measure(port: int, workload: Workload) -> Measurement:
 
 
 def measure_leader(cluster: Cluster, workload: Workload) -> Measurement:
-    """Measure the leader; once more where leadership moved in the middle.
+    """Measure the leader, retrying if leadership changes during the run.
 
-    redis-benchmark ends at the first error, and a machine that is busy with
-    something else may pause a leader for an election timeout.
+    redis-benchmark exits at the first error, and a busy machine may pause a leader for an election
+    timeout.
     """
     for attempt in range(ATTEMPTS_MAX):
         port = int(cluster.wait_for_leader().client.rpartition(":")[2])
@@ -105,7 +105,7 @@ def measure_leader(cluster: Cluster, workload: Workload) -> Measurement:
 
 
 def start_redis(directory: Path) -> tuple[subprocess.Popen[bytes], int]:
-    """Start the Redis to compare with; returns its process and port."""
+    """Start the baseline Redis; return its process and port."""
     port = free_port()
     command = [
         "redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory),
@@ -124,7 +124,7 @@ def start_redis(directory: Path) -> tuple[subprocess.Popen[bytes], int]:
 
 
 def run(rounds: int) -> list[dict[str, object]]:
-    """Measure every workload in interleaved rounds; one row each."""
+    """Measure every workload in interleaved rounds; return one row per workload."""
     pairs: dict[Workload, list[tuple[Measurement, Measurement]]] = {w: [] for w in WORKLOADS}
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -133,7 +133,7 @@ def run(rounds: int) -> list[dict[str, object]]:
         try:
             with Cluster(directory / "raftkv") as cluster:
                 cluster.start()
-                # Keys for the GET workloads to find.
+                # Create the keys that the GET workloads read.
                 filling = Workload("fill", "set", 50, 16, FILL_REQUESTS, None)
                 measure_leader(cluster, filling)
                 measure(redis_port, filling)
@@ -182,7 +182,6 @@ def print_table(rows: list[dict[str, object]]) -> None:
 
 
 def main() -> int:
-    """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--json", type=Path, help="write the rows to this file as well")

@@ -30,22 +30,22 @@ WORKLOADS = ("set", "get", "mset", "incr")
 
 
 class Stages:
-    """Processor time of each stage of each batch."""
+    """CPU time of each stage of each batch."""
 
     def __init__(self) -> None:
         self._times: dict[str, list[int]] = defaultdict(list)
         self._started = 0
 
     def begin(self) -> None:
-        """Start to measure a stage."""
+        """Start timing a stage."""
         self._started = time.thread_time_ns()
 
     def end(self, stage: str) -> None:
-        """Note what has passed since `begin`."""
+        """Record the time since `begin`."""
         self._times[stage].append(time.thread_time_ns() - self._started)
 
     def microseconds(self, commands: int) -> dict[str, float]:
-        """Return the time of each stage a command; four fifths of the batches took longer."""
+        """Return each stage's time per command, at the 20th percentile of the batches."""
         return {
             stage: sorted(times)[len(times) // 5] / commands / 1000
             for stage, times in self._times.items()
@@ -82,7 +82,7 @@ def fill(stores: list[KvStore], keys: int, chance: random.Random) -> None:
 
 
 def measure(workload: str, keys: int, batches: int) -> dict[str, float]:
-    """Return microseconds a command by stage."""
+    """Return microseconds per command, by stage."""
     chance = random.Random(1)
     node = Node()
     clients = [node.client() for _ in range(CLIENTS)]
@@ -127,7 +127,6 @@ def measure(workload: str, keys: int, batches: int) -> dict[str, float]:
 
 
 def main() -> int:
-    """Measure and print."""
     assert __doc__ is not None
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("workloads", nargs="*", metavar=f"{{{','.join(WORKLOADS)}}}")
@@ -136,7 +135,7 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := set(options.workloads) - set(WORKLOADS):
         parser.error(f"there is no workload {', '.join(sorted(unknown))}")
-    # As a node sets it.
+    # Same thresholds as on a node.
     gc.set_threshold(GC_THRESHOLD, 50, 50)
     print("| command | stage | us |\n|---|---|---|")
     for workload in options.workloads or WORKLOADS:

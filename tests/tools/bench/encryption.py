@@ -30,15 +30,15 @@ from tests.tools.bench.watchers import processor_s
 T = TypeVar("T")
 Found = TypeVar("Found")
 
-# A busy machine shall not lose its leader meanwhile.
+# Avoids elections on a busy machine.
 PATIENT = ("timing.election_timeout_ms=[3000,6000]",)
 KEYS = 100_000
-# So few that the other leader, who waits meanwhile, stays in office.
+# Few enough that the other group's idle leader does not time out.
 BATCHES = 40
 
 
 def rates_of(cluster: Cluster, options: argparse.Namespace) -> tuple[float, float]:
-    """Return SETs a second, by the clock and by the processor time of all nodes."""
+    """Return SETs per second of wall time, and per CPU second of all nodes."""
     host, _, port = cluster.wait_for_leader().client.rpartition(":")
     before_s = sum(map(processor_s, cluster.nodes))
     result = subprocess.run(
@@ -53,7 +53,7 @@ def rates_of(cluster: Cluster, options: argparse.Namespace) -> tuple[float, floa
 
 
 def tell(name: str, pairs: Sequence[tuple[float, float]]) -> None:
-    """Print medians, and the median of the ratios with the middle half of them."""
+    """Print the medians, and the median and interquartile range of the ratios."""
     ratios = sorted(encrypted / plain for plain, encrypted in pairs)
     quarter = len(ratios) // 4
     plain, encrypted = (statistics.median(pair[place] for pair in pairs) for place in (0, 1))
@@ -67,7 +67,7 @@ def tell(name: str, pairs: Sequence[tuple[float, float]]) -> None:
 def by_turns(
     plain: T, encrypted: T, measure: Callable[[T], Found], rounds: int
 ) -> list[tuple[Found, Found]]:
-    """Measure both in each round; who begins changes."""
+    """Measure both variants in each round, in alternating order."""
     found = []
     for number in range(rounds):
         if number % 2:
@@ -82,7 +82,7 @@ def by_turns(
 
 
 def compare_rates(directory: Path, options: argparse.Namespace) -> None:
-    """Ask real clusters."""
+    """Compare real clusters."""
     sealed = (*PATIENT, f"security.data_key_file={directory / 'data.keys'}")
     with (
         Cluster(directory / "plain", overrides=PATIENT) as plain,
@@ -99,7 +99,7 @@ def compare_rates(directory: Path, options: argparse.Namespace) -> None:
 
 
 def compare_batches(directory: Path, rounds: int) -> None:
-    """Let replicas in this process take turns."""
+    """Compare in-process replicas."""
     keys = load_data_keys(str(directory / "data.keys"))
     plain = Group(directory / "plain turns", overrides=PATIENT)
     encrypted = Group(directory / "encrypted turns", keys=keys, overrides=PATIENT)
@@ -107,7 +107,7 @@ def compare_batches(directory: Path, rounds: int) -> None:
 
         def measure(group: Group, commands: int = commands) -> float:
             for _ in range(ATTEMPTS):
-                # A machine that held this up for seconds has cost the leader its office.
+                # A stall of several seconds makes the leader step down.
                 with contextlib.suppress(AssertionError):
                     return load(group, group.leader(), commands, reads=False, batches=BATCHES)
             raise AssertionError("no leader stays in office here")
@@ -118,7 +118,6 @@ def compare_batches(directory: Path, rounds: int) -> None:
 
 
 def main() -> int:
-    """Measure and print."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

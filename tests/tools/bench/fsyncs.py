@@ -46,16 +46,16 @@ class Tracer:
         raise RuntimeError(f"strace cannot attach: {self._process.communicate()[1]}")
 
     def end(self) -> int:
-        """Detach; returns how many syncs there were."""
+        """Detach and return the number of syncs."""
         self._process.send_signal(signal.SIGINT)
         _, text = self._process.communicate(timeout=60)
         return sum(int(count) for count, name in _CALLS.findall(text) if name != "total")
 
 
 def count_syncs(contender: Contender, seconds: float) -> dict[str, Any] | None:
-    """Return syncs a write of every process, with one and with many clients.
+    """Return each process's syncs per write, with one client and with many.
 
-    None where nothing can be counted: no strace, or no process that lives on.
+    Returns None if strace is missing or the server has no long-lived process.
     """
     if shutil.which("strace") is None or not contender.processes():
         return None
@@ -77,12 +77,12 @@ def _count(contender: Contender, workload: Workload, seconds: float) -> dict[str
 
 
 class CountingLoader(Loader):
-    """A loader which also knows how many writes were acknowledged."""
+    """A loader that also counts acknowledged writes."""
 
     writes = 0
 
     def measure(self, contender: Contender, workload: Workload, number: int) -> Any:
-        """Load one contender for one turn; RESP by the program that counts everything."""
+        """Load one contender for one turn; RESP uses the generator that counts every request."""
         measured = (
             self.of_bench(contender, workload, number)
             if contender.speaks == "resp"
@@ -93,12 +93,12 @@ class CountingLoader(Loader):
 
 
 def verdict(contender: Contender, counted: dict[str, Any] | None) -> str:
-    """Say in one cell what the counts mean."""
+    """Summarize the counts for one table cell."""
     if counted is None:
         return "not counted" if contender.fsyncs else "none promised"
     per_write = sorted(counted[ONE_CLIENT.name].values(), reverse=True)
     majority = len(per_write) // 2 + 1
-    # A write that meets the end of a run is counted on one side only.
+    # A write at the very end of a run may be counted without its sync.
     synced = per_write[majority - 1] >= 0.98
     shown = ", ".join(f"{count:.2f}" for count in per_write)
     shared = max(counted[MANY_CLIENTS.name].values())

@@ -53,13 +53,13 @@ GET_50 = Workload(name="GET, 50 clients", kind="get")
 GET_50_DEEP = Workload(name="GET, 50 clients, pipeline 16", kind="get", pipeline=16)
 SET_1 = Workload(name="SET, 1 client", clients=1)
 WORKLOADS = (SET_50, SET_50_DEEP, GET_50, GET_50_DEEP)
-SNAPSHOT_AT = 0.35  # of the open loop
+SNAPSHOT_AT = 0.35  # fraction of the open loop's duration
 SNAPSHOT_S_MAX = 300.0
 MEGABYTE = 1_000_000
 _GAP = re.compile(r"in flight: (\d+) ms")
 
 OURS, REDIS, ETCD, LIBRARY = "raftkv-3", "redis-always", "etcd", "pysyncobj-tuned"
-# Workload, whom it is compared with, the least ratio.
+# (workload, contender to compare with, minimum ratio)
 RATIOS = (
     (SET_50, ETCD, 5.0), (SET_50, REDIS, 0.5), (SET_50_DEEP, REDIS, 0.45),
     (GET_50, ETCD, 5.0), (GET_50, REDIS, 0.6), (GET_50_DEEP, REDIS, 0.65),
@@ -70,18 +70,18 @@ P99_TIMES = 3.0
 P99_9_MS_MAX = 20.0
 GAP_MEDIAN_S_MAX, GAP_S_MAX = 0.5, 1.0
 MEMORY_MB_MAX = 60.0
-# Behind the start, or the last write: what is freed then goes back to the system a second later.
+# Wait after the start or the last write: freed memory returns to the system a second later.
 SETTLE_S = 4.0
 
 
 @dataclass(frozen=True)
 class Goal:
-    """One line: what was found, what is wanted.
+    """One goal with its measured value.
 
     Attributes:
-        figure: The numbers behind it, for people.
-        value: Over the rounds; None when it could not be measured.
-        wanted: The least value, or the most where `at_most`.
+        figure: The underlying numbers, as text.
+        value: The spread over the rounds; None if it could not be measured.
+        wanted: The minimum value, or the maximum if `at_most` is set.
     """
 
     name: str
@@ -99,7 +99,7 @@ class Goal:
 
     @property
     def share(self) -> float:
-        """Part of the goal that is reached; 1 and more when it is met."""
+        """Fraction of the goal that is reached; 1 or more means that it is met."""
         if self.value is None:
             return 0.0
         median = self.value.median
@@ -116,7 +116,7 @@ class Goal:
 
 
 def ratio_goals(measurements: Sequence[Measurement], absent: dict[str, str]) -> list[Goal]:
-    """Judge throughput against the others."""
+    """Check throughput relative to the other servers."""
     goals = []
     for workload, other, wanted in RATIOS:
         name = f"{workload.name}: times {other}"
@@ -135,7 +135,7 @@ def ratio_goals(measurements: Sequence[Measurement], absent: dict[str, str]) -> 
 
 
 def single_goals(turns: Sequence[tuple[Measurement, Probe]]) -> list[Goal]:
-    """Judge the latency of one client by what the machine took in the same round."""
+    """Check single-client latency against the machine's own costs in the same round."""
     floors = [
         FDATASYNCS * one.fdatasync_p50_ms + ROUND_TRIPS * one.round_trip_p50_ms for _, one in turns
     ]
@@ -174,9 +174,9 @@ def snapshot_indexes(cluster: Cluster) -> list[int]:
 
 
 def take_snapshots(cluster: Cluster) -> None:
-    """Let every node take a snapshot at the same moment, which is the worst case.
+    """Make all nodes take a snapshot at once, which is the worst case.
 
-    Returns when each has answered, which it does when its snapshot is durable.
+    Returns once every snapshot is durable.
     """
     with contextlib.ExitStack() as stack:
         asked = []
@@ -199,7 +199,7 @@ def take_snapshots(cluster: Cluster) -> None:
 def open_loop_turn(
     ours: RaftKv, echo: Echo, peak: float, seconds: float, number: int
 ) -> dict[str, Measurement]:
-    """Load both at half of the peak; raftkv takes a snapshot inside."""
+    """Load both servers at half the peak rate; raftkv takes a snapshot during the run."""
     workload = Workload(name="SET, open loop at half the peak", rate=max(1.0, round(peak / 2)))
     loader = Loader(seconds)
     found = {"echo": loader.measure(echo, workload, number)}
@@ -217,7 +217,7 @@ def open_loop_turn(
 
 
 def open_loop_goals(turns: Sequence[dict[str, Measurement]]) -> list[Goal]:
-    """Judge the open loops."""
+    """Check the open-loop results."""
     ours = [one[OURS] for one in turns]
     stalls = [one.details["stalls"]["count"] for one in ours]
     echoes = [one["echo"].details["stalls"]["count"] for one in turns]
@@ -245,7 +245,7 @@ def open_loop_goals(turns: Sequence[dict[str, Measurement]]) -> list[Goal]:
 
 
 def failover_goals(kills: int, directory: Path) -> list[Goal]:
-    """Kill the leader again and again; the history is judged as well."""
+    """Kill the leader repeatedly; the history is checked too."""
     done = subprocess.run(
         [sys.executable, "tests/chaos/failover.py", "--kills", str(kills), "--seed", "1",
          "--median-max", "60", "--gap-max", "60", "--dir", str(directory)],
@@ -267,7 +267,7 @@ def failover_goals(kills: int, directory: Path) -> list[Goal]:
 
 
 def memory_goal(directory: Path, ports: Ports, keys: int) -> Goal:
-    """Compare the nodes of a fresh cluster before and after three writes of each key."""
+    """Compare a fresh cluster's memory before and after writing each key three times."""
     ours = RaftKv(3)
     with running([ours], directory, ports):
         nodes = ours.cluster.nodes
@@ -280,7 +280,7 @@ def memory_goal(directory: Path, ports: Ports, keys: int) -> Goal:
         after = [node.memory_bytes() for node in nodes]
     over = [(late - early) / MEGABYTE for early, late in zip(before, after, strict=True)]
     empty = Spread.of([early / MEGABYTE for early in before])
-    # The largest node counts.
+    # Use the node with the largest value.
     value = Spread(max(over), min(over), max(over))
     return Goal(
         f"memory of a node in MB: {keys:,} keys after {3 * keys:,} writes, over an empty node",
@@ -294,7 +294,7 @@ def memory_goal(directory: Path, ports: Ports, keys: int) -> Goal:
 
 @dataclass
 class Rounds:
-    """What the interleaved rounds gave."""
+    """Results of the interleaved rounds."""
 
     measurements: list[Measurement]
     single: list[tuple[Measurement, Probe]]
@@ -305,7 +305,6 @@ class Rounds:
 def measure(
     contenders: Sequence[Contender], directory: Path, options: argparse.Namespace
 ) -> Rounds:
-    """Make the rounds."""
     found = Rounds([], [], [], [])
     loader = Loader(options.seconds)
     by_name = {one.name: one for one in contenders}
@@ -369,7 +368,7 @@ def draw(directory: Path, goals: Sequence[Goal], found: Rounds) -> None:
 
 
 def run(options: argparse.Namespace) -> bool:
-    """Measure, judge, write; returns whether every goal is met."""
+    """Measure, check and write the results; return whether every goal is met."""
     options.out.mkdir(parents=True, exist_ok=True)
     chosen = [RaftKv(3), Redis("always"), Etcd(), RawSyncObj(tuned=True), Echo()]
     with tempfile.TemporaryDirectory(prefix="data-", dir=options.out) as name:

@@ -31,9 +31,9 @@ CLIENT_COUNTS = (1, 10, 100, 1_000)
 DEPTHS = (1, 4, 16, 64, 256)
 NODE_COUNTS = (1, 3, 5, 7)
 LOG_WRITES = (1_000, 10_000, 100_000, 300_000)
-# All values of a run together, so that nothing is pushed out of memory.
+# Limit on the total size of a run's values, so that they fit in memory.
 VALUES_BYTES_MAX = 64 * 1024 * 1024
-# No snapshot shortens the log while its length is measured.
+# Prevents snapshots from compacting the log while its length is measured.
 LONG_LOG = ("limits.snapshot_log_bytes=1073741824",)
 
 Point = tuple[float, float]
@@ -41,7 +41,7 @@ Series = dict[str, Any]
 
 
 class Part:
-    """One thing that grows: a cluster of its own, and the lines it gives."""
+    """One scaling dimension, with its own cluster and plotted lines."""
 
     def __init__(self, directory: Path, ports: Ports, seconds: float, count: int | None) -> None:
         self.directory = directory
@@ -51,11 +51,11 @@ class Part:
         self.failures: list[str] = []
 
     def sizes(self, all_sizes: Sequence[int]) -> Sequence[int]:
-        """Return the sizes to measure, from the smallest."""
+        """Return the sizes to measure, in ascending order."""
         return all_sizes[: self.count]
 
     def load(self, ours: RaftKv, workload: Workload) -> Measurement | None:
-        """Load by `raftkv bench`, which keeps up with every size; None where it failed."""
+        """Load with `raftkv bench`, which handles every size; return None if it fails."""
         for _ in range(ATTEMPTS_MAX):
             try:
                 measured = self.loader.of_bench(ours, workload, 1)
@@ -75,7 +75,7 @@ def series(title: str, across: str, up: str, lines: dict[str, list[Point]],
 
 def time_snapshot(ours: RaftKv) -> float:
     """Return the seconds until every node has a new snapshot."""
-    # Something new, or there is nothing to take.
+    # Write something first; otherwise no new snapshot is taken.
     fill(ours, 1)
     before = snapshot_indexes(ours.cluster)
     begin_s = time.perf_counter()
@@ -114,7 +114,7 @@ def grow_keys(part: Part) -> list[Series]:
             node = ours.cluster.followers()[0]
             restarts.append((keys, time_restart(node)))
             ours.cluster.wait_until_caught_up(node)
-            # Its memory begins anew.
+            # The restarted process has a new memory baseline.
             empty[nodes.index(node)] = node.memory_bytes()
     return [
         series("Throughput by keys", "keys", "requests a second", {"SET": sets, "GET": gets}),
@@ -199,7 +199,7 @@ def grow_nodes(part: Part) -> list[Series]:
 
 
 def grow_log(part: Part) -> list[Series]:
-    """Restart against the writes in the log behind the snapshot, the keys being few."""
+    """Restart time against the number of writes after the snapshot, with few keys."""
     ours = RaftKv(3, LONG_LOG)
     restarts: list[Point] = []
     with running([ours], part.directory, part.ports):
@@ -247,7 +247,6 @@ def make_page(facts: dict[str, Any]) -> str:
 
 
 def run(options: argparse.Namespace) -> None:
-    """Measure and write."""
     options.out.mkdir(parents=True, exist_ok=True)
     found: list[Series] = []
     failures: list[str] = []

@@ -24,7 +24,7 @@ CHANGES = 2000
 
 
 def changes(kind: str, key: bytes, elements: int) -> list[Command]:
-    """Return commands of one element each."""
+    """Return commands that change one element each."""
     chooser = random.Random(1)
     return [ADD[kind](key, [b"name:%d" % chooser.randrange(elements)]) for _ in range(CHANGES)]
 
@@ -40,7 +40,7 @@ def microseconds_per_change(store: KvStore, commands: list[Command]) -> float:
 
 
 def frees(store: KvStore) -> Iterator[None]:
-    """Free what is left of a value that is gone."""
+    """Run the lazy free of a deleted value."""
     while store.free_slice():
         yield
 
@@ -65,7 +65,6 @@ def measure(kind: str, elements: int) -> None:
 
 
 def main() -> None:
-    """Measure and print."""
     elements = int(sys.argv[1]) if len(sys.argv) > 1 else 1_000_000
     gc.disable()
     for kind in TYPES:

@@ -85,7 +85,6 @@ def report_sets(keys: int) -> None:
 
 
 def main() -> None:
-    """Measure and print."""
     keys = int(sys.argv[1]) if len(sys.argv) > 1 else 1_000_000
     gc.disable()
     report_sets(1000)

@@ -29,7 +29,7 @@ _COLLECTION_GROUPS = {
 _OTHER_DATA_GROUPS = {"string", "bitmap", "scripting", "transactions"}
 # Elements in one request that loads data.
 _LOADED_AT_ONCE = 25_000
-# The sketches of a year, one a day.
+# One HyperLogLog per day of a year.
 SKETCHES = 365
 LIBRARY = (
     b"#!lua name=large\nredis.register_function{function_name='count', flags={'no-writes'},"
@@ -68,9 +68,9 @@ class DataSet(NamedTuple):
     """Keys, and the cases that use them.
 
     Attributes:
-        loads: Lines like those of cases, which are sent in small requests. One with `{number}`
-            is sent for each element, one with `{day}` for each sketch.
-        cases: One a line.
+        loads: Lines in the format of cases, sent as small requests. A line with `{number}` is sent
+            for each element, and one with `{day}` for each HyperLogLog.
+        cases: One case per line.
     """
 
     loads: tuple[str, ...]
@@ -367,12 +367,12 @@ def commands_without_case() -> list[str]:
 
 
 def request_of(line: str, numbers: range, values: dict[str, Words]) -> Words:
-    """Return the words of a line for some elements, or for as many as fit into a request.
+    """Expand a line for the given elements, or for as many as fit into a request.
 
     Args:
         line: A case.
-        numbers: Of the elements.
-        values: What words in braces stand for.
+        numbers: The element numbers.
+        values: Values for the placeholders in braces.
     """
     words = line.split()
     width = sum(len(REPEATED[word](0)) for word in words if word in REPEATED)

@@ -48,13 +48,13 @@ _REFUSAL = re.compile(r"_max\b|too (large|many)|at most|exceed")
 
 
 class Outcome(NamedTuple):
-    """What came of one case.
+    """The result of one case.
 
     Attributes:
-        seconds: To the reply; processor time on the bare store.
+        seconds: Time until the reply; CPU time on the bare store.
         error: The reply, if it is an error.
         remark: The change of term, or the longest stretch without a signal.
-        had_election: The term has changed.
+        had_election: Whether the term changed.
     """
 
     seconds: float
@@ -136,7 +136,7 @@ class Nodes:
         before = self._settled_term()
         with Wire(self._cluster.wait_for_leader().client, timeout_s=REPLY_TIMEOUT_S) as wire:
             began = time.monotonic()
-            # A node refuses a request that is too large before it has read all of it.
+            # A node rejects an oversized request before it has read all of it.
             with suppress(ConnectionError):
                 wire.send(request)
             try:
@@ -159,7 +159,7 @@ def _prepare(target: BareStore | Nodes, requests: Iterator[Words]) -> None:
 def run_cases(
     target: BareStore | Nodes, size: int, wanted: Callable[[str], object]
 ) -> Iterator[tuple[str, str, Outcome]]:
-    """Yield the data set, the line and the outcome of each case that is wanted."""
+    """Yield the data set, line and outcome of each selected case."""
     values = {
         "{days}": [b"day:%d" % day for day in range(1, SKETCHES + 1)],
         "{digest}": [digest_of(b"return(#ARGV)")],

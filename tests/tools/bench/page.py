@@ -41,19 +41,19 @@ UPGRADE = (
     "Connection: Upgrade\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
     "Sec-WebSocket-Version: 13\r\n\r\n"
 )
-# The beginning of a binary frame of a gigabyte.
+# The beginning of a 1 GiB binary WebSocket frame.
 HUGE = b"\x82\xff" + (1 << 30).to_bytes(8) + bytes(1 << 18)
 
 
 def usage(node: ClusterNode) -> tuple[float, float]:
-    """Return the processor seconds of a node so far, and its megabytes of memory."""
+    """Return a node's CPU seconds so far, and its memory in megabytes."""
     fields = Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()
     seconds = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
     return seconds, int(fields[21]) * resource.getpagesize() / 1e6
 
 
 async def share_of_a_core(node: ClusterNode, pages: int) -> float:
-    """Return how busy a node is while so many pages read its news."""
+    """Return a node's CPU load while the given number of pages read its live feed."""
 
     async def read(session: aiohttp.ClientSession) -> None:
         with contextlib.suppress(TimeoutError):
@@ -85,7 +85,7 @@ def misbehave(node: ClusterNode) -> None:
 
 
 def writes_beside(node: ClusterNode, work, *arguments) -> str:
-    """Say how a client and the node's memory fare during some work."""
+    """Describe how a task affects a client and the node's memory."""
     taken_ms, memory = [], 0.0
     with ThreadPoolExecutor(1) as pool, Wire(node.client) as wire:
         working = pool.submit(work, *arguments)
@@ -101,7 +101,7 @@ def writes_beside(node: ClusterNode, work, *arguments) -> str:
 
 
 def delay_of_the_news(cluster: Cluster, page: Page) -> float:
-    """Kill the leader; return the seconds from the next one's election to the page saying so."""
+    """Kill the leader; return the seconds from the next election until the page shows it."""
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/")
     headline(page, "All is well")
@@ -115,7 +115,7 @@ def delay_of_the_news(cluster: Cluster, page: Page) -> float:
 
 
 def take_every_view(cluster: Cluster, page: Page, directory: Path) -> None:
-    """Take the pictures; the third node is frozen for a while, so that the election waits."""
+    """Take the screenshots; the third node is paused for a while to delay the election."""
 
     def take(moment: str) -> None:
         page.wait_for_timeout(3000)
@@ -137,7 +137,6 @@ def take_every_view(cluster: Cluster, page: Page, directory: Path) -> None:
 
 
 def main() -> None:
-    """Measure, and print the figures."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--out", type=Path, required=True, metavar="DIR")
     options = parser.parse_args()

@@ -27,7 +27,7 @@ from tests.tools.bench.harness.loads import Loader, Workload, fill
 from tests.tools.bench.harness.ports import Ports
 
 SAMPLES_A_SECOND = 250
-# The load begins before the profile, and ends behind it.
+# The load starts before the profile and ends after it.
 MARGIN_S = 1.5
 WORKLOADS = {
     "set": Workload(name="SET, 50 clients"),
@@ -39,16 +39,16 @@ WORKLOADS = {
 
 
 def _program(name: str) -> str:
-    """Return where a program is: beside this Python, or on the path."""
+    """Find a program next to this Python or on PATH."""
     beside = os.pathsep.join((str(Path(sys.executable).parent), os.environ.get("PATH", "")))
     return shutil.which(name, path=beside) or ""
 
 
 def record(pid: int, title: str, seconds: float, path: Path) -> None:
-    """Let py-spy look at a process and draw what it saw.
+    """Record a flame graph of a process with py-spy.
 
     Raises:
-        RuntimeError: It cannot, with its reason.
+        RuntimeError: py-spy failed; the message has the reason.
     """
     done = subprocess.run(
         [_program("py-spy"), "record", "--pid", str(pid), "--duration", str(max(1, round(seconds))),
@@ -62,7 +62,7 @@ def record(pid: int, title: str, seconds: float, path: Path) -> None:
 
 
 def cleaned(drawing: str, title: str) -> str:
-    """Give a drawing its title, and take out where this machine keeps its files."""
+    """Set a flame graph's title and remove local paths from it."""
     drawing = re.sub(
         r'(<text id="title"[^>]*>)[^<]*', lambda found: found.group(1) + title, drawing
     )
@@ -70,7 +70,7 @@ def cleaned(drawing: str, title: str) -> str:
 
 
 def profile(ours: RaftKv, key: str, part: str, seconds: float, path: Path) -> None:
-    """Load the cluster and look at one of its processes meanwhile."""
+    """Profile one of the cluster's processes under load."""
     workload = WORKLOADS[key]
     pid = next(pid for name, pid in ours.processes().items() if name.startswith(part))
     loader = Loader(seconds + 2 * MARGIN_S)
@@ -82,7 +82,7 @@ def profile(ours: RaftKv, key: str, part: str, seconds: float, path: Path) -> No
         except Exception as error:
             failures.append(error)
 
-    # Twice: the first turn only finds out how many requests fill the time.
+    # Run twice: the first turn only calibrates the request count.
     loader.measure(ours, workload, 0)
     timer = threading.Timer(MARGIN_S, look)
     timer.start()

@@ -24,7 +24,7 @@ USER = Login(b"app", b"a-long-password")
 
 
 def row(name: str, pairs: list[tuple[Rate, Rate]]) -> str:
-    """Return a line of the table; each pair is with rules, and without."""
+    """Return a table row; each pair is (with rules, without rules)."""
     cells = []
     for kind in range(len(Rate._fields)):
         ratios = [ruled[kind] / free[kind] for ruled, free in pairs]
@@ -33,7 +33,6 @@ def row(name: str, pairs: list[tuple[Rate, Rate]]) -> str:
 
 
 def main() -> None:
-    """Measure, and print the table."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--share", type=float, default=1.0, help="of the requests of a workload")
@@ -56,7 +55,7 @@ def main() -> None:
             load = replace(load, keys=KEYS, requests=count, duration_s=LONGEST_S)
             pairs = []
             for number in range(arguments.rounds):
-                # Each comes first in every second round.
+                # Alternate the order between rounds.
                 logins = (USER, None) if number % 2 else (None, USER)
                 rates = {
                     login: rate_of(cluster, load, leader.client, login=login) for login in logins

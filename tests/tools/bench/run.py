@@ -46,10 +46,10 @@ def open_loop(rate: int) -> Workload:
 def measure_rounds(
     contenders: Sequence[Contender], workloads: Sequence[Workload], rounds: int, loader: Loader
 ) -> tuple[list[Measurement], list[str]]:
-    """Give every contender its turn at every workload in every round.
+    """Run every workload on every contender in every round.
 
-    The order of the contenders moves on by one each time, so that none is always behind
-    the same neighbour. Returns the turns, and what could not be measured.
+    The order of the contenders rotates, so that none always follows the same one. Returns the
+    measurements, and what could not be measured.
     """
     found: list[Measurement] = []
     failures: list[str] = []
@@ -146,7 +146,6 @@ def draw(directory: Path, titles: dict[str, str], measurements: Sequence[Measure
 
 
 def run(options: argparse.Namespace) -> None:
-    """Measure and write."""
     chosen = all_contenders()
     if options.only:
         chosen = [one for one in chosen if one.name in options.only.split(",")]
@@ -179,7 +178,7 @@ def run(options: argparse.Namespace) -> None:
 
 
 def _longest_spread(measurements: Sequence[Measurement]) -> float:
-    """Return the largest distance between rounds, as a part of the median."""
+    """Return the largest spread between rounds, as a fraction of the median."""
     rates: dict[tuple[str, str], list[float]] = {}
     for one in measurements:
         rates.setdefault((one.contender, one.workload), []).append(one.rate)

@@ -46,7 +46,7 @@ def workloads() -> dict[str, tuple[Requests, Requests]]:
 
 
 def rate(address: str, requests: Requests, seconds: float) -> float:
-    """Return the replies a second."""
+    """Return the replies per second."""
     encoded = itertools.cycle([encode_request(words) for words in requests])
     answered = 0
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
@@ -66,7 +66,6 @@ def rate(address: str, requests: Requests, seconds: float) -> float:
 
 
 def main() -> None:
-    """Measure, and print the table."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=21)
     parser.add_argument("--seconds", type=float, default=1.0)

@@ -32,7 +32,7 @@ from tests.tools.bench.harness.ports import Ports
 from tests.tools.bench.harness.report import Spread
 
 COMMAND_MS_MAX = 150.0
-# Keys -> seconds until the first answer.
+# Number of keys -> seconds until the first reply.
 RESTART_S_MAX = {100_000: 0.5, 1_000_000: 3.0}
 COMMANDS = (("--version",), ("set", "startup", "1"), ("get", "startup"), ("ping",), ("status",))
 POLL_S = 0.002
@@ -41,16 +41,16 @@ KEY = "key:000000000001"
 
 
 def keep_bytecode(directory: Path) -> None:
-    """Let the processes of this run find compiled modules, as those of an installed package do.
+    """Let this run's processes use cached bytecode, as an installed package would.
 
-    An environment that forbids to write them makes every start compile them anew.
+    If the environment forbids writing bytecode, every start compiles the modules again.
     """
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ["PYTHONPYCACHEPREFIX"] = str(directory / "bytecode")
 
 
 def time_command(arguments: Sequence[str], *, module: bool = True) -> tuple[float, float]:
-    """Run one command to its end; returns milliseconds, and those of processor time."""
+    """Run one command; return its wall time and CPU time in milliseconds."""
     begin_s, busy_s = time.perf_counter(), _children_s()
     subprocess.run(
         [sys.executable, *(["-m", "raftkv"] if module else []), *arguments],
@@ -66,13 +66,13 @@ def _children_s() -> float:
 
 
 def processor_s(pid: int) -> float:
-    """Return the processor time that a process has used."""
+    """Return the CPU time that a process has used."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def ask_through(node: ClusterNode) -> bool:
-    """Whether a node answers a linearizable read that it hands to the leader."""
+    """Whether a node replies to a linearizable read with proxy routing."""
     try:
         with Wire(node.client, timeout_s=LIMIT_S, connect_timeout_s=1.0) as wire:
             wire.call("RAFT", "ROUTING", "proxy")
@@ -82,10 +82,10 @@ def ask_through(node: ClusterNode) -> bool:
 
 
 def time_restart(node: ClusterNode, answers: Callable[[ClusterNode], bool] = ask_through) -> float:
-    """Kill a node and start it again; returns the seconds until it answers.
+    """Kill and restart a node; return the seconds until it replies.
 
     Raises:
-        RuntimeError: It does not.
+        RuntimeError: The node does not reply.
     """
     node.kill()
     begin_s = time.perf_counter()
@@ -98,7 +98,7 @@ def time_restart(node: ClusterNode, answers: Callable[[ClusterNode], bool] = ask
 
 
 def command_goals(ours: RaftKv, rounds: int) -> list[Goal]:
-    """Time the commands, in turn; the first turn warms the file cache."""
+    """Time the commands in rounds; the first round warms the file cache."""
     nodes = ",".join(ours.cluster.addresses)
     found: dict[tuple[str, ...], list[tuple[float, float]]] = {one: [] for one in COMMANDS}
     bare: list[float] = []
@@ -122,7 +122,7 @@ def command_goals(ours: RaftKv, rounds: int) -> list[Goal]:
 
 
 def restart_goal(ours: RaftKv, keys: int, rounds: int) -> Goal:
-    """Restart followers of a cluster that holds so many keys."""
+    """Restart followers of a cluster with the given number of keys."""
     times, busy = [], []
     for _ in range(rounds):
         node = ours.cluster.followers()[0]
@@ -137,7 +137,7 @@ def restart_goal(ours: RaftKv, keys: int, rounds: int) -> Goal:
 
 
 def run(options: argparse.Namespace) -> bool:
-    """Measure, judge, write; returns whether every limit is kept."""
+    """Measure, check and write the results; return whether every limit is met."""
     options.out.mkdir(parents=True, exist_ok=True)
     goals: list[Goal] = []
     with tempfile.TemporaryDirectory(prefix="data-", dir=options.out) as name:

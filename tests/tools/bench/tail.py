@@ -50,12 +50,12 @@ QUICK = Sizes(
 
 @dataclass(frozen=True, kw_only=True)
 class Window:
-    """What was seen in one stretch of time.
+    """Measurements of one time window.
 
     Attributes:
-        slice_ms: Longest piece of work on any loop, in processor time.
-        slice_name: Whose it was: the work, and the node.
-        collector_ms: Longest pass of the garbage collector.
+        slice_ms: Longest callback on any node's loop, in CPU time.
+        slice_name: Name and node of that callback.
+        collector_ms: Longest garbage collection.
     """
 
     seconds: float
@@ -72,7 +72,7 @@ class Window:
 
 @dataclass(frozen=True, kw_only=True)
 class Turn:
-    """One work, and the control run before it."""
+    """One task, and the control run before it."""
 
     work: str
     round: int
@@ -96,11 +96,11 @@ def percentile(values: Sequence[float], percent: float) -> float:
     return ordered[max(0, -int(-len(ordered) * percent // 100) - 1)]
 
 
-# --------------------------------------------------------------------- the watch
+# --------------------------------------------------------------- instrumentation
 
 
 class WatchedRaftKv(RaftKv):
-    """A cluster with a watch on every loop."""
+    """A cluster whose nodes time their event loops."""
 
     def prepare(self, cluster: Cluster) -> None:
         for node in cluster.nodes:
@@ -109,17 +109,17 @@ class WatchedRaftKv(RaftKv):
 
 
 def probe_file(node: ClusterNode) -> Path:
-    """Return where a watched node writes what it sees."""
+    """Return the file to which a node writes its timings."""
     return node.cluster.directory / f"{node.id}.probe"
 
 
 def watch(ours: WatchedRaftKv, work: Callable[[], object]) -> Window:
-    """Let a work run, while a client asks the leader."""
+    """Run a task while a client measures the leader's latency."""
     with LatencyProbe(ours.address) as probe:
         begin_s = time.monotonic()
         work()
         end_s = time.monotonic()
-    # Then the nodes have written what they saw.
+    # Wait for the nodes to write their timings.
     time.sleep(2 * WRITE_S)
     latencies = [latency_ms for due_s, latency_ms in probe.samples if due_s >= begin_s]
     longest, collector_ms, lag_ms = (0.0, "none"), 0.0, 0.0
@@ -144,7 +144,6 @@ def watch(ours: WatchedRaftKv, work: Callable[[], object]) -> Window:
 
 
 def measure(ours: WatchedRaftKv, options: argparse.Namespace) -> list[Turn]:
-    """Make the rounds."""
     sizes: Sizes = options.sizes
     works = Works(ours, sizes)
     turns = []
@@ -172,7 +171,7 @@ def measure(ours: WatchedRaftKv, options: argparse.Namespace) -> list[Turn]:
 
 
 def by_work(turns: Sequence[Turn]) -> dict[str, list[Turn]]:
-    """Return the rounds of each work."""
+    """Return the rounds of each task."""
     found: dict[str, list[Turn]] = {}
     for turn in turns:
         found.setdefault(turn.work, []).append(turn)
@@ -180,7 +179,7 @@ def by_work(turns: Sequence[Turn]) -> dict[str, list[Turn]]:
 
 
 def judge(turns: Sequence[Turn]) -> list[Goal]:
-    """Hold the rounds against the limits; three lines a work."""
+    """Check the rounds against the limits; three rows per task."""
     goals = []
     for work, rounds in by_work(turns).items():
         slowest = max((one.busy for one in rounds), key=lambda window: window.slice_ms)
@@ -224,7 +223,7 @@ def make_page(facts: dict[str, Any], goals: Sequence[Goal]) -> str:
 
 
 def run(options: argparse.Namespace) -> bool:
-    """Measure, judge, write; returns whether every limit is kept."""
+    """Measure, check and write the results; return whether every limit is met."""
     options.out.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="data-", dir=options.out) as name:
         directory = Path(name)

@@ -36,12 +36,12 @@ from tests.support.cluster.tls import (
 )
 from tests.support.cluster.wire import Wire
 
-# A busy machine shall not lose its leader meanwhile.
+# Avoids elections on a busy machine.
 PATIENT = ("timing.election_timeout_ms=[3000,6000]",)
 KEYS = 10_000
 CONNECTIONS = 50
 VARIANTS = ("without", "clients", "clients and nodes")
-# As many requests as a quiet machine answers in two seconds.
+# Request counts that take about two seconds on an idle machine.
 WORKLOADS = {
     "SET, 50 clients": Load(requests=20_000),
     "SET, 50 clients, pipeline 16": Load(requests=100_000, pipeline=16),
@@ -52,14 +52,14 @@ LONGEST_S = 120.0
 
 
 class Rate(NamedTuple):
-    """What one run reached."""
+    """The throughput of one run."""
 
     a_second: float
     a_processor_second: float
 
 
 def processor_s(cluster: Cluster) -> float:
-    """Return the processor time that the nodes have used so far."""
+    """Return the CPU time that the nodes have used so far."""
     tasks = (task for node in cluster.nodes for task in Path(f"/proc/{node.pid}/task").iterdir())
     return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
 
@@ -72,12 +72,12 @@ def rate_of(
     tls: Tls | None = None,
     login: Login | None = None,
 ) -> Rate:
-    """Return what one run of a load reached, with the arguments of `run_load`."""
+    """Call `run_load` with these arguments and return the throughput."""
     requests = Requests(load)
     before_s: list[float] = []
 
     def make(count: int) -> bytes:
-        # Called for the first time once all connections are there.
+        # The first call comes once all connections are open.
         if not before_s:
             before_s.append(processor_s(cluster))
         return requests.make(count)
@@ -103,14 +103,14 @@ class Bench:
         return processor_s(self._clusters[variant])
 
     def rate(self, variant: str, load: Load) -> Rate:
-        """Return what one run of a load reached."""
+        """Return the throughput of one run of a load."""
         cluster, leader = self._clusters[variant], self._leaders[variant]
         if variant == "without":
             return rate_of(cluster, load, leader.client)
         return rate_of(cluster, load, address_of(leader), tls=Tls(f"{self._certificates}/ca.pem"))
 
     def connections(self, variant: str) -> Rate:
-        """Return how many connections one client opens, each for a PING."""
+        """Return the rate at which one client opens connections, each for one PING."""
         leader, context = self._leaders[variant], client_context(self._certificates)
         before_s = self._nodes_s(variant) + time.process_time()
         start_s = time.perf_counter()
@@ -127,7 +127,7 @@ class Bench:
 
 
 def in_turns(rounds: int, measure: Callable[[str], Rate]) -> dict[str, list[Rate]]:
-    """Return the rates of each variant, a round after the other."""
+    """Return each variant's rates, round by round."""
     rates: dict[str, list[Rate]] = {variant: [] for variant in VARIANTS}
     for number in range(rounds):
         for place in range(len(VARIANTS)):
@@ -137,7 +137,6 @@ def in_turns(rounds: int, measure: Callable[[str], Rate]) -> dict[str, list[Rate
 
 
 def row(name: str, rates: dict[str, list[Rate]]) -> str:
-    """Return a line of the table."""
     cells = [f"{statistics.median(one.a_second for one in rates['without']):,.0f}/s"]
     for variant in VARIANTS[1:]:
         for kind in range(len(Rate._fields)):
@@ -149,7 +148,6 @@ def row(name: str, rates: dict[str, list[Rate]]) -> str:
 
 
 def main() -> None:
-    """Measure, and print the table."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--share", type=float, default=1.0, help="of the requests of a workload")

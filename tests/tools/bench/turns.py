@@ -47,12 +47,12 @@ KEYS = 10_000
 VALUE = b"v" * 100
 DEADLINE_S = 20.0
 ATTEMPTS = 5
-# Each process is a few per cent faster or slower than its twin, so it takes many.
+# Identical processes differ in speed by a few per cent, so many pairs are needed.
 PAIRS = 31
 
 
 class InstantWorker:
-    """Syncs take no time; anything else is done at once."""
+    """A worker whose syncs take no time and whose other jobs run immediately."""
 
     def __init__(self, *, syncs: bool) -> None:
         self._syncs = syncs
@@ -62,14 +62,14 @@ class InstantWorker:
 
 
 class Quiet:
-    """An observer that hears nothing."""
+    """An observer that ignores all events."""
 
     def event(self, name: str, /, **fields: object) -> None:
         pass
 
 
 class Answers:
-    """Counts what was answered; the slot of every run."""
+    """The completion for every run; counts the results."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -82,7 +82,7 @@ class Answers:
 
 
 class Wires:
-    """Links of one node: frames go into the other's replica at the next flush."""
+    """One node's links; frames reach the other replica at the next flush."""
 
     def __init__(self, group: Group, node: NodeId) -> None:
         self._group = group
@@ -99,7 +99,7 @@ class Wires:
 
 
 class Group:
-    """Three replicas that take turns, each when it was woken."""
+    """Three replicas, each of which takes a turn when it is woken."""
 
     def __init__(
         self, directory: Path, *, keys: DataKeys = NO_KEYS, overrides: Sequence[str] = ()
@@ -148,7 +148,7 @@ class Group:
                 self.replicas[node].turn()
 
     def leader(self) -> Replica:
-        """Wait for one that serves, and return it."""
+        """Wait for a leader that is ready to serve, and return it."""
         self.run(lambda: any(replica.is_leader for replica in self.replicas.values()))
         return next(replica for replica in self.replicas.values() if replica.is_leader)
 
@@ -156,7 +156,7 @@ class Group:
 def load(
     group: Group, leader: Replica, commands: int, *, reads: bool, batches: int = BATCHES
 ) -> float:
-    """Carry out many batches, one after the other; return microseconds a batch."""
+    """Execute batches sequentially; return microseconds per batch."""
     answers = Answers()
     keys = [b"key:%012d" % random.randrange(KEYS) for _ in range(batches * commands)]
     begin_s = time.process_time()
@@ -173,7 +173,7 @@ def load(
 
 @contextlib.contextmanager
 def measuring(tree: Path, commands: int) -> Iterator[Callable[[], float]]:
-    """Start a process for a tree; yield what lets it make one round, and returns its cost."""
+    """Start a process for a tree; yield a function that runs one round and returns its cost."""
     script = Path(__file__).with_name("turns_of_tree.py")
     with subprocess.Popen(
         [sys.executable, "-P", str(script), str(commands)],
@@ -195,21 +195,21 @@ def measuring(tree: Path, commands: int) -> Iterator[Callable[[], float]]:
 
 
 def ratio_of_pair(other: Path, commands: int) -> float:
-    """Let a process of each tree take turns; again if the machine held one up for too long."""
+    """Alternate between one process per tree; retry if the machine stalled one for too long."""
     for _ in range(ATTEMPTS):
         with (
             contextlib.suppress(ChildProcessError),
             measuring(ROOT, commands) as here,
             measuring(other, commands) as there,
         ):
-            # In the order ABBA, a machine that gets faster or slower favours neither.
+            # The order ABBA cancels a steady drift in the machine's speed.
             first, theirs, last = here(), there() + there(), here()
             return (first + last) / theirs
     sys.exit("no pair of processes got through its rounds")
 
 
 def compare(other: Path, pairs: int) -> None:
-    """Print what a batch costs here, for 1 there."""
+    """Print the cost of a batch in this tree relative to the other."""
     if hasattr(os, "sched_setaffinity"):
         # Shared processors differ in speed, so both trees get the same one.
         os.sched_setaffinity(0, [max(os.sched_getaffinity(0))])

@@ -29,22 +29,22 @@ from tests.support.cluster.wire import Wire
 from tests.tools.bench.harness.latency_probe import LatencyProbe
 
 LIMIT_MS = 10.0
-# A busy machine shall not lose its leader meanwhile.
+# Avoids elections on a busy machine.
 PATIENT = ("timing.election_timeout_ms=[3000,6000]",)
 SPANS = ("alone", "crowd", "told")
 WATCHED, UNWATCHED = "told to all", "told to nobody"
-# Between changes, and how long behind one its cost is looked for.
+# The pause between changes, and the window after a change in which latency is measured.
 PAUSE_S, BEHIND_S = 0.15, 0.2
 _MESSAGE = b"events"
 _TICKS_S = os.sysconf("SC_CLK_TCK")
 
 
 class Crowd:
-    """Connections that wait, and a thread that reads what they are told.
+    """Waiting connections, and a thread that reads their messages.
 
     Attributes:
-        count: Messages that came.
-        last_told_s: When the newest one came, on the monotonic clock.
+        count: Number of messages received.
+        last_told_s: Arrival time of the newest message, on the monotonic clock.
     """
 
     def __init__(self, address: str, *, watchers: int, idle: int) -> None:
@@ -65,7 +65,8 @@ class Crowd:
     def _read(self) -> None:
         while not self._ended.is_set():
             for number, _ in self._poll.poll(0.05):
-                # One message at a time, too small to come in two parts; or of progress.
+                # Messages come one at a time and are too small to be split; some only report
+                # progress.
                 count = self._sockets[number].recv(65536).count(_MESSAGE)
                 if count:
                     self.count += count
@@ -80,17 +81,17 @@ class Crowd:
 
 
 def processor_s(node: ClusterNode) -> float:
-    """Return the processor time that a node has used."""
+    """Return the CPU time that a node has used."""
     fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / _TICKS_S
 
 
 def measure(leader: ClusterNode, key: str, tellings: int, crowd: Crowd | None) -> dict[str, float]:
-    """Change a key some times; return what the other clients waited for, in ms.
+    """Change a key repeatedly; return the other clients' latencies in ms.
 
     Returns:
-        `behind`, the median of the longest waits behind a change; `p50` and `p99` of all
-        requests; `last`, until the last watcher was told; `us`, processor time a command.
+        `behind`: median of the longest latency after each change. `p50` and `p99`: over all
+        requests. `last`: time until the last watcher was notified. `us`: CPU time per command.
     """
     told_at: list[float] = []
     last_ms: list[float] = []
@@ -119,7 +120,7 @@ def measure(leader: ClusterNode, key: str, tellings: int, crowd: Crowd | None) -
 
 
 def run(options: argparse.Namespace, cluster: Cluster) -> dict[str, list[dict[str, float]]]:
-    """Measure every span in every round."""
+    """Measure every phase in every round."""
     leader = cluster.wait_until_settled()
     found: dict[str, list[dict[str, float]]] = {span: [] for span in SPANS}
     count = options.tellings
@@ -136,7 +137,6 @@ def run(options: argparse.Namespace, cluster: Cluster) -> dict[str, list[dict[st
 
 
 def main() -> int:
-    """Measure, print, judge."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

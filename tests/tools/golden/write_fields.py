@@ -16,7 +16,7 @@ from tests.support.cluster.processes import Cluster
 
 
 def fields(directory: Path, environment: dict[str, str]) -> dict[str, list[str]]:
-    """Return the names that a leader with a little data and one follower shows."""
+    """Return the names reported by a leader that has a little data and one follower."""
     with Cluster(directory, size=2) as cluster:
         for node in cluster.nodes:
             node.environment = environment

@@ -45,7 +45,7 @@ def record(seed):
 
 
 def replay(payloads):
-    """Return each entry with the state hash behind it, and the hash of the image at the end."""
+    """Return each entry with the state hash after it, and the hash of the final snapshot."""
     store = KvStore()
     entries = []
     for index, payload in enumerate(payloads, 1):

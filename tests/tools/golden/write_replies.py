@@ -26,7 +26,7 @@ from tests.support.kv.driver import apply
 
 START_MS = 1_700_000_000_000
 ROUNDS = 16
-# Of the commands that Redis does not have, which the catalogue does not draw.
+# Requests for commands that Redis lacks, which the catalogue does not generate.
 OWN = """
 KV SET a 1
 KV SET a 2 IFEQ 1
@@ -78,7 +78,7 @@ KV SESSION CLOSE 1
 KV ONCE 1 4 4 INCR n
 KV WRONG
 """
-# Commands that 0.2.0 added and that are not drawn either; quoted as in a shell.
+# Commands added in 0.2.0 that are not generated either; quoted as in a shell.
 LATER = r"""
 HSETEX h PX 900000 FIELDS 3 a 1 b 2 c 3
 HSETEX h FNX KEEPTTL FIELDS 1 a 5
@@ -178,13 +178,13 @@ FUNCTIONS = [
 
 
 def later_requests():
-    """Return the words of `LATER` and `FUNCTIONS`."""
+    """Return the requests of `LATER` and `FUNCTIONS`, split into arguments."""
     lines = LATER.strip().splitlines()
     return [[word.encode() for word in shlex.split(line)] for line in lines] + FUNCTIONS
 
 
 def requests(store):
-    """Yield words, drawn as the store is by then."""
+    """Yield requests, each generated from the store's current state."""
     draw = Draw(1, lambda key: store.call_at(0, b"TYPE", key).text)
     for _ in range(ROUNDS):
         for name, maker in CATALOG.items():
@@ -197,9 +197,9 @@ def requests(store):
 
 
 def replies(asked=None):
-    """Return (protocol, words, reply) for each request; those of a transcript, or new ones.
+    """Return (protocol, arguments, reply) for a transcript's requests, or for new ones.
 
-    The store is at the newest cluster version, as that of an upgraded cluster is.
+    The store is at the newest cluster version, as in an upgraded cluster.
     """
     store = StoreUnderTest()
     apply(store.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])

@@ -80,10 +80,10 @@ def golden_keys() -> DataKeys:
 
 
 class SilentObserver:
-    """Nothing is dropped while golden files are written."""
+    """An observer that expects no events, since writing golden files drops nothing."""
 
     def event(self, name: str, /, **fields: object) -> None:
-        """Refuse to be told of anything."""
+        """Fail on any event."""
         raise AssertionError(name)
 
 

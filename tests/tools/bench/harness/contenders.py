@@ -31,8 +31,8 @@ class Contender:
     """One server or cluster.
 
     Attributes:
-        name: As in tables and on the command line.
-        title: For people.
+        name: Identifier in tables and on the command line.
+        title: Display name.
         speaks: `resp`, `etcd` or `library`.
         fsyncs: Whether every acknowledged write is synced.
     """
@@ -43,22 +43,22 @@ class Contender:
     fsyncs = False
 
     def missing(self) -> str:
-        """Return why it cannot run here, or nothing."""
+        """Return why it cannot run on this machine, if there is a reason."""
         return ""
 
     def start(self, directory: Path, ports: Ports) -> None:
-        """Start it, with its data under `directory`; returns when it serves."""
+        """Start it with its data under `directory`, and wait until it serves."""
 
     def close(self) -> None:
         """End its processes."""
 
     @property
     def address(self) -> str:
-        """`host:port` that takes writes now."""
+        """The `host:port` that currently accepts writes."""
         raise LookupError(f"{self.name} has no address")
 
     def processes(self) -> dict[str, int]:
-        """Return the pid of every process, by its part."""
+        """Return the pid of every process, by role."""
         return {}
 
 
@@ -68,7 +68,7 @@ def _need(*programs: str) -> str:
 
 
 def spawn(command: Sequence[str], log: Path, **environment: str) -> subprocess.Popen[bytes]:
-    """Start a process that writes to a file."""
+    """Start a process with its output redirected to a file."""
     with log.open("ab") as output:
         return subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd=ROOT,
@@ -77,7 +77,7 @@ def spawn(command: Sequence[str], log: Path, **environment: str) -> subprocess.P
 
 
 def end(process: subprocess.Popen[bytes]) -> None:
-    """Ask a process to end, then end it."""
+    """Terminate a process, and kill it if it does not exit."""
     process.terminate()
     try:
         process.wait(10)
@@ -87,10 +87,10 @@ def end(process: subprocess.Popen[bytes]) -> None:
 
 
 def wait_for_port(port: int, process: subprocess.Popen[bytes], log: Path) -> None:
-    """Wait until something listens.
+    """Wait until a port accepts connections.
 
     Raises:
-        RuntimeError: The process ended, or the time is over.
+        RuntimeError: The process exited, or the wait timed out.
     """
     end_s = time.monotonic() + START_S
     while time.monotonic() < end_s and process.poll() is None:
@@ -101,7 +101,7 @@ def wait_for_port(port: int, process: subprocess.Popen[bytes], log: Path) -> Non
 
 
 class RaftKv(Contender):
-    """A cluster of raftkv with the settings it ships with."""
+    """A raftkv cluster with default settings."""
 
     fsyncs = True
 
@@ -118,7 +118,7 @@ class RaftKv(Contender):
         return self._cluster
 
     def prepare(self, cluster: Cluster) -> None:
-        """Change what shall be different about a cluster before it starts."""
+        """Hook for customizing the cluster before it starts."""
 
     def start(self, directory: Path, ports: Ports) -> None:
         for attempt in range(START_ATTEMPTS):
@@ -131,7 +131,7 @@ class RaftKv(Contender):
                 self._cluster.start()
                 return
             except AssertionError as error:
-                # A port that was free may have become that of somebody's connection.
+                # Another connection may have taken a port since it was found free.
                 self._cluster.close()
                 if "address_in_use" not in str(error) or attempt + 1 == START_ATTEMPTS:
                     raise
@@ -226,7 +226,7 @@ class RedisWithWait(Redis):
 
 
 class Etcd(Contender):
-    """Three members of etcd, as Debian ships it."""
+    """Three etcd members, from Debian's package."""
 
     name = "etcd"
     title = "etcd, 3 nodes"
@@ -295,7 +295,7 @@ class RawSyncObj(Contender):
     """PySyncObj's ReplDict in three processes, without fsync and without clients.
 
     Args:
-        tuned: With its best setting instead of its defaults.
+        tuned: Use its fastest settings instead of the defaults.
     """
 
     speaks = "library"
@@ -307,12 +307,12 @@ class RawSyncObj(Contender):
         self.base_port = 0
 
     def start(self, directory: Path, ports: Ports) -> None:
-        # Its processes live as long as one measurement.
+        # Its processes last for one measurement.
         self.base_port = ports.take(3)
 
 
 class Echo(Contender):
-    """The control: answers and does nothing."""
+    """The control: replies without doing any work."""
 
     name = "echo"
     title = "echo server"
@@ -354,9 +354,9 @@ def all_contenders() -> list[Contender]:
 def running(
     contenders: Sequence[Contender], directory: Path, ports: Ports
 ) -> Iterator[tuple[list[Contender], dict[str, str]]]:
-    """Start what can run here; gives those, and why the others cannot.
+    """Start the available contenders; yield them, and why the others are unavailable.
 
-    Everything is ended and its data deleted at the end.
+    On exit, stops them and deletes their data.
     """
     directory = directory.resolve()  # the processes have another working directory
     started: list[Contender] = []

@@ -29,11 +29,11 @@ KEY = "latency probe"
 
 
 class LatencyProbe:
-    """The process of such a client, from enter to exit.
+    """Runs the probe in a subprocess, as a context manager.
 
     Attributes:
-        samples: (due in seconds of the monotonic clock, latency in ms), after the exit.
-        errors: Replies that were none, after the exit.
+        samples: (due time in monotonic seconds, latency in ms); set on exit.
+        errors: Error replies; set on exit.
     """
 
     def __init__(self, address: str) -> None:
@@ -64,17 +64,17 @@ class LatencyProbe:
 
 
 class _Asking:
-    """One connection, and when each request without an answer was due."""
+    """One connection, and the due times of its pending requests."""
 
     def __init__(self, address: str) -> None:
         self.wire = Wire(address)
-        # A leader that moves meanwhile shall not end the run.
+        # Use proxy routing, so that a leader change does not end the run.
         self.wire.call("RAFT", "ROUTING", "proxy")
         self.due: deque[float] = deque()
 
 
 def ask(address: str, rate: float) -> dict[str, Any]:
-    """Ask until standard input ends."""
+    """Send requests until standard input ends."""
     samples: list[tuple[float, float]] = []
     errors: list[str] = []
     requests = itertools.cycle((encode("SET", KEY, "1"), encode("GET", KEY)))
@@ -97,7 +97,7 @@ def ask(address: str, rate: float) -> dict[str, Any]:
             number += 1
             due_s += 1 / rate
     now_s = time.monotonic()
-    # Who still waits has waited for so long.
+    # Count pending requests with their latency so far.
     samples += [(due, (now_s - due) * 1000) for one in connections for due in one.due]
     return {"samples": sorted(samples), "errors": errors}
 
@@ -114,7 +114,8 @@ def _take_answer(
     due_s = one.due.popleft()
     samples.append((due_s, (now_s - due_s) * 1000))
     if isinstance(reply, ReplyError):
-        # Behind some errors the node closes: what was asked is lost, and was waited for.
+        # The node closes the connection after some errors; pending requests are lost, but their
+        # wait counts.
         errors.append(str(reply))
         samples += [(due, (now_s - due) * 1000) for due in one.due]
         one.wire.close()

@@ -21,20 +21,20 @@ KEYS = 100_000
 VALUE_BYTES = 100
 TIMEOUT_S = 300
 ATTEMPTS_MAX = 3
-# As redis-benchmark names its keys; twelve digits follow.
+# The key prefix of redis-benchmark; twelve digits follow.
 KEY_PREFIX = "key:"
-# Of the first turn, from which the count of the next one is taken.
+# Length of the first turn, which determines the next turn's request count.
 PROBE_S = 0.5
 PROBE_REQUESTS = 2_000
 
 
 @dataclass(frozen=True, kw_only=True)
 class Workload:
-    """One line of a table.
+    """One row of a table.
 
     Attributes:
-        kind: `set`, `get` or `mixed` (nine reads to a write).
-        rate: Requests a second of an open loop; None for a closed loop.
+        kind: `set`, `get` or `mixed` (nine reads per write).
+        rate: Requests per second of an open loop; None for a closed loop.
     """
 
     name: str
@@ -48,11 +48,11 @@ class Workload:
 
 @dataclass
 class Measurement:
-    """One turn of one contender: requests a second, milliseconds.
+    """One turn of one contender: requests per second, and latencies in milliseconds.
 
     Attributes:
-        succeeded: Requests with a result, where the program counts them.
-        details: Everything else that the load program told; the timeline among it.
+        succeeded: Number of successful requests, if the load generator counts them.
+        details: The generator's other output, including the timeline.
     """
 
     contender: str
@@ -73,14 +73,14 @@ class Measurement:
 
 
 class CannotAskError(Exception):
-    """This contender has no such workload."""
+    """The contender does not support this workload."""
 
 
 def run_program(command: list[str]) -> str:
-    """Run a load program to its end and return what it printed.
+    """Run a load generator and return its output.
 
     Raises:
-        RuntimeError: It failed.
+        RuntimeError: The generator failed.
     """
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False, cwd=ROOT,
@@ -92,7 +92,7 @@ def run_program(command: list[str]) -> str:
 
 
 class Loader:
-    """Loads contenders, and remembers how fast they were.
+    """Runs loads against contenders, and remembers their rates.
 
     Args:
         seconds: Length of one turn.
@@ -105,12 +105,12 @@ class Loader:
     def measure(self, contender: Contender, workload: Workload, number: int) -> Measurement:
         """Load one contender for one turn.
 
-        A leader may move in the middle when the machine is busy with something else;
-        redis-benchmark ends at the first error, so such a turn is made again.
+        On a busy machine the leader may change, and redis-benchmark exits at the first error. Such
+        a turn is repeated.
 
         Raises:
-            CannotAskError: It has no such workload.
-            RuntimeError: No attempt came to its end.
+            CannotAskError: The contender does not support the workload.
+            RuntimeError: No attempt finished.
         """
         last: Exception | None = None
         for _ in range(ATTEMPTS_MAX):
@@ -156,10 +156,10 @@ class Loader:
     def of_bench(
         self, contender: Contender, workload: Workload, number: int, *more: str
     ) -> Measurement:
-        """Load by `raftkv bench`, which keeps a timeline and knows open loops.
+        """Load with `raftkv bench`, which records a timeline and supports open loops.
 
         Args:
-            more: Further options for it.
+            more: Extra command-line options.
         """
         options = [*(["--rate", str(workload.rate)] if workload.rate else []), *more]
         return self._from_bench(
@@ -237,10 +237,10 @@ def _from_said(
 
 
 def redis_benchmark(contender: Contender, workload: Workload, requests: int) -> dict[str, float]:
-    """Run redis-benchmark once; returns rate and latencies.
+    """Run redis-benchmark once; return the rate and latencies.
 
     Raises:
-        RuntimeError: It did not come to its end.
+        RuntimeError: The benchmark did not finish.
     """
     host, _, port = contender.address.rpartition(":")
     output = run_program([
@@ -269,7 +269,7 @@ def etcd_load(contender: Etcd, operation: str, *options: str) -> dict[str, Any]:
 
 
 def fill(contender: Contender, keys: int = KEYS, value_bytes: int = VALUE_BYTES) -> None:
-    """Write every key once, so that reads find them and stores have their size."""
+    """Write every key once, so that reads hit and the store has its full size."""
     if isinstance(contender, Etcd):
         etcd_load(contender, "fill", "-keys", str(keys), "-value-bytes", str(value_bytes))
     elif contender.speaks == "resp":

@@ -28,7 +28,7 @@ _DECADES_SHOWN_WHOLE = 10**3.5
 
 
 def pyplot() -> Any | None:
-    """Return matplotlib's pyplot without a screen, or None with a message."""
+    """Return headless pyplot, or print a message and return None if it is missing."""
     try:
         import matplotlib
     except ImportError:
@@ -61,7 +61,7 @@ def _thousands(value: float, _: object = None) -> str:
 
 
 def _log_scale(axis: Any) -> None:
-    """Make an axis logarithmic, with plain numbers at 1, 2 and 5, or at 1 where there are many."""
+    """Make an axis logarithmic, with plain labels at 1, 2 and 5, or only at 1 for wide ranges."""
     from matplotlib import ticker
 
     if axis.axis_name == "y":
@@ -76,7 +76,7 @@ def _log_scale(axis: Any) -> None:
 
 
 def _short(value: float) -> str:
-    """Return a rate for the end of a bar."""
+    """Format a rate as a bar label."""
     if value >= 1_000_000:
         return f"{value / 1e6:.2f}M"
     return f"{value / 1000:.1f}k" if value >= 1000 else f"{value:.0f}"
@@ -85,7 +85,7 @@ def _short(value: float) -> str:
 def plot_throughput(
     measurements: Sequence[Measurement], titles: dict[str, str], path: Path
 ) -> None:
-    """Draw one panel of bars a workload, a bar a contender."""
+    """Draw one panel per workload, with one bar per contender."""
     if (plt := pyplot()) is None:
         return
     workloads = list(dict.fromkeys(one.workload for one in measurements))
@@ -131,7 +131,7 @@ def _bars(
 
 
 def plot_latencies(measurements: Sequence[Measurement], titles: dict[str, str], path: Path) -> None:
-    """Draw p50, p95, p99 and the longest of every contender, one panel a workload."""
+    """Draw p50, p95, p99 and maximum latency of every contender, one panel per workload."""
     if (plt := pyplot()) is None:
         return
     workloads = list(dict.fromkeys(one.workload for one in measurements))
@@ -180,11 +180,11 @@ def plot_over_time(
     timelines: dict[str, dict[str, Any]], titles: dict[str, str], title: str, path: Path,
     *, marks: Sequence[tuple[float, str]] = (),
 ) -> None:  # fmt: skip
-    """Draw the longest and the median latency of every moment of one run.
+    """Draw the maximum and median latency of one run over time.
 
     Args:
-        timelines: By contender, as `raftkv bench --json` gives them.
-        marks: Seconds at which something happened, and what.
+        timelines: By contender, in the format of `raftkv bench --json`.
+        marks: Events to mark, as time in seconds and label.
     """
     if (plt := pyplot()) is None:
         return
@@ -220,12 +220,11 @@ def plot_over_time(
 
 
 def plot_growth(series: Sequence[dict[str, Any]], path: Path) -> None:
-    """Draw one panel for each thing that grows, logarithmic on both axes.
+    """Draw one log-log panel per scaling dimension.
 
     Args:
-        series: Each with `title`, `across`, `up` (names of the axes) and `lines`, a
-            dict from label to (x, y) points. With `linear`, the first point of a line is
-            carried on as what linear growth would be.
+        series: Each has `title`, `across` and `up` (axis labels), and `lines`, a dict from label to
+            (x, y) points. With `linear`, linear growth is extrapolated from a line's first point.
     """
     if (plt := pyplot()) is None:
         return
@@ -262,10 +261,10 @@ def plot_growth(series: Sequence[dict[str, Any]], path: Path) -> None:
 
 
 def plot_goals(shares: Sequence[tuple[str, float, bool]], path: Path) -> None:
-    """Draw how much of each goal is reached; everything right of the line is met.
+    """Draw how much of each goal is reached; goals to the right of the line are met.
 
     Args:
-        shares: Name, part of the goal (1 is the goal itself), and whether it is met.
+        shares: Name, fraction of the goal (1 is the goal itself), and whether it is met.
     """
     if (plt := pyplot()) is None:
         return
@@ -294,11 +293,11 @@ def plot_goals(shares: Sequence[tuple[str, float, bool]], path: Path) -> None:
 def plot_tail(
     latencies: dict[str, list[tuple[float, float]]], slices: dict[str, list[float]], path: Path
 ) -> None:
-    """Draw what long-running works do to a client, and their longest slices.
+    """Draw the effect of long-running tasks on client latency, and their longest slices.
 
     Args:
-        latencies: By work, p99.9 in ms of each round: in the control run, and beside the work.
-        slices: By work, the longest slice of each round in ms.
+        latencies: By task, each round's p99.9 in ms, in the control run and during the task.
+        slices: By task, each round's longest slice in ms.
     """
     if (plt := pyplot()) is None:
         return

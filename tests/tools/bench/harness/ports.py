@@ -10,24 +10,24 @@ import os
 from tests.support.free_ports import can_listen
 
 BASE_PORT = int(os.environ.get("BENCH_BASE_PORT", "31000"))
-# Clusters of raftkv have three rows of ports; everything else lies behind them.
+# raftkv clusters use three rows of ports; all other servers use the ports after them.
 ROWS = range(BASE_PORT, BASE_PORT + 100)
 ROW_STEPS = (0, 100, 200)
 SINGLE = range(BASE_PORT + 300, BASE_PORT + 1000)
 
 
 class Ports:
-    """Hands out free ports; those that were closed come around again."""
+    """Allocates free ports, eventually reusing closed ones."""
 
     def __init__(self) -> None:
         self._next_row = ROWS.start
         self._next_single = SINGLE.start
 
     def take(self, count: int = 1) -> int:
-        """Return the first of some consecutive ports that nobody listens on.
+        """Return the first of several consecutive free ports.
 
         Raises:
-            RuntimeError: There are none.
+            RuntimeError: No such ports are free.
         """
         for _ in range(len(SINGLE) // count):
             if self._next_single + count > SINGLE.stop:

@@ -33,7 +33,7 @@ from raftkv.transport.mesh import PeerMesh
 
 PROBE_FILE = "BENCH_PROBE_FILE"
 LAG, COLLECTOR = "lag", "collector"
-# Where work of the loop begins. What one calls of another is a part of the caller.
+# Entry points of the loop's work. A nested call counts towards its caller.
 ENTRIES: dict[str, tuple[type, str]] = {
     "turn": (Replica, "turn"),
     "report of a worker": (ThreadWorker, "_report"),
@@ -48,12 +48,12 @@ NAMES = (LAG, COLLECTOR, *ENTRIES)
 RECORD_BYTES = 24
 TICK_S = 0.001
 WRITE_S = 0.25
-# Shorter pieces of work are not worth their record.
+# Shorter callbacks are not recorded.
 NOTED_MS = 0.25
 
 
 class Probed(NamedTuple):
-    """One record: at `at_s`, something took `took_ms`."""
+    """One record: at `at_s`, a callback took `took_ms`."""
 
     at_s: float
     name: str
@@ -61,7 +61,7 @@ class Probed(NamedTuple):
 
 
 def read_probes(file: Path) -> list[Probed]:
-    """Return what a node wrote so far, in order."""
+    """Return the records that a node has written so far, in order."""
     numbers = array("d")
     data = file.read_bytes() if file.exists() else b""
     numbers.frombytes(data[: len(data) // RECORD_BYTES * RECORD_BYTES])
@@ -73,7 +73,7 @@ def read_probes(file: Path) -> list[Probed]:
 
 
 class _Watch:
-    """Notes durations, and writes them now and then."""
+    """Collects durations and writes them periodically."""
 
     def __init__(self, path: str) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -87,7 +87,7 @@ class _Watch:
         self._noted.extend((time.monotonic(), NAMES.index(name), took_ms))
 
     def timed(self, name: str, work: Callable[..., Any]) -> Callable[..., Any]:
-        """Return `work`, its processor time noted unless it is a part of other work."""
+        """Wrap `work` to record its CPU time, unless it is nested in other timed work."""
 
         @functools.wraps(work)
         def watched(*arguments: Any) -> Any:
@@ -106,14 +106,14 @@ class _Watch:
         return watched
 
     def collected(self, phase: str, _: dict[str, int]) -> None:
-        """Note a pass of the garbage collector."""
+        """Record a garbage collection."""
         if phase == "start":
             self._collected_s = time.thread_time()
         else:
             self.note(COLLECTOR, (time.thread_time() - self._collected_s) * 1000)
 
     def tick(self) -> None:
-        """Note how late the loop calls back."""
+        """Record the loop's lag."""
         now_s = time.monotonic()
         if self._due_s:
             self.note(LAG, max(0.0, now_s - self._due_s) * 1000)
@@ -126,7 +126,7 @@ class _Watch:
 
 
 def watch(path: str) -> None:
-    """Put the watch on the classes of the product, in this process."""
+    """Instrument raftkv's classes in this process."""
     watching = _Watch(path)
     for name, (owner, method) in ENTRIES.items():
         setattr(owner, method, watching.timed(name, getattr(owner, method)))

@@ -31,7 +31,7 @@ ROUND_TRIP_BYTES = 200
 
 @dataclass(frozen=True, kw_only=True)
 class Probe:
-    """Milliseconds."""
+    """Probe results in milliseconds."""
 
     fdatasync_p50_ms: float
     fdatasync_p99_ms: float
@@ -40,7 +40,7 @@ class Probe:
 
 
 def measure_syncs(path: Path, seconds: float) -> Histogram:
-    """Write and sync one small record after the other."""
+    """Write and sync small records sequentially."""
     record = os.urandom(WRITE_BYTES)
     samples = Samples(0.0)
     file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -61,7 +61,7 @@ def measure_syncs(path: Path, seconds: float) -> Histogram:
 
 
 def measure_round_trips(seconds: float) -> Histogram:
-    """Exchange one message after the other with another process."""
+    """Exchange messages sequentially with another process."""
     message = bytes(ROUND_TRIP_BYTES)
     samples = Samples(0.0)
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -80,7 +80,7 @@ def measure_round_trips(seconds: float) -> Histogram:
 
 
 def answer(port: int) -> None:
-    """Send back what comes, until the other side closes."""
+    """Echo messages until the other side closes."""
     with socket.create_connection(("127.0.0.1", port)) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while message := connection.recv(ROUND_TRIP_BYTES, socket.MSG_WAITALL):
@@ -92,7 +92,7 @@ def _probe_command(*options: str) -> list[str]:
 
 
 def probe(directory: Path, seconds: float) -> Probe:
-    """Measure both, one after the other, with the files on the disk of `directory`."""
+    """Measure syncs on the disk of `directory`, then round trips."""
     writers = [
         subprocess.Popen(
             _probe_command("--write", str(directory / f"probe{number}"), "--seconds", str(seconds)),

@@ -26,7 +26,7 @@ FAST_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 @dataclass(frozen=True)
 class Spread:
-    """Median, smallest and largest of some rounds."""
+    """Median, minimum and maximum over rounds."""
 
     median: float
     least: float
@@ -64,7 +64,7 @@ def ratio(
 
 
 def median_of(measurements: Sequence[Measurement], name: str) -> float | None:
-    """Return the median of one number over the rounds; None where it is unknown."""
+    """Return the median of one metric over the rounds; None if it is unknown."""
     known = [value for one in measurements if (value := getattr(one, name)) is not None]
     return statistics.median(known) if known else None
 
@@ -73,7 +73,7 @@ def median_of(measurements: Sequence[Measurement], name: str) -> float | None:
 
 
 def machine(directory: Path) -> dict[str, Any]:
-    """Return where and with what a run was made."""
+    """Describe the machine and the software of a run."""
     return {
         "when": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
         "processors": os.cpu_count(),
@@ -117,7 +117,7 @@ def file_system(directory: Path) -> str:
 
 
 def machine_line(facts: dict[str, Any]) -> str:
-    """Return one sentence about the machine, for the head of a page."""
+    """Return a one-sentence description of the machine, for the top of a page."""
     warning = (
         " **The data is in memory: nothing here says what a sync costs.**"
         if facts["file_system"] in FAST_FILE_SYSTEMS else ""

@@ -31,7 +31,7 @@ TUNED = {
     "autoTickPeriod": 0.001,
     "logCompactionMinEntries": 1_000_000,
 }
-# It sometimes finds no leader for minutes; then the caller starts it again.
+# The library sometimes elects no leader for minutes; the caller then restarts it.
 READY_S = 15.0
 
 
@@ -49,7 +49,7 @@ def make_node(position: int, options: argparse.Namespace) -> tuple[SyncObj, Repl
 
 
 class Load:
-    """Calls in flight on the leader; the next one is made when one has its answer."""
+    """Keeps calls in flight on the leader; each completed call starts the next."""
 
     def __init__(self, dictionary: ReplDict, options: argparse.Namespace) -> None:
         self._dictionary = dictionary
@@ -102,7 +102,7 @@ def wait_for(node: SyncObj, dictionary: ReplDict) -> str:
 
 
 def serve(options: argparse.Namespace) -> None:
-    """Run one node; load it when told to on standard input."""
+    """Run one node; start the load on a command from standard input."""
     node, dictionary = make_node(options.node, options)
     own = f"127.0.0.1:{options.base_port + options.node}"
     leads = wait_for(node, dictionary) == own
@@ -124,7 +124,7 @@ def serve(options: argparse.Namespace) -> None:
 
 
 def drive() -> str:
-    """Start the three, let the leader load itself, and end them; returns its JSON."""
+    """Start three nodes, run the load on the leader, stop them, and return the leader's JSON."""
     command = [
         sys.executable,
         "-m",

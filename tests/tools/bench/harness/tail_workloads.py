@@ -19,22 +19,22 @@ from tests.tools.bench.harness.contenders import RaftKv
 from tests.tools.bench.harness.loads import KEY_PREFIX, VALUE_BYTES, Loader, Workload, fill
 
 LIMIT_S = 300.0
-# Of a pipeline that writes many keys.
+# Pipeline depth for bulk writes.
 WINDOW_REQUESTS = 500
-# From the moment at which keys are written to that at which they expire.
+# Time between writing the keys and their expiry.
 EXPIRY_LEAD_MS = 8_000
 EXPIRY_HEAD_S = 0.5
 BUSY_RATE = 5_000.0
 RATE_OF_ONE_MAX = 20.0
 SCAN_COUNT = 1000
 GUESSERS = 8
-# So long what a work has left behind is watched as well.
+# How long to keep measuring after a task, to catch its after-effects.
 AFTERWARDS_S = 1.0
 
 
 @dataclass(frozen=True, kw_only=True)
 class Sizes:
-    """How much of everything."""
+    """Size parameters of the tasks."""
 
     keys: int
     mortal: int
@@ -46,12 +46,12 @@ class Sizes:
 
 
 class Work(NamedTuple):
-    """One of them.
+    """One long-running task.
 
     Attributes:
-        title: For people.
-        prepare: Makes what has to be there before; nobody watches.
-        run: The work itself, to its end.
+        title: Display name.
+        prepare: Setup, which is not measured.
+        run: Runs the task to completion.
     """
 
     title: str
@@ -60,7 +60,7 @@ class Work(NamedTuple):
 
 
 class Works:
-    """All of them, on one cluster."""
+    """All tasks, on one cluster."""
 
     def __init__(self, ours: RaftKv, sizes: Sizes) -> None:
         self._ours = ours
@@ -70,7 +70,7 @@ class Works:
         self._expire_ms = 0
 
     def by_name(self) -> dict[str, Work]:
-        """Return them in an order in which they disturb each other least."""
+        """Return the tasks in an order that minimizes interference."""
         keys = f"{self._sizes.keys:,} keys"
         clients, mortal, away = (
             f"{count:,}" for count in (self._sizes.clients, self._sizes.mortal, self._sizes.away)
@@ -90,17 +90,17 @@ class Works:
         }  # fmt: skip
 
     def refill(self) -> None:
-        """Bring back the keys where the last FLUSHALL took them."""
+        """Rewrite the keys if a FLUSHALL removed them."""
         with Wire(self._ours.address) as wire:
             held = wire.call("DBSIZE")
         if held < self._sizes.keys:
             fill(self._ours, self._sizes.keys)
             self._cluster.wait_until_converged(LIMIT_S)
-            # What the writing set off: snapshots, and segments that are deleted.
+            # Finish the snapshots and segment deletions that the writes triggered.
             take_snapshots(self._cluster)
 
     def wait_until_quiet(self) -> None:
-        """Let the snapshots end that an earlier work has set off: they would spoil the control."""
+        """Wait for snapshots that an earlier task triggered; they would distort the control run."""
         nodes = self._cluster.nodes
         self._cluster.wait_until(
             lambda: all(one.info("persistence")["rdb_bgsave_in_progress"] == "0" for one in nodes),
@@ -113,7 +113,7 @@ class Works:
         return min(BUSY_RATE, RATE_OF_ONE_MAX * self._sizes.clients)
 
     def _write_log(self) -> None:
-        """Make log that a snapshot will cut."""
+        """Write log entries for a snapshot to compact."""
         fill(self._ours, self._sizes.away)
 
     def _snapshot(self) -> None:
@@ -121,24 +121,24 @@ class Works:
         take_snapshots(self._cluster)
 
     def _wipe(self) -> None:
-        """Take a follower and its data away."""
+        """Stop a follower and delete its data."""
         self._node = self._cluster.followers()[0]
         self._node.kill()
         shutil.rmtree(self._node.data_dir)
 
     def _leave(self) -> None:
-        """Take a follower away, and write without it."""
+        """Stop a follower and write while it is down."""
         self._node = self._cluster.followers()[0]
         self._node.kill()
         fill(self._ours, self._sizes.away)
 
     def _come_back(self) -> None:
-        """Start the node that is away, until it has everything."""
+        """Start the stopped node and wait until it has caught up."""
         self._node.start()
         self._cluster.wait_until_caught_up(self._node)
 
     def _write_mortal(self) -> None:
-        """Write keys that live until one moment."""
+        """Write keys that all expire at the same time."""
         self._expire_ms = _wall_ms() + EXPIRY_LEAD_MS
         value = "x" * VALUE_BYTES
         with Wire(self._ours.address) as wire:
@@ -153,7 +153,7 @@ class Works:
         time.sleep(max(0.0, (self._expire_ms - _wall_ms()) / 1000 - EXPIRY_HEAD_S))
 
     def _expire(self) -> None:
-        """Wait until they are gone, from the memory too."""
+        """Wait until the keys have expired and their memory is freed."""
         number = self._sizes.mortal - 1
         with Wire(self._ours.address) as wire:
             self._cluster.wait_until(
@@ -162,7 +162,7 @@ class Works:
         time.sleep(AFTERWARDS_S)
 
     def _scan(self) -> None:
-        """Walk over all keys, page by page, and by KEYS."""
+        """Iterate over all keys with SCAN, and run KEYS."""
         with Wire(self._ours.address, timeout_s=LIMIT_S) as wire:
             cursor = b"0"
             while True:
@@ -173,14 +173,14 @@ class Works:
             wire.call("KEYS", "*")
 
     def _idle(self) -> None:
-        """Open many connections, and leave them alone."""
+        """Open many idle connections."""
         with contextlib.ExitStack() as stack:
             for _ in range(self._sizes.clients):
                 stack.enter_context(socket.create_connection(split_address(self._ours.address)))
             time.sleep(self._sizes.busy_s)
 
     def _busy(self) -> None:
-        """Load by many connections at a fixed rate, nine reads to a write."""
+        """Send a fixed-rate load over many connections, with nine reads per write."""
         workload = Workload(
             name="busy", kind="mixed", clients=self._sizes.clients, keys=self._sizes.keys,
             rate=self._busy_rate,
@@ -188,12 +188,12 @@ class Works:
         Loader(self._sizes.busy_s).of_bench(self._ours, workload, 1)
 
     def _add_user(self) -> None:
-        """Make somebody whose password can be guessed."""
+        """Create a user for the failed logins."""
         with Wire(self._ours.address) as wire:
             assert wire.call("ACL", "SETUSER", "guessed", "on", ">a-long-password") == b"OK"
 
     def _guess(self) -> None:
-        """Let clients try wrong passwords, each as fast as it is answered."""
+        """Make clients try wrong passwords as fast as the node replies."""
         end_s = time.monotonic() + self._sizes.guesses_s
 
         def guess(number: int) -> None:
@@ -209,7 +209,7 @@ class Works:
             list(guessers.map(guess, range(GUESSERS)))
 
     def _write_large(self) -> None:
-        """Write a value of the largest size, in pieces that do not hold up this process."""
+        """Write a value of the maximum size, in chunks so that this process is not blocked."""
         piece, count = os.urandom(1 << 16), 512
         with Wire(self._ours.address) as wire:
             wire.send(b"*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n$%d\r\n" % (len(piece) * count))
@@ -228,7 +228,7 @@ class Works:
 
 
 def _nothing() -> None:
-    """Nothing has to be there before."""
+    """For tasks that need no setup."""
 
 
 def _wall_ms() -> int:
