@@ -1,7 +1,7 @@
-// One client of Node.js: uses each type, then counts until standard input ends.
+// A Node.js client: uses each data type, then increments a key until standard input ends.
 // Usage: node node_clients.js KIND KEY host:port host:port ...
-// Over TLS if CLIENT_CACERT names the file of a CA, and with a login: CLIENT_LOGIN is user:password.
-// Prints `types`, then for each call `ok NUMBER` or `error NAME: TEXT`; last `read VALUE`.
+// CLIENT_CACERT names a CA file for TLS, and CLIENT_LOGIN holds user:password.
+// Prints `types`, then `ok NUMBER` or `error NAME: TEXT` per call, and finally `read VALUE`.
 'use strict';
 
 const assert = require('node:assert');
@@ -18,7 +18,7 @@ const ca = authority && fs.readFileSync(authority);
 const [username, password] = (process.env.CLIENT_LOGIN ?? '').split(':');
 const login = ca ? { username, password } : {};
 const urls = addresses.map((address) => ({ url: `redis${ca ? 's' : ''}://${address}` }));
-// Nothing is sent a second time, so that a call is one request and can be counted.
+// Retries are off, so that a call is one request and can be counted.
 const once = {
   autoResendUnfulfilledCommands: false, maxRetriesPerRequest: 0, ...(ca && { tls: { ca } }), ...login,
 };

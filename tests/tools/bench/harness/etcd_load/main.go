@@ -1,4 +1,4 @@
-// Loads etcd over its own client and prints one line of JSON.
+// Loads etcd through its Go client and prints one line of JSON.
 //
 //	etcd_load -endpoints 127.0.0.1:2379,... -op put|range|fill [-clients 50] [-seconds 3]
 //	          [-keys 100000] [-value-bytes 100] [-rate 0]
