@@ -53,7 +53,7 @@ def test_a_request_is_followed_at_the_leader(
     card = page.get_by_role("region", name="Follow a request")
     for line, shown in (
         ("FLUSHALL", "Not sent. It deletes every key"),
-        ("GET followed", "a majority says yes"),
+        ("GET followed", "a majority confirmed"),
         ("INCR followed", f"{leader.id} executed it"),
     ):
         card.get_by_label("Request", exact=True).fill(line)
