@@ -56,13 +56,13 @@ class FaultyFile:
 
     def _check_space(self, size: int) -> None:
         if self._wishes.disk_full and size > self._file.size():
-            raise DiskFullError(f"cannot extend {self._path}: a planted lack of space")
+            raise DiskFullError(f"cannot extend {self._path}: injected disk-full fault")
 
     def write(self, data: bytes | bytearray | memoryview, position: int) -> None:
         """Write `data`, unless a write failure or a full disk is injected."""
         if self._wishes.write_fails:
             self._wishes.writes_failed += 1
-            raise DiskFailedError(f"cannot write {self._path}: a planted failure")
+            raise DiskFailedError(f"cannot write {self._path}: injected failure")
         self._check_space(position + len(data))
         self._file.write(data, position)
 
@@ -84,7 +84,7 @@ class FaultyFile:
             time.sleep(wishes.sync_delay_us / 1e6)
         if wishes.sync_fails:
             wishes.syncs_failed += 1
-            raise DiskFailedError(f"cannot sync {self._path}: a planted failure")
+            raise DiskFailedError(f"cannot sync {self._path}: injected failure")
         self._file.sync()
 
 
@@ -102,7 +102,7 @@ class FaultyDisk(RealDisk):
         """Sync a directory, or raise the injected failure."""
         if self._wishes.sync_fails:
             self._wishes.syncs_failed += 1
-            raise DiskFailedError(f"cannot sync {self.path(directory)}: a planted failure")
+            raise DiskFailedError(f"cannot sync {self.path(directory)}: injected failure")
         super().sync_directory(directory)
 
     def free_bytes(self) -> int:

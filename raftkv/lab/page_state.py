@@ -58,8 +58,8 @@ class LabPicture:
     """
 
     def __init__(
-        self, cluster: LabCluster, load: LabLoad, reports: Reports, narration: Book, session: Guide,
-        recording: Recording,
+        self, cluster: LabCluster, load: LabLoad, reports: Reports, narration: Book,
+        session: Guide, recording: Recording,
     ) -> None:  # fmt: skip
         self.beat = 0
         self.change = b""

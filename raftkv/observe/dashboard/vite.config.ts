@@ -18,7 +18,7 @@ export default defineConfig({
       input: { index: "index.html", lab: "lab.html" },
       output: {
         entryFileNames: "[name].js",
-        // What is in neither folder is shared by all.
+        // Modules outside these two folders go into the shared chunk.
         manualChunks: (id) => (/\/src\/(lab|work)\/|\.html/.test(id) ? undefined : "page"),
         chunkFileNames: "[name].js",
         assetFileNames: ({ names }) => (names[0] === "main.css" ? "page.css" : "[name][extname]"),

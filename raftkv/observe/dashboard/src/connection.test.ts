@@ -3,7 +3,7 @@ import { afterEach, beforeEach, describe, expect, it, vi } from "vitest";
 import { Connection } from "./connection";
 import { message } from "./samples";
 
-/** A socket that the test answers for. */
+/** A fake socket, driven by the test. */
 class FakeSocket {
   static all: FakeSocket[] = [];
   static open(): string[] {

@@ -31,7 +31,7 @@ export function sentence(number: number, text: string, kind = "hurt"): Sentence 
   return { number, at_ms: 1000 * number, kind, text, why: "" };
 }
 
-/** Both directions of a cable. */
+/** Both directions of a link. */
 export function both(one: string, other: string): [string, string][] {
   return [
     [one, other],

@@ -29,7 +29,7 @@ export interface Lab {
   slow: [string, string][];
   /** running, starting, down or frozen, by node. */
   states: Record<string, string>;
-  /** Nodes without space on their disks, and with wrong clocks. */
+  /** Nodes with a full disk, and nodes with a shifted clock. */
   full: string[];
   wrong: string[];
   /** Manual faults: a kind and a node, or `cable` and both nodes. */

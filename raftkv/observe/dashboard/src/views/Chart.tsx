@@ -21,14 +21,14 @@ interface Props {
   meaning: string;
   times: number[];
   lines: Line[];
-  /** Spans without a leader. */
+  /** Intervals without a leader. */
   gaps: Mark[];
   now_ms: number;
   span_ms: number;
   /** Minimum top of the scale, so that small values look small. */
   least: number;
   format(value: number): string;
-  /** The time that the pointer is at, in any of the charts. */
+  /** Time under the cursor, shared by all charts. */
   pointed: number | null;
   point(at_ms: number | null): void;
 }

@@ -22,7 +22,7 @@ interface Props {
 
 type Client = Map<string, string>;
 
-/** Return the lines of CLIENT LIST: `id=3 addr=10.0.0.7:51234 ...`. */
+/** Parse the lines of CLIENT LIST: `id=3 addr=10.0.0.7:51234 ...`. */
 export function clientsIn(text: string): Client[] {
   const lines = text.split("\n").filter(Boolean);
   return lines.map(

@@ -41,7 +41,7 @@ export function SlowLog({ channel, node }: Props) {
   );
 }
 
-/** The newest few, and the others on demand. */
+/** Shows the newest entries, with a button for the rest. */
 function Records(props: { entries: Reply[]; show(entry: Reply): React.ReactNode }) {
   const [isAll, setAll] = useState(false);
   const { entries, show } = props;

@@ -3,7 +3,7 @@ import { afterEach, beforeEach, describe, expect, it, vi } from "vitest";
 import { Channel, Failure } from "./channel";
 import { utf8 } from "./text";
 
-/** A socket that the test answers for. */
+/** A fake socket, driven by the test. */
 class FakeSocket {
   static all: FakeSocket[] = [];
   static newest(): FakeSocket {

@@ -60,7 +60,7 @@ export interface Command {
   summary: string;
 }
 
-/** Return the commands that a node documents in its answer to COMMAND DOCS. */
+/** Return the commands that a node documents in its reply to COMMAND DOCS. */
 export function catalogueOf(reply: Reply): Command[] {
   const commands: Command[] = [];
   const take = (documents: Reply | undefined) => {

@@ -34,7 +34,7 @@ export function useChannel(
 }
 
 export interface Query<Answer> {
-  /** The newest answer; null before there is one. */
+  /** The latest result; null before the first. */
   answer: Answer | null;
   /** Why the last read failed; empty if it succeeded. */
   problem: string;

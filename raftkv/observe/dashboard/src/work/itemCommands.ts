@@ -8,11 +8,11 @@ import { utf8 } from "./text";
 export interface Part extends Omit<Change, "writes"> {
   /** Name shown to the user, such as `the field`. */
   title: string;
-  /** Writes a new content. */
+  /** Returns the commands that write a new value. */
   write(content: Uint8Array): Argument[][];
 }
 
-/** What the columns of a table of items are called. */
+/** Column headings by key type. */
 export const COLUMNS: Record<Kind, string[]> = {
   string: [],
   hash: ["Field", "Value"],
@@ -22,7 +22,7 @@ export const COLUMNS: Record<Kind, string[]> = {
   stream: ["Entry", "Fields"],
 };
 
-/** What an item is called. */
+/** Singular and plural name of an item, by key type. */
 export const NOUNS: Record<Kind, [one: string, many: string]> = {
   string: ["byte", "bytes"],
   hash: ["field", "fields"],
@@ -32,7 +32,7 @@ export const NOUNS: Record<Kind, [one: string, many: string]> = {
   stream: ["entry", "entries"],
 };
 
-/** `seen`: null where there is no key yet. */
+/** Describe an edit of a whole string; `seen` is null if the key does not exist. */
 export function wholeString(key: Uint8Array, seen: Uint8Array | null): Part {
   return {
     key,

@@ -12,7 +12,7 @@ const SLICE_MS = 20;
 
 export type Kind = "string" | "hash" | "list" | "set" | "zset" | "stream";
 
-/** One line of a value; which parts it has depends on the kind. */
+/** One item of a collection; its fields depend on the key's type. */
 export interface Item {
   /** Field, position, member or id. */
   name: Uint8Array;

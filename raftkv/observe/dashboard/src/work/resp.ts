@@ -17,7 +17,7 @@ const DECODER = new TextDecoder();
 const CR = 13;
 const LF = 10;
 const NULL: Reply = { kind: "null" };
-// Deeper than anything that a node sends.
+// Nesting limit; deeper than any reply of a node.
 const DEPTH_MAX = 64;
 
 /** Encode one request. */
@@ -78,7 +78,7 @@ export class Decoder {
     this.end += bytes.length;
   }
 
-  /** Return the next value that has no elements to come; null where more bytes are needed. */
+  /** Return the next scalar or empty aggregate; null if more bytes are needed. */
   private next(): Reply | null {
     for (;;) {
       const line = this.lineEnd();

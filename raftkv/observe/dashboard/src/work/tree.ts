@@ -92,7 +92,7 @@ export function rowsOf(
   return rows;
 }
 
-/** Numbers first, as numbers: 9 comes before 10. */
+/** Sort numbers first, numerically: 9 comes before 10. */
 function inOrder(one: Binary, other: Binary): number {
   const [first, second] = [one, other].map((name) =>
     /^\d{1,15}:?$/.test(name) ? Number.parseInt(name, 10) : Infinity,

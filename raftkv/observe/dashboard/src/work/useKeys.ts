@@ -18,12 +18,12 @@ const AGAIN_MS = 1000;
 
 export interface Keys {
   root: Group;
-  /** How many keys were looked at, whether they match or not. */
+  /** Number of keys scanned, whether they match or not. */
   looked: number;
   /** Total number of keys. */
   total: number;
   isLooking: boolean;
-  /** Whether every key was looked at. */
+  /** Whether the scan is complete. */
   isAll: boolean;
   problem: string;
   more(): void;
@@ -45,7 +45,7 @@ interface Walk {
   problem: string;
 }
 
-/** Return the pattern that a search stands for: a plain word is looked for anywhere. */
+/** Return the glob pattern for a search; plain text matches anywhere in the key. */
 export function patternOf(search: string): string {
   return /[*?[]/.test(search) ? search : `*${search}*`;
 }
