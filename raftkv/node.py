@@ -151,7 +151,7 @@ def _loop_factory() -> type[asyncio.AbstractEventLoop] | None:
 
 
 class _EventCompletion:
-    """A `Slot` that only sets an event, on success or failure."""
+    """A `Completion` that only sets an event, on success or failure."""
 
     def __init__(self, done: asyncio.Event) -> None:
         self._done = done

@@ -1,7 +1,7 @@
 """The server's counters for INFO and /metrics, as plain integers.
 
-They change only on the thread that owns the state. `observe.metrics` and `commands.info` choose the
-names under which they are reported.
+They change only on the thread that owns the state. `observe.prometheus_metrics` and `commands.info`
+choose the names under which they are reported.
 """
 
 from __future__ import annotations

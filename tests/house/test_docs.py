@@ -16,7 +16,7 @@ from raftkv.cli.main import command
 from raftkv.config.loader import SETTINGS
 from raftkv.engine import syncobj_library
 from raftkv.server.clients.fd_limit import RESERVED
-from tests.support.repo import PACKAGE, ROOT, project
+from tests.support.repo import PACKAGE, ROOT, project, tracked_files
 from tests.tools.reference_pages import PAGES
 from tests.tools.reference_tables import MARKED, TABLES
 
@@ -149,12 +149,15 @@ def test_the_readme_is_short() -> None:
     assert len((ROOT / "README.md").read_text(encoding="utf-8").splitlines()) <= 150
 
 
-def test_the_tour_names_files_that_exist() -> None:
-    text = prose(DOCS / "tour.md")
-    for name in re.findall(r"`([\w/]+\.py)`", text):
-        path = (ROOT if name.startswith(("raftkv/", "tests/")) else PACKAGE) / name
-        somewhere = [one for one in PACKAGE.rglob(path.name) if str(one).endswith(name)]
-        assert path.is_file() or somewhere, name
+def test_pages_and_docstrings_name_files_that_exist() -> None:
+    known = "".join(f"/{path.relative_to(ROOT).as_posix()}\n" for path in tracked_files())
+    missing = [
+        (path.name, name)
+        for path in (*PAGES_OF_PROSE, *PACKAGE.rglob("*.py"))
+        for name in re.findall(r"`([\w/]+\.py)`", path.read_text(encoding="utf-8"))
+        if f"/{name}\n" not in known
+    ]
+    assert not missing
 
 
 def test_the_engine_page_says_what_becomes_of_every_method_relied_on() -> None:

@@ -5,7 +5,7 @@ A client with all permissions has none, so its requests are not checked. A clien
 logged in acts as `default`, as long as that user needs no password.
 
 A permission change takes effect in the turn that applies it. On the leader, that is before any
-client learns of the change (`Situation.leads`), so no later write can bypass it.
+client learns of the change (`LeaderTracker.leads`), so no later write can bypass it.
 
 Runs only on the state thread.
 """

@@ -48,7 +48,7 @@ class WebSocketConnection(ClientConnection):
 
 
 class WebSocketAcceptor:
-    """Accepts pages as clients; implements `observe.console_socket.Entrance`."""
+    """Accepts pages as clients; implements `observe.console_socket.ClientAcceptor`."""
 
     def __init__(self, service: ClientService) -> None:
         self._service = service

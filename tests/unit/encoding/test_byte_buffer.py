@@ -13,12 +13,12 @@ from raftkv.encoding.byte_buffer import ByteAssembler
 # In a process of its own, whose heap has a hole that is large enough for the string.
 PAGES_TOUCHED = """
 from resource import RUSAGE_SELF, getrusage
-from raftkv.encoding.byte_buffer import GrowingBytes
-from raftkv.replica.runtime.malloc_trim import give_back
+from raftkv.encoding.byte_buffer import ByteAssembler
+from raftkv.replica.runtime.malloc_trim import trim_heap
 
 last = [b"x" * (65536 + number) for number in range(700)].pop()
-give_back()
-growing = GrowingBytes(32 << 20)
+trim_heap()
+growing = ByteAssembler(32 << 20)
 for bit in [b"y" * 65536] * 256 + [b"z" * 262144] * 64 + [None]:
     before = getrusage(RUSAGE_SELF).ru_minflt
     growing.add(bit) if bit else growing.finish()
