@@ -46,7 +46,7 @@ def _is_done_by_half(keyspace: Keyspace, command: Command) -> object:
 
 def _answers_null_behind_the_deed(keyspace: Keyspace, command: Command) -> object:
     results = transactions.execute(keyspace, command)
-    return transactions.NoList() if keyspace.revision % 5 == 0 else results
+    return transactions.NullArray() if keyspace.revision % 5 == 0 else results
 
 
 @pytest.mark.long
