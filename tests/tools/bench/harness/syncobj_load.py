@@ -71,7 +71,7 @@ class Load:
             if error == FAIL_REASON.SUCCESS:
                 self.samples.add(asked_s, time.perf_counter(), 1)
             else:
-                self.samples.add_error(str(error))
+                self.samples.add_error(str(error), asked_s)
             self._ask()
 
         key = f"bench:{self._random.randrange(self._keys):012d}"
