@@ -200,7 +200,7 @@ KV LEASE KEEPALIVE 42      -> 10000, the remaining milliseconds
 ## Scripts
 
 Scripts run Lua 5.1 with Redis' libraries. Their effects are replicated,
-[not their code](../adr/0038-scripts-run-on-the-leader.md). Every node knows all functions, all
+[not their code](../adr/0038-lua-effects-replication.md). Every node knows all functions, all
 loaded scripts, and the last 500 of `EVAL`.
 
 * A script, function or library load may use `timing.script_timeout_ms` and 64 MiB. Beyond that it
@@ -220,7 +220,7 @@ Keys, ranges, watches and tracking belong to the selected database, 0 to 15. Cha
 sessions, revisions and users are shared.
 
 * A refused `SELECT` closes the connection. `SWAPDB` handles
-  [up to 10,000 keys](../adr/0039-a-database-is-a-part-of-the-name.md).
+  [up to 10,000 keys](../adr/0039-databases-as-key-prefixes.md).
 * In database 0, key names that begin with the bytes `fe 00 64 62 00 fe 9d 8e` are reserved: such
   keys cannot be created. Values may hold any bytes.
 * For the `raftkv export` of 0.2.0, a user who may read all keys can read those of other databases
@@ -267,7 +267,7 @@ strings carry values. Deadlines are Unix milliseconds. Absent fields are null or
 
 * `progress` confirms delivery up to a revision. It comes within 5 seconds of unrelated changes, and
   before the reply to `KV PROGRESS`.
-* Slow clients are served from the [history](../adr/0024-a-bounded-history.md). If they fall out of
+* Slow clients are served from the [history](../adr/0024-mvcc-history.md). If they fall out of
   it, the watch ends with `compacted`, naming the oldest available and the last delivered revision.
 * If a message's values would exceed a quarter of `limits.output_buffer_bytes_max` and
   `limits.value_bytes_max`, all are null: use `KV GET ... REV`.

@@ -2,7 +2,7 @@
 
 The skip is part of the directory's identity, and nodes link only if they skip the same entries
 (`transport.handshake`). The WAL is not modified. All functions block. See
-docs/adr/0055-a-defect-costs-one-command.md.
+docs/adr/0055-failures-during-apply.md.
 """
 
 from __future__ import annotations
