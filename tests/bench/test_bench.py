@@ -82,7 +82,8 @@ def test_a_sync_counts_on_a_majority_only() -> None:
 
 def run_bench(name: str, directory: Path, *options: str) -> Any:
     done = subprocess.run(
-        [sys.executable, "-m", f"tests.tools.bench.{name}", "--out", str(directory), "--quick", *options],
+        [sys.executable, "-m", f"tests.tools.bench.{name}", "--out", str(directory), "--quick",
+         *options],
         cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
