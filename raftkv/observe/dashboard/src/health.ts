@@ -142,7 +142,7 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
     add(
       "down",
       "warning",
-      `${node.id} is unreachable${since}`,
+      since ? `${node.id} has been unreachable${since}` : `${node.id} is unreachable`,
       "Unless you stopped it, check its log and restart it; it catches up automatically. " +
         `If it is running, check the network to its peer port.${lastLinkError(cluster, node)}`,
     );
