@@ -22,7 +22,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 
-class Outcome(enum.Enum):
+class WriteOutcome(enum.Enum):
     """Outcome of a write, as the client saw it."""
 
     ACKNOWLEDGED = "acknowledged"
@@ -36,7 +36,7 @@ class Write(NamedTuple):
     value: int
     called_us: int
     returned_us: int
-    outcome: Outcome
+    outcome: WriteOutcome
 
 
 class Read(NamedTuple):
@@ -53,7 +53,7 @@ class Increment(NamedTuple):
     result: int
     called_us: int
     returned_us: int
-    outcome: Outcome
+    outcome: WriteOutcome
 
 
 def register_problems(writes: Sequence[Write], reads: Sequence[Read]) -> list[str]:
@@ -67,9 +67,9 @@ def register_problems(writes: Sequence[Write], reads: Sequence[Read]) -> list[st
     Returns:
         One message per violation; empty if and only if the history is linearizable.
     """
-    assert all(one.outcome is not Outcome.UNKNOWN for one in writes[:-1])
-    effective = {one.value: one for one in writes if one.outcome is not Outcome.REFUSED}
-    acknowledged = [one for one in writes if one.outcome is Outcome.ACKNOWLEDGED]
+    assert all(one.outcome is not WriteOutcome.UNKNOWN for one in writes[:-1])
+    effective = {one.value: one for one in writes if one.outcome is not WriteOutcome.REFUSED}
+    acknowledged = [one for one in writes if one.outcome is WriteOutcome.ACKNOWLEDGED]
     returned_us = [one.returned_us for one in acknowledged]
     problems = []
     seen: list[tuple[int, int]] = [(-1, 0)]  # (return time, highest value read so far)
@@ -101,7 +101,7 @@ def counter_problems(increments: Sequence[Increment], final: Read) -> list[str]:
     Returns:
         One message per violation; empty if and only if the history is linearizable.
     """
-    answered = sorted(one for one in increments if one.outcome is Outcome.ACKNOWLEDGED)
+    answered = sorted(one for one in increments if one.outcome is WriteOutcome.ACKNOWLEDGED)
     results = [one.result for one in answered]
     problems = [
         f"two increments returned {one}" for one, other in pairwise(results) if one == other
@@ -121,7 +121,7 @@ def counter_problems(increments: Sequence[Increment], final: Read) -> list[str]:
     limits_us.reverse()
     known = set(results)
     missing = [value for value in range(1, final.value + 1) if value not in known]
-    unknown_us = sorted(one.called_us for one in increments if one.outcome is Outcome.UNKNOWN)
+    unknown_us = sorted(one.called_us for one in increments if one.outcome is WriteOutcome.UNKNOWN)
     if len(missing) > len(unknown_us):
         problems.append(
             f"the counter is {final.value}, but {len(results)} increments were acknowledged and "
@@ -145,9 +145,11 @@ def key_problems(writes: Sequence[Write], present: set[int], where: str) -> list
     """
     problems = []
     lost = [
-        one for one in writes if one.outcome is Outcome.ACKNOWLEDGED and one.value not in present
+        one
+        for one in writes
+        if one.outcome is WriteOutcome.ACKNOWLEDGED and one.value not in present
     ]
-    ghosts = [one for one in writes if one.outcome is Outcome.REFUSED and one.value in present]
+    ghosts = [one for one in writes if one.outcome is WriteOutcome.REFUSED and one.value in present]
     if lost:
         problems.append(f"{where} lacks {len(lost)} acknowledged writes (first: {lost[0].value})")
     if ghosts:

@@ -43,8 +43,8 @@ from raftkv.deploy.processes import (
     save_record,
 )
 from raftkv.errors import RaftKvError
-from raftkv.lab.node import WISHES_VARIABLE
-from raftkv.lab.nodes import Node, Process
+from raftkv.lab.node import FAULT_FLAGS_VARIABLE
+from raftkv.lab.nodes import ManagedNode, Process
 from raftkv.lab.proxies import ProxiedLinks, ProxyAddresses
 from raftkv.types import Member, NodeId
 
@@ -72,7 +72,7 @@ class NoPortsError(RaftKvError):
     """No block of ports is free for the nodes."""
 
 
-class LabNode(Node):
+class LabNode(ManagedNode):
     """A node of the lab's cluster.
 
     Attributes:
@@ -119,7 +119,7 @@ class LabNode(Node):
         environment = {
             name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")
         }
-        environment[WISHES_VARIABLE] = str(self.wishes_path)
+        environment[FAULT_FLAGS_VARIABLE] = str(self.fault_flags_path)
         with self.log.open("ab") as log:
             # Start a new session, so that Ctrl-C reaches only the lab.
             process = subprocess.Popen(

@@ -1,7 +1,7 @@
 """Explanations for the lab's narration: why no write is lost, with current figures.
 
-Pure. States only what follows from the nodes' reports. `Witness` tracks log entries to report the
-uncommitted ones that a node discarded.
+Pure. States only what follows from the nodes' reports. `TruncationTracker` tracks log entries to
+report the uncommitted ones that a node discarded.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def explain_availability(
     )
 
 
-class Witness:
+class TruncationTracker:
     """Tracks the terms of log entries to detect those that a node discarded."""
 
     def __init__(self) -> None:

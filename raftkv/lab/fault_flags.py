@@ -20,7 +20,7 @@ _COUNTS = ("syncs", "syncs_failed", "writes_failed", "clock_reads")
 _CELL_INDEXES = {name: index for index, name in enumerate((*_FLAGS, *_COUNTS))}
 
 
-class Wishes:
+class FaultFlags:
     """Fault flags and counters of one node; creates the file if it does not exist.
 
     Attributes:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
 from raftkv.lab.links import Direction, Links
-from raftkv.lab.nodes import Node
+from raftkv.lab.nodes import ManagedNode
 
 
 @contextmanager
@@ -24,7 +24,7 @@ def cut(links: Links, directions: Iterable[Direction]) -> Iterator[None]:
     try:
         yield
     finally:
-        links.mend(fresh)
+        links.restore(fresh)
 
 
 @contextmanager
@@ -39,7 +39,7 @@ def slow_links(links: Links, directions: Iterable[Direction], delay_s: float) ->
 
 
 @contextmanager
-def killed(nodes: Sequence[Node]) -> Iterator[None]:
+def killed(nodes: Sequence[ManagedNode]) -> Iterator[None]:
     """Kill the nodes simultaneously; on exit, restart those that are still down."""
     for node in nodes:
         if node.is_running:
@@ -49,10 +49,10 @@ def killed(nodes: Sequence[Node]) -> Iterator[None]:
     try:
         yield
     finally:
-        start_again(nodes)
+        restart_nodes(nodes)
 
 
-def start_again(nodes: Iterable[Node]) -> None:
+def restart_nodes(nodes: Iterable[ManagedNode]) -> None:
     """Resume frozen nodes and start stopped ones."""
     for node in nodes:
         node.resume()
@@ -61,7 +61,7 @@ def start_again(nodes: Iterable[Node]) -> None:
 
 
 @contextmanager
-def frozen(nodes: Sequence[Node]) -> Iterator[None]:
+def frozen(nodes: Sequence[ManagedNode]) -> Iterator[None]:
     """Freeze the running nodes among `nodes`; resume them on exit."""
     victims = [node for node in nodes if node.is_running]
     for node in victims:
@@ -74,20 +74,20 @@ def frozen(nodes: Sequence[Node]) -> Iterator[None]:
 
 
 @contextmanager
-def slow_disks(delays_s: dict[Node, float]) -> Iterator[None]:
+def slow_disks(delays_s: dict[ManagedNode, float]) -> Iterator[None]:
     """Delay every sync of each node by the given number of seconds."""
-    before_us = {node: node.wishes.sync_delay_us for node in delays_s}
+    before_us = {node: node.fault_flags.sync_delay_us for node in delays_s}
     for node, delay_s in delays_s.items():
-        node.wishes.sync_delay_us = round(delay_s * 1e6)
+        node.fault_flags.sync_delay_us = round(delay_s * 1e6)
     try:
         yield
     finally:
         for node, delay_us in before_us.items():
-            node.wishes.sync_delay_us = delay_us
+            node.fault_flags.sync_delay_us = delay_us
 
 
 @contextmanager
-def full_disks(nodes: Sequence[Node]) -> Iterator[None]:
+def full_disks(nodes: Sequence[ManagedNode]) -> Iterator[None]:
     """Make the nodes' disks report that they are full."""
     for node in nodes:
         node.fill_disk()
@@ -99,12 +99,12 @@ def full_disks(nodes: Sequence[Node]) -> Iterator[None]:
 
 
 @contextmanager
-def wrong_clocks(offsets_ms: dict[Node, int]) -> Iterator[None]:
+def wrong_clocks(offsets_ms: dict[ManagedNode, int]) -> Iterator[None]:
     """Shift each node's wall clock by the given offset."""
     for node, offset_ms in offsets_ms.items():
-        node.wishes.wall_offset_ms = offset_ms
+        node.fault_flags.wall_offset_ms = offset_ms
     try:
         yield
     finally:
         for node in offsets_ms:
-            node.wishes.wall_offset_ms = 0
+            node.fault_flags.wall_offset_ms = 0

@@ -22,9 +22,9 @@ from aiohttp import web
 from raftkv.deploy.cluster_files import LOCAL_HOST
 from raftkv.lab.manual_faults import RefusedError
 from raftkv.lab.replay_file import Recording, saved_run
-from raftkv.lab.web_session import Guide
+from raftkv.lab.web_session import WebSession
 from raftkv.observe.origin_check import is_from_browser, is_here
-from raftkv.observe.pages import NODE_PAGE, Bundle, LivePages, Picture
+from raftkv.observe.pages import NODE_PAGE, Bundle, ClusterView, LivePages
 
 LAB_PAGE: Final = Bundle("lab.html", NODE_PAGE.parts | {"lab.js", "lab.css"})
 _BODY_BYTES_MAX: Final = 1024
@@ -79,7 +79,7 @@ def may_act(host: str, origin: str | None, headers: Iterable[str]) -> bool:
     return origin.lower() == f"http://{host.lower()}"
 
 
-class LabSite:
+class LabHttpServer:
     """HTTP server of one lab.
 
     Args:
@@ -89,7 +89,9 @@ class LabSite:
         recording: Recording of the run, for download.
     """
 
-    def __init__(self, port: int, picture: Picture, session: Guide, recording: Recording) -> None:
+    def __init__(
+        self, port: int, picture: ClusterView, session: WebSession, recording: Recording
+    ) -> None:
         self.url = f"http://{LOCAL_HOST}:{port}/"
         self._port = port
         self._session = session
@@ -148,7 +150,7 @@ class LabSite:
             case NextAction(scenario=scenario):
                 session.advance(scenario)
             case CheckAction():
-                session.judge()
+                session.run_checks()
 
     async def _handle_run(self, request: web.Request) -> web.Response:
         packed = self._recording.packed()

@@ -45,7 +45,7 @@ class Links(ABC):
         """Block all traffic in these directions."""
 
     @abstractmethod
-    def mend(self, directions: Iterable[Direction] | None = None) -> None:
+    def restore(self, directions: Iterable[Direction] | None = None) -> None:
         """Unblock these directions, or all directions if None."""
 
     @abstractmethod

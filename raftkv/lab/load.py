@@ -32,9 +32,9 @@ from raftkv.errors import DefiniteError, RequestError
 from raftkv.lab.checker import (
     Check,
     Increment,
-    Outcome,
     Read,
     Write,
+    WriteOutcome,
     counter_problems,
     key_problems,
     register_problems,
@@ -85,7 +85,7 @@ class LabLoad:
     def __init__(
         self, addresses: Sequence[str], *, clients: int, source: random.Random, think_s: float
     ) -> None:
-        self.counts: Counter[Outcome] = Counter()
+        self.counts: Counter[WriteOutcome] = Counter()
         self.read_count = 0
         self.is_resting = False
         self._client = AsyncClient(
@@ -156,20 +156,20 @@ class LabLoad:
             think_s = self._think_s * (_IDLE_FACTOR if self.is_resting else 1)
             await asyncio.sleep(think_s * self._source.uniform(0.5, 1.5))
 
-    async def _record_write(self, work: Awaitable[Any]) -> tuple[Outcome, int, int, Any]:
+    async def _record_write(self, work: Awaitable[Any]) -> tuple[WriteOutcome, int, int, Any]:
         """Await a write; return its outcome, call time, return time and result."""
         called_us = now_us()
         result = None
         try:
             result = await work
-            outcome = Outcome.ACKNOWLEDGED
+            outcome = WriteOutcome.ACKNOWLEDGED
         except DefiniteError:
-            outcome = Outcome.REFUSED
+            outcome = WriteOutcome.REFUSED
         except RequestError:
-            outcome = Outcome.UNKNOWN
+            outcome = WriteOutcome.UNKNOWN
         returned_us = now_us()
         self.counts[outcome] += 1
-        if outcome is Outcome.ACKNOWLEDGED:
+        if outcome is WriteOutcome.ACKNOWLEDGED:
             self._acknowledged_us.append(returned_us)
         return outcome, called_us, returned_us, result
 
@@ -187,7 +187,7 @@ class LabLoad:
             client.set(register.key, str(value))
         )
         register.writes.append(Write(value, called_us, returned_us, outcome))
-        if outcome is Outcome.UNKNOWN:
+        if outcome is WriteOutcome.UNKNOWN:
             self._current[number] = self._new_register()
 
     async def _read_register(self, client: AsyncClient[bytes], register: _Register) -> None:
@@ -236,7 +236,7 @@ class LabLoad:
 
     # --------------------------------------------------------------------- checks
 
-    async def judge(self, nodes: dict[str, str]) -> list[Check]:
+    async def run_checks(self, nodes: dict[str, str]) -> list[Check]:
         """Read all data back and check it against the recorded history.
 
         The clients must have stopped, and every node must have applied the whole log.
@@ -276,9 +276,9 @@ class LabLoad:
 
     def _check_keys(self, nodes: dict[str, str], problems: list[str]) -> Check:
         outcomes = Counter(one.outcome for one in self._keys)
-        refused = outcomes[Outcome.REFUSED]
+        refused = outcomes[WriteOutcome.REFUSED]
         return Check(
-            f"{outcomes[Outcome.ACKNOWLEDGED]} new keys were acknowledged: all of them are on "
+            f"{outcomes[WriteOutcome.ACKNOWLEDGED]} new keys were acknowledged: all of them are on "
             f"all {len(nodes)} nodes"
             + (f"; none of the {refused} refused keys exists" if refused else ""),
             tuple(problems),
@@ -300,8 +300,8 @@ class LabLoad:
                 tuple(stale[:_PROBLEMS_SHOWN]),
             ),
             Check(
-                f"{outcomes[Outcome.ACKNOWLEDGED]} increments were acknowledged and "
-                f"{outcomes[Outcome.UNKNOWN]} are unknown: the counter is {final.value}, "
+                f"{outcomes[WriteOutcome.ACKNOWLEDGED]} increments were acknowledged and "
+                f"{outcomes[WriteOutcome.UNKNOWN]} are unknown: the counter is {final.value}, "
                 "and each value was returned once and in order",
                 tuple(counter_problems(self._increments, final)[:_PROBLEMS_SHOWN]),
             ),

@@ -28,7 +28,7 @@ class RefusedError(RaftKvError):
 class EventSink(Protocol):
     """Receives the narration."""
 
-    def tell(self, kind: str, text: str) -> None:
+    def report_event(self, kind: str, text: str) -> None:
         """Report an event with a one-word kind and a one-line text."""
 
     def explain(self, text: str) -> None:
@@ -90,7 +90,7 @@ NODE_FAULTS = {
 }  # fmt: skip
 
 
-class Hands:
+class ManualFaults:
     """The manual faults that are active.
 
     Args:
@@ -129,7 +129,7 @@ class Hands:
         is_leader = leader is not None and leader.id == name
         who = f"{name}, the leader," if is_leader else name
         why = (is_leader and fault.why_leader) or fault.why
-        self._narrator.tell("hurt", fault.inject_text.format(who=who))
+        self._narrator.report_event("hurt", fault.inject_text.format(who=who))
         self._hold((kind, name), fault.hold(self._cluster, node))
         self._narrator.explain(why or self._explain_availability())
         if kind == "disk":
@@ -143,7 +143,7 @@ class Hands:
         """
         fault = self._fault(kind)
         self._release((kind, self._node(name).id))
-        self._narrator.tell("heal", fault.revert_text.format(node=name))
+        self._narrator.report_event("heal", fault.revert_text.format(node=name))
 
     def cut(self, one: str, other: str) -> None:
         """Cut the link between two nodes.
@@ -154,7 +154,7 @@ class Hands:
         names = self._link_ends(one, other)
         if ("cable", *names) in self._active:
             raise RefusedError(f"the link between {one} and {other} is already cut")
-        self._narrator.tell("hurt", f"the link between {names[0]} and {names[1]} is cut")
+        self._narrator.report_event("hurt", f"the link between {names[0]} and {names[1]} is cut")
         links = self._cluster.links
         self._hold(("cable", *names), faults.cut(links, links.between([one], [other])))
         self._narrator.explain(self._explain_availability())
@@ -167,13 +167,15 @@ class Hands:
         """
         names = self._link_ends(one, other)
         self._release(("cable", *names))
-        self._narrator.tell("heal", f"the link between {names[0]} and {names[1]} is restored")
+        self._narrator.report_event(
+            "heal", f"the link between {names[0]} and {names[1]} is restored"
+        )
 
     def revert_all(self) -> None:
         """Revert all faults and report it."""
         if not self._active:
             return
-        self._narrator.tell("heal", "all manual faults are reverted")
+        self._narrator.report_event("heal", "all manual faults are reverted")
         self.close()
 
     def close(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftkv.lab.checker import Check
-from raftkv.lab.run import Narrator, Result
+from raftkv.lab.run import Narrator, ScenarioResult
 from raftkv.lab.scenarios import Scenario
 
 # Maximum number of events kept.
@@ -23,7 +23,7 @@ def _wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-class Book:
+class Narration:
     """Stores the narration; implements `lab.run.Narrator`.
 
     Args:
@@ -65,9 +65,9 @@ class Book:
         self._view.chapter(number, count, scenario)
         self._add("chapter", scenario.title, f"Expect: {scenario.expect}.")
 
-    def tell(self, kind: str, text: str) -> None:
+    def report_event(self, kind: str, text: str) -> None:
         """Record an event with a one-word kind and a one-line text."""
-        self._view.tell(kind, text)
+        self._view.report_event(kind, text)
         if kind in _TERMINAL_ONLY:
             return
         if kind == "flow":
@@ -88,7 +88,7 @@ class Book:
         self._events[-1] = {**last, "why": f"{last['why']} {text}".strip()}
         self._first_changed = min(self._first_changed, last["number"])
 
-    def result(self, result: Result) -> None:
+    def result(self, result: ScenarioResult) -> None:
         """Record the measurements of a scenario."""
         self._view.result(result)
         self._add(
@@ -98,7 +98,7 @@ class Book:
             f"{result.unknown} have an unknown outcome.",
         )
 
-    def verdict(self, results: Sequence[Result], checks: Sequence[Check]) -> None:
+    def verdict(self, results: Sequence[ScenarioResult], checks: Sequence[Check]) -> None:
         """Forward the final results to the terminal."""
         self._view.verdict(results, checks)
 

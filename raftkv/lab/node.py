@@ -19,49 +19,49 @@ from pathlib import Path
 import raftkv.node
 from raftkv.config.loader import load_config
 from raftkv.errors import DiskFailedError, DiskFullError
-from raftkv.lab.fault_flags import Wishes
+from raftkv.lab.fault_flags import FaultFlags
 from raftkv.replica.event_loop import SystemClock
 from raftkv.storage.disk import RealDisk, RealFile
 
-WISHES_VARIABLE = "LAB_WISHES"
+FAULT_FLAGS_VARIABLE = "LAB_WISHES"
 
 
 class FaultyClock(SystemClock):
     """The system clock plus the injected offsets."""
 
-    def __init__(self, wishes: Wishes) -> None:
-        self._wishes = wishes
+    def __init__(self, fault_flags: FaultFlags) -> None:
+        self._fault_flags = fault_flags
 
     def now_ms(self) -> int:
         """Return the boot clock plus its offset, in milliseconds."""
-        return super().now_ms() + self._wishes.boot_offset_ms
+        return super().now_ms() + self._fault_flags.boot_offset_ms
 
     def wall_ms(self) -> int:
         """Return the wall clock plus its offset, in milliseconds since the Unix epoch."""
-        self._wishes.clock_reads += 1
-        return super().wall_ms() + self._wishes.wall_offset_ms
+        self._fault_flags.clock_reads += 1
+        return super().wall_ms() + self._fault_flags.wall_offset_ms
 
 
 class FaultyFile:
     """An open file with injected faults; implements `seams.DiskFile`."""
 
-    def __init__(self, file: RealFile, path: str, wishes: Wishes) -> None:
+    def __init__(self, file: RealFile, path: str, fault_flags: FaultFlags) -> None:
         self._file = file
         self._path = path
-        self._wishes = wishes
+        self._fault_flags = fault_flags
         self.read = file.read
         self.size = file.size
         self.truncate = file.truncate
         self.close = file.close
 
     def _check_space(self, size: int) -> None:
-        if self._wishes.disk_full and size > self._file.size():
+        if self._fault_flags.disk_full and size > self._file.size():
             raise DiskFullError(f"cannot extend {self._path}: injected disk-full fault")
 
     def write(self, data: bytes | bytearray | memoryview, position: int) -> None:
         """Write `data`, unless a write failure or a full disk is injected."""
-        if self._wishes.write_fails:
-            self._wishes.writes_failed += 1
+        if self._fault_flags.write_fails:
+            self._fault_flags.writes_failed += 1
             raise DiskFailedError(f"cannot write {self._path}: injected failure")
         self._check_space(position + len(data))
         self._file.write(data, position)
@@ -78,12 +78,12 @@ class FaultyFile:
 
     def sync(self) -> None:
         """Sync after the injected delay, or raise the injected failure."""
-        wishes = self._wishes
-        wishes.syncs += 1
-        if wishes.sync_delay_us:
-            time.sleep(wishes.sync_delay_us / 1e6)
-        if wishes.sync_fails:
-            wishes.syncs_failed += 1
+        fault_flags = self._fault_flags
+        fault_flags.syncs += 1
+        if fault_flags.sync_delay_us:
+            time.sleep(fault_flags.sync_delay_us / 1e6)
+        if fault_flags.sync_fails:
+            fault_flags.syncs_failed += 1
             raise DiskFailedError(f"cannot sync {self._path}: injected failure")
         self._file.sync()
 
@@ -91,33 +91,33 @@ class FaultyFile:
 class FaultyDisk(RealDisk):
     """A data directory with injected faults."""
 
-    def __init__(self, directory: str, wishes: Wishes) -> None:
+    def __init__(self, directory: str, fault_flags: FaultFlags) -> None:
         super().__init__(directory)
-        self._wishes = wishes
+        self._fault_flags = fault_flags
 
     def open(self, name: str, *, create: bool = False) -> FaultyFile:  # type: ignore[override]
-        return FaultyFile(super().open(name, create=create), self.path(name), self._wishes)
+        return FaultyFile(super().open(name, create=create), self.path(name), self._fault_flags)
 
     def sync_directory(self, directory: str) -> None:
         """Sync a directory, or raise the injected failure."""
-        if self._wishes.sync_fails:
-            self._wishes.syncs_failed += 1
+        if self._fault_flags.sync_fails:
+            self._fault_flags.syncs_failed += 1
             raise DiskFailedError(f"cannot sync {self.path(directory)}: injected failure")
         super().sync_directory(directory)
 
     def free_bytes(self) -> int:
         """Return the free space; 0 while a full disk is injected."""
-        return 0 if self._wishes.disk_full else super().free_bytes()
+        return 0 if self._fault_flags.disk_full else super().free_bytes()
 
 
-def plant(wishes: Wishes, make_disk: Callable[[str], RealDisk] | None = None) -> None:
+def plant(fault_flags: FaultFlags, make_disk: Callable[[str], RealDisk] | None = None) -> None:
     """Make the node in this process use the faulty disk and clock."""
 
     def disk(directory: str) -> RealDisk:
-        return FaultyDisk(directory, wishes) if make_disk is None else make_disk(directory)
+        return FaultyDisk(directory, fault_flags) if make_disk is None else make_disk(directory)
 
     def clock() -> FaultyClock:
-        return FaultyClock(wishes)
+        return FaultyClock(fault_flags)
 
     vars(raftkv.node).update(RealDisk=disk, SystemClock=clock)
 
@@ -129,7 +129,7 @@ def main() -> int:
     parser.add_argument("--config", required=True, metavar="FILE")
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.KEY=VALUE")
     given = parser.parse_args()
-    plant(Wishes(Path(os.environ[WISHES_VARIABLE])))
+    plant(FaultFlags(Path(os.environ[FAULT_FLAGS_VARIABLE])))
     loaded = load_config(given.config, environment=os.environ, overrides=given.set)
     return raftkv.node.run(loaded.config)
 

@@ -15,11 +15,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Protocol
 
-from raftkv.lab.fault_flags import Wishes
+from raftkv.lab.fault_flags import FaultFlags
 
 
 class Process(Protocol):
-    """The subset of `subprocess.Popen` that `Node` uses."""
+    """The subset of `subprocess.Popen` that `ManagedNode` uses."""
 
     pid: int
     returncode: int | None
@@ -34,7 +34,7 @@ class Process(Protocol):
         """Send a signal if the process is still running."""
 
 
-class Node(ABC):
+class ManagedNode(ABC):
     """A cluster member and its process.
 
     Args:
@@ -66,14 +66,14 @@ class Node(ABC):
         """Start `raftkv` with these arguments."""
 
     @property
-    def wishes_path(self) -> Path:
+    def fault_flags_path(self) -> Path:
         """Path of the node's fault flags file."""
         return self.directory / "wishes" / self.id
 
     @cached_property
-    def wishes(self) -> Wishes:
+    def fault_flags(self) -> FaultFlags:
         """Disk and clock fault flags; effective only if it runs as `raftkv.lab.node`."""
-        return Wishes(self.wishes_path)
+        return FaultFlags(self.fault_flags_path)
 
     # ------------------------------------------------------------------- process
 
@@ -144,8 +144,8 @@ class Node(ABC):
 
     def fill_disk(self) -> None:
         """Make the disk report that it is full."""
-        self.wishes.disk_full = 1
+        self.fault_flags.disk_full = 1
 
     def free_disk(self) -> None:
         """Revert `fill_disk`."""
-        self.wishes.disk_full = 0
+        self.fault_flags.disk_full = 0

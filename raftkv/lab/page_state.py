@@ -16,14 +16,14 @@ from typing import Any, Final
 
 import msgspec
 
-from raftkv.lab.checker import Outcome
+from raftkv.lab.checker import WriteOutcome
 from raftkv.lab.cluster import LabCluster, LabNode
 from raftkv.lab.load import LabLoad, now_us
 from raftkv.lab.manual_faults import CLOCK_AHEAD_MS
-from raftkv.lab.narration import Book
+from raftkv.lab.narration import Narration
 from raftkv.lab.replay_file import Recording
 from raftkv.lab.reports import Reports
-from raftkv.lab.web_session import Guide
+from raftkv.lab.web_session import WebSession
 from raftkv.observe.feed import EVENTS_MAX, FORMAT, changes_between
 
 # The history and the store keep growing, so the clients are throttled once no page has been open
@@ -41,7 +41,7 @@ def _wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-class LabPicture:
+class LabPageState:
     """Page state of one lab; implements `observe.pages.Picture`.
 
     Args:
@@ -58,8 +58,8 @@ class LabPicture:
     """
 
     def __init__(
-        self, cluster: LabCluster, load: LabLoad, reports: Reports, narration: Book,
-        session: Guide, recording: Recording,
+        self, cluster: LabCluster, load: LabLoad, reports: Reports, narration: Narration,
+        session: WebSession, recording: Recording,
     ) -> None:  # fmt: skip
         self.beat = 0
         self.change = b""
@@ -152,12 +152,12 @@ class LabPicture:
             "cut": [list(one) for one in links.directions if links.is_cut(one)],
             "slow": [list(one) for one in links.directions if links.is_slow(one)],
             "states": {node.id: self._state_of(node) for node in self._cluster.nodes},
-            "full": [node.id for node in self._cluster.nodes if node.wishes.disk_full],
-            "wrong": [node.id for node in self._cluster.nodes if node.wishes.wall_offset_ms],
+            "full": [node.id for node in self._cluster.nodes if node.fault_flags.disk_full],
+            "wrong": [node.id for node in self._cluster.nodes if node.fault_flags.wall_offset_ms],
             "held": [list(one) for one in session.manual_faults.held],
-            "acknowledged": load.counts[Outcome.ACKNOWLEDGED],
-            "refused": load.counts[Outcome.REFUSED],
-            "unknown": load.counts[Outcome.UNKNOWN],
+            "acknowledged": load.counts[WriteOutcome.ACKNOWLEDGED],
+            "refused": load.counts[WriteOutcome.REFUSED],
+            "unknown": load.counts[WriteOutcome.UNKNOWN],
             "recorded": self._recording.is_open,
             "pulse": load.rates(_PULSE_SLICES, _PULSE_SLICE_US, now_us()),
             "silent_ms": silent_us // 100_000 * 100 if silent_us > _PULSE_SLICE_US else 0,

@@ -89,7 +89,7 @@ class ProxiedLinks(Links):
         for direction in directions:
             self._paths[direction].is_open.clear()
 
-    def mend(self, directions: Iterable[Direction] | None = None) -> None:
+    def restore(self, directions: Iterable[Direction] | None = None) -> None:
         for direction in self.directions if directions is None else directions:
             self._paths[direction].is_open.set()
 

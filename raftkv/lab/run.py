@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from raftkv.errors import RaftKvError
-from raftkv.lab.checker import Check, Outcome
+from raftkv.lab.checker import Check, WriteOutcome
 from raftkv.lab.cluster import LabCluster, LabNode
 from raftkv.lab.explanations import explain_election
 from raftkv.lab.load import LabLoad, now_us
@@ -41,20 +41,20 @@ class Narrator(Protocol):
     def chapter(self, number: int, count: int | None, scenario: Scenario) -> None:
         """Report the start of a scenario; `count` is None if the run is limited by time."""
 
-    def tell(self, kind: str, text: str) -> None:
+    def report_event(self, kind: str, text: str) -> None:
         """Report an event with a one-word kind and a one-line text."""
 
     def explain(self, text: str) -> None:
         """Explain the last event."""
 
-    def result(self, result: Result) -> None:
+    def result(self, result: ScenarioResult) -> None:
         """Report the measurements of a scenario."""
 
-    def verdict(self, results: Sequence[Result], checks: Sequence[Check]) -> None:
+    def verdict(self, results: Sequence[ScenarioResult], checks: Sequence[Check]) -> None:
         """Report the final results and checks."""
 
 
-class Result(NamedTuple):
+class ScenarioResult(NamedTuple):
     """Effect of one scenario on the clients.
 
     Attributes:
@@ -99,7 +99,7 @@ class LabRun:
         self.load = load
         self.source = source
         self.is_ending = False
-        self.results: list[Result] = []
+        self.results: list[ScenarioResult] = []
         self._narrator = narrator
         self._hold_s = hold_s
         # The most recently elected leader.
@@ -111,13 +111,13 @@ class LabRun:
     # ----------------------------------------------------------- scenario context
 
     def announce_fault(self, text: str) -> None:
-        self._narrator.tell("hurt", text)
+        self._narrator.report_event("hurt", text)
 
     def explain(self, text: str) -> None:
         self._narrator.explain(text)
 
     def announce_recovery(self, text: str) -> None:
-        self._narrator.tell("heal", text)
+        self._narrator.report_event("heal", text)
 
     def leader(self) -> LabNode:
         """Return the leader, or else the leader at the start of this scenario."""
@@ -178,8 +178,8 @@ class LabRun:
     async def begin(self, clients: int) -> None:
         """Wait for the first leader, then start the clients."""
         names = ", ".join(node.id for node in self.cluster.nodes)
-        self._narrator.tell("files", f"data and logs are in {self.cluster.directory}")
-        self._narrator.tell(
+        self._narrator.report_event("files", f"data and logs are in {self.cluster.directory}")
+        self._narrator.report_event(
             "start", f"started {names}; their peer links go through the lab's proxies"
         )  # fmt: skip
         self._narrator.explain(
@@ -188,7 +188,7 @@ class LabRun:
         )
         self.cluster.changed = self._report_leader
         await self._wait_for(lambda: self.cluster.is_healthy, "the first election")
-        self._narrator.tell(
+        self._narrator.report_event(
             "load", f"{clients} clients write keys, read them and increment a counter; "
             "every reply is recorded"
         )  # fmt: skip
@@ -197,7 +197,7 @@ class LabRun:
 
     def _report_leader(self, node: LabNode, term: int) -> None:
         count = f"{self.cluster.majority} of {len(self.cluster.nodes)}"
-        self._narrator.tell(
+        self._narrator.report_event(
             "leader", f"{node.id} is elected in term {term} with at least {count} votes"
         )
         before, self._elected = self._elected, node
@@ -224,19 +224,19 @@ class LabRun:
             await self.wait_until_healthy()
         self.report_healthy()
         began_us, counts, term = before
-        outcomes = {one: self.load.counts[one] - counts.get(one, 0) for one in Outcome}
+        outcomes = {one: self.load.counts[one] - counts.get(one, 0) for one in WriteOutcome}
         self.results.append(
-            Result(
+            ScenarioResult(
                 scenario.name, self.load.longest_gap(began_us, now_us()),
-                outcomes[Outcome.ACKNOWLEDGED], outcomes[Outcome.UNKNOWN],
-                outcomes[Outcome.REFUSED], (term, self.cluster.term),
+                outcomes[WriteOutcome.ACKNOWLEDGED], outcomes[WriteOutcome.UNKNOWN],
+                outcomes[WriteOutcome.REFUSED], (term, self.cluster.term),
             )
         )  # fmt: skip
         self._narrator.result(self.results[-1])
 
     def report_healthy(self) -> None:
         """Report that all nodes follow one leader again."""
-        self._narrator.tell(
+        self._narrator.report_event(
             "whole",
             f"all nodes follow {self.leader().id} in term {self.cluster.term} and have caught up",
         )
@@ -256,27 +256,29 @@ class LabRun:
             while now_us() - last_us < self.silence_us:
                 await asyncio.sleep(_POLL_S / 5)
                 last_us = self.load.last_acknowledged_us
-            self._narrator.tell(
+            self._narrator.report_event(
                 "silence", f"no write acknowledged for {self.silence_us / 1e6:.2f} s ..."
             )
             while self.load.last_acknowledged_us == last_us:
                 await asyncio.sleep(_POLL_S / 5)
             gap_s = self.load.longest_gap(last_us + 1, now_us())
-            self._narrator.tell("flow", f"writes are acknowledged again after {gap_s:.2f} s")
+            self._narrator.report_event(
+                "flow", f"writes are acknowledged again after {gap_s:.2f} s"
+            )
 
-    async def judge(self) -> list[Check]:
+    async def run_checks(self) -> list[Check]:
         """Stop the clients, compare the nodes' states and check the history.
 
         Raises:
             LabFailedError: The nodes did not converge within a minute.
         """
-        self._narrator.tell(
+        self._narrator.report_event(
             "judge", "stopping the clients and reading the data back from every node"
         )
         await self.load.stop()
         agreed = await self._compare_states()
         nodes = {node.id: node.client for node in self.cluster.nodes}
-        return [*await self.load.judge(nodes), agreed]
+        return [*await self.load.run_checks(nodes), agreed]
 
     async def _compare_states(self) -> Check:
         """Wait until all nodes have applied the same index, then compare their state hashes."""

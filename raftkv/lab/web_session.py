@@ -18,8 +18,8 @@ from collections.abc import Sequence
 from raftkv.errors import RaftKvError
 from raftkv.lab.checker import Check
 from raftkv.lab.load import now_us
-from raftkv.lab.manual_faults import Hands, RefusedError
-from raftkv.lab.narration import Book
+from raftkv.lab.manual_faults import ManualFaults, RefusedError
+from raftkv.lab.narration import Narration
 from raftkv.lab.run import LabFailedError, LabRun
 from raftkv.lab.scenarios import Scenario
 
@@ -38,7 +38,7 @@ class Mode(enum.Enum):
     ENDED = "ended"
 
 
-class GuidedRun(LabRun):
+class InteractiveRun(LabRun):
     """A run in which each fault lasts until the user continues.
 
     Attributes:
@@ -73,7 +73,7 @@ class GuidedRun(LabRun):
         self.is_held = False
 
 
-class Guide:
+class WebSession:
     """Decides which user actions are allowed, and executes them in order.
 
     Args:
@@ -90,7 +90,11 @@ class Guide:
     """
 
     def __init__(
-        self, run: GuidedRun, manual_faults: Hands, narration: Book, scenarios: Sequence[Scenario]
+        self,
+        run: InteractiveRun,
+        manual_faults: ManualFaults,
+        narration: Narration,
+        scenarios: Sequence[Scenario],
     ) -> None:
         self.manual_faults = manual_faults
         self.scenarios = list(scenarios)
@@ -117,7 +121,7 @@ class Guide:
 
     # -------------------------------------------------------------------- actions
 
-    def require_manual_faults(self) -> Hands:
+    def require_manual_faults(self) -> ManualFaults:
         """Return the manual faults if the user may change them now.
 
         Raises:
@@ -146,7 +150,7 @@ class Guide:
             raise RefusedError(f"unknown scenario {name!r}" if name else "no scenarios are left")
         self._requested = requested
 
-    def judge(self) -> None:
+    def run_checks(self) -> None:
         """Request the consistency checks.
 
         Raises:
@@ -194,7 +198,7 @@ class Guide:
         """Refuse further actions, but keep the page and the recording available until the end."""
         self.failure = failure
         self._mode = Mode.FAILED
-        self._narration.tell("stop", text)
+        self._narration.report_event("stop", text)
         self.manual_faults.revert_all()
         while not self._run.is_ending:
             await asyncio.sleep(_POLL_S)
@@ -242,7 +246,7 @@ class Guide:
     async def _run_checks(self) -> None:
         self._mode = Mode.JUDGING
         await self._run.wait_until_healthy()
-        self.checks = await self._run.judge()
+        self.checks = await self._run.run_checks()
         self._narration.record_checks(self.checks)
 
 

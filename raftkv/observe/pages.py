@@ -52,7 +52,7 @@ _TYPES: Final = {
 }
 
 
-class Picture(Protocol):
+class ClusterView(Protocol):
     """The view that the pages show; implemented by `observe.feed.Feed`.
 
     Attributes:
@@ -135,7 +135,7 @@ class LivePages:
 
     def __init__(
         self,
-        feed: Picture,
+        feed: ClusterView,
         *,
         names: Callable[[], Iterable[str]],
         origins: Callable[[], Iterable[str]],

@@ -9,7 +9,7 @@ import hiredis
 import pytest
 
 from raftkv.errors import DiskFailedError
-from raftkv.lab.fault_flags import Wishes
+from raftkv.lab.fault_flags import FaultFlags
 from raftkv.lab.node import FaultyClock
 from tests.chaos.failover import gap_ms
 from tests.support.chaos.load import Recorder, is_read, judge, now_us, request, result_of
@@ -24,7 +24,7 @@ class Machine:
     def __init__(self, directory: Path) -> None:
         self.data_dir = directory / "data"
         self.platter = directory / "platter"
-        self.page = Wishes(directory / "page")
+        self.page = FaultFlags(directory / "page")
         self.disk = self.start()
 
     def start(self) -> PlatterDisk:
@@ -161,7 +161,7 @@ def test_a_write_fails_on_demand(machine: Machine) -> None:
 
 
 def test_two_processes_see_one_page(tmp_path: Path) -> None:
-    script, node = Wishes(tmp_path / "page"), Wishes(tmp_path / "page")
+    script, node = FaultFlags(tmp_path / "page"), FaultFlags(tmp_path / "page")
     script.wall_offset_ms = -5000
     clock = FaultyClock(node)
     before_ms = clock.now_ms()

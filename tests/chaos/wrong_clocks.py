@@ -21,7 +21,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from raftkv.lab.node import WISHES_VARIABLE
+from raftkv.lab.node import FAULT_FLAGS_VARIABLE
 from tests.support.chaos.script import Script
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import call
@@ -35,10 +35,10 @@ def set_clocks(script: Script, cluster: Cluster) -> list[ClusterNode]:
     wrong = script.random.sample(cluster.nodes, 2)
     for node in cluster.nodes:
         node.module = "raftkv.lab.node"
-        node.environment = {WISHES_VARIABLE: str(node.wishes_path)}
-        node.wishes.wall_offset_ms = 0
+        node.environment = {FAULT_FLAGS_VARIABLE: str(node.fault_flags_path)}
+        node.fault_flags.wall_offset_ms = 0
     for node, error_ms in zip(wrong, (WRONG_BY_MS, -WRONG_BY_MS), strict=True):
-        node.wishes.wall_offset_ms = error_ms
+        node.fault_flags.wall_offset_ms = error_ms
     return wrong
 
 

@@ -101,7 +101,7 @@ def lab(
         view = LiveView()
     for directory in sweep_abandoned():
         terminal.echo_error(f"cleaned up after a lab that was killed: {directory}")
-    view.tell("start", f"raftkv lab --seed {seed}: {nodes} nodes, {clients} clients")
+    view.report_event("start", f"raftkv lab --seed {seed}: {nodes} nodes, {clients} clients")
     try:
         cluster = LabCluster(int(nodes), base_port=base_port, settings=SMALL_LOG if web else ())
         cluster.keep = keep
@@ -152,7 +152,7 @@ async def _follow(
         await run.perform(number, count, scenario)
         if run.is_ending:
             break
-    return await run.judge()
+    return await run.run_checks()
 
 
 async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]]) -> bool:
@@ -194,7 +194,7 @@ def _ended_by_signals(view: View, run: LabRun) -> Iterator[None]:
             task.cancel()
             return
         run.is_ending = True
-        view.tell("stop", "removing faults and checking; Ctrl-C again exits at once")
+        view.report_event("stop", "removing faults and checking; Ctrl-C again exits at once")
 
     loop.add_signal_handler(signal.SIGINT, ask)
     for number in (signal.SIGTERM, signal.SIGHUP):

@@ -17,10 +17,10 @@ import click
 
 from raftkv.cli import terminal
 from raftkv.client.status import lag_entries
-from raftkv.lab.checker import Check, Outcome
+from raftkv.lab.checker import Check, WriteOutcome
 from raftkv.lab.cluster import LabCluster
 from raftkv.lab.load import LabLoad, now_us
-from raftkv.lab.run import Result
+from raftkv.lab.run import ScenarioResult
 from raftkv.lab.scenarios import Scenario
 
 _COLOURS = {
@@ -67,7 +67,7 @@ class LinesView:
         self.write(f"\n== {number}{of}: {name}: {scenario.title}")
         self._wrapped(f"   Expect: {scenario.expect}.", "   ")
 
-    def tell(self, kind: str, text: str) -> None:
+    def report_event(self, kind: str, text: str) -> None:
         """Print an event with its kind."""
         self._wrapped(f"{self.elapsed_s:7.1f} s  {kind:<7}  {text}", _INDENT, kind)
 
@@ -86,7 +86,7 @@ class LinesView:
             lines[0] = lines[0][:start] + word + lines[0][start + len(kind) :]
         self.write("\n".join(lines))
 
-    def result(self, result: Result) -> None:
+    def result(self, result: ScenarioResult) -> None:
         """Print a scenario's longest outage, write counts and terms."""
         before, after = result.terms
         term = f"term {before}" if before == after else f"term {before} to {after}"
@@ -97,7 +97,7 @@ class LinesView:
             _INDENT,
         )
 
-    def verdict(self, results: Sequence[Result], checks: Sequence[Check]) -> None:
+    def verdict(self, results: Sequence[ScenarioResult], checks: Sequence[Check]) -> None:
         """Print the results table and the checks."""
         self.write("")
         if results:
@@ -136,9 +136,9 @@ class LiveView(LinesView):
         self._refreshing: asyncio.Task[None] | None = None
         self._page = ""
 
-    def tell(self, kind: str, text: str) -> None:
+    def report_event(self, kind: str, text: str) -> None:
         """Print an event, and keep the URL of the web page visible."""
-        super().tell(kind, text)
+        super().report_event(kind, text)
         if kind == "page":
             self._page = text
 
@@ -191,16 +191,16 @@ class JsonView:
     def chapter(self, number: int, count: int | None, scenario: Scenario) -> None:
         self._write("scenario", number=number, name=scenario.name, title=scenario.title)
 
-    def tell(self, kind: str, text: str) -> None:
+    def report_event(self, kind: str, text: str) -> None:
         self._write(kind, text=text)
 
     def explain(self, text: str) -> None:
         self._write("why", text=text)
 
-    def result(self, result: Result) -> None:
+    def result(self, result: ScenarioResult) -> None:
         self._write("result", **result._asdict())
 
-    def verdict(self, results: Sequence[Result], checks: Sequence[Check]) -> None:
+    def verdict(self, results: Sequence[ScenarioResult], checks: Sequence[Check]) -> None:
         for check in checks:
             self._write(
                 "promise", kept=check.holds, text=check.promise, problems=list(check.problems)
@@ -213,7 +213,7 @@ class JsonView:
 View = LinesView | JsonView
 
 
-def _result_row(result: Result) -> list[terminal.Cell]:
+def _result_row(result: ScenarioResult) -> list[terminal.Cell]:
     before, after = result.terms
     return [
         result.scenario, f"{result.gap_s:.2f} s", str(result.acknowledged), str(result.unknown),
@@ -257,7 +257,7 @@ def panel(cluster: LabCluster, load: LabLoad, page: str = "") -> Any:
     table = terminal.rich_table(
         ("node", "role", "term", "applied", "lag", "links", "address"), node_rows(cluster)
     )
-    counts_text = "   ".join(f"{load.counts[one]} {one.value}" for one in Outcome)
+    counts_text = "   ".join(f"{load.counts[one]} {one.value}" for one in WriteOutcome)
     return Group(
         Text(""),
         table,

@@ -14,16 +14,16 @@ from typing import Any
 from raftkv.cli.commands.lab_view import View
 from raftkv.lab.checker import Check
 from raftkv.lab.cluster import LabCluster
-from raftkv.lab.explanations import Witness
-from raftkv.lab.http import LabSite
+from raftkv.lab.explanations import TruncationTracker
+from raftkv.lab.http import LabHttpServer
 from raftkv.lab.load import LabLoad
-from raftkv.lab.manual_faults import Hands
-from raftkv.lab.narration import Book
-from raftkv.lab.page_state import LabPicture
+from raftkv.lab.manual_faults import ManualFaults
+from raftkv.lab.narration import Narration
+from raftkv.lab.page_state import LabPageState
 from raftkv.lab.replay_file import Recording, saved_run
 from raftkv.lab.reports import Reports
 from raftkv.lab.scenarios import Scenario
-from raftkv.lab.web_session import Guide, GuidedRun
+from raftkv.lab.web_session import InteractiveRun, WebSession
 from raftkv.observe.pages import BEAT_S
 
 
@@ -46,22 +46,24 @@ class WebLab:
         self, cluster: LabCluster, load: LabLoad, view: View, *, source: random.Random,
         scenarios: Sequence[Scenario], saved: Path | None,
     ) -> None:  # fmt: skip
-        self._book = Book(view)
-        self.run = GuidedRun(cluster, load, self._book, source=source, hold_s=0.0)
+        self._narration = Narration(view)
+        self.run = InteractiveRun(cluster, load, self._narration, source=source, hold_s=0.0)
         self._saved = saved
-        self._hands = Hands(cluster, self._book, load.fill_logs)
-        self._guide = Guide(self.run, self._hands, self._book, scenarios)
-        self._witness = Witness()
+        self._manual_faults = ManualFaults(cluster, self._narration, load.fill_logs)
+        self._session = WebSession(self.run, self._manual_faults, self._narration, scenarios)
+        self._truncations = TruncationTracker()
         self._reports = Reports(cluster.nodes)
         self._reports.heard = self._on_report
         self._recording = Recording()
-        picture = LabPicture(cluster, load, self._reports, self._book, self._guide, self._recording)
-        self._site = LabSite(cluster.page_port, picture, self._guide, self._recording)
+        picture = LabPageState(
+            cluster, load, self._reports, self._narration, self._session, self._recording
+        )
+        self._site = LabHttpServer(cluster.page_port, picture, self._session, self._recording)
 
     def _on_report(self, node: str, report: dict[str, Any]) -> None:
-        given_up = self._witness.see(node, report)
+        given_up = self._truncations.see(node, report)
         if given_up:
-            self._book.tell("log", given_up)
+            self._narration.report_event("log", given_up)
 
     async def lead(self, clients: int) -> list[Check]:
         """Serve the page until the run ends, and return the checks.
@@ -73,17 +75,19 @@ class WebLab:
         listening = asyncio.create_task(self._reports.listen())
         try:
             async with self._site.serve():
-                self._book.tell("page", f"open {self._site.url} in a browser")
+                self._narration.report_event("page", f"open {self._site.url} in a browser")
                 try:
-                    return await self._guide.lead(clients)
+                    return await self._session.lead(clients)
                 finally:
                     # Let the final events reach open pages and the recording.
                     await asyncio.sleep(2 * BEAT_S)
         finally:
             # Do this before the cluster stops, because undoing a fault may start a node.
-            self._hands.close()
+            self._manual_faults.close()
             listening.cancel()
             await asyncio.gather(listening, return_exceptions=True)
             if self._saved is not None:
                 self._saved.write_bytes(saved_run(self._recording.packed()))
-                self._book.tell("saved", f"the run is in {self._saved}, and replays in any browser")
+                self._narration.report_event(
+                    "saved", f"the run is in {self._saved}, and replays in any browser"
+                )

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from raftkv.lab import faults
-from raftkv.lab.faults import start_again
+from raftkv.lab.faults import restart_nodes
 from tests.support.chaos.context import (
     EXIT_DAMAGED,
     EXIT_DISK_FAILED,
@@ -43,43 +43,43 @@ def slow_sync(field: Field) -> Iterator[None]:
 def failing_sync(field: Field) -> Iterator[None]:
     """Fail every sync of a node; it must exit with code 6, and loses its unsynced writes."""
     node = field.leader_or_random()
-    failed = node.wishes.syncs_failed
+    failed = node.fault_flags.syncs_failed
     field.strikes()
-    node.wishes.sync_fails = 1
+    node.fault_flags.sync_fails = 1
     try:
         with may_end(node, EXIT_DISK_FAILED):
             yield
     finally:
-        if node.wishes.syncs_failed > failed:
+        if node.fault_flags.syncs_failed > failed:
             node.resume()
             code = node.wait_for_exit(10.0)
             assert code == EXIT_DISK_FAILED, f"{node.id} ended with {code} after a failed sync"
             field.facts["nodes that stopped at a failed sync"] += 1
-            node.wishes.sync_fails = 0
+            node.fault_flags.sync_fails = 0
             # The disk's contents are undefined after a failed sync; assume the worst case.
             field.facts["bytes lost at failed syncs"] += node.cut_power(None)
-        node.wishes.sync_fails = 0
-        start_again([node])
+        node.fault_flags.sync_fails = 0
+        restart_nodes([node])
 
 
 @nemesis
 def failing_write(field: Field) -> Iterator[None]:
     """Fail every write of a node; it must exit with code 6."""
     node = field.leader_or_random()
-    failed = node.wishes.writes_failed
+    failed = node.fault_flags.writes_failed
     field.strikes()
-    node.wishes.write_fails = 1
+    node.fault_flags.write_fails = 1
     try:
         with may_end(node, EXIT_DISK_FAILED):
             yield
     finally:
-        if node.wishes.writes_failed > failed:
+        if node.fault_flags.writes_failed > failed:
             node.resume()
             code = node.wait_for_exit(10.0)
             assert code == EXIT_DISK_FAILED, f"{node.id} ended with {code} after a failed write"
             field.facts["nodes that stopped at a failed write"] += 1
-        node.wishes.write_fails = 0
-        start_again([node])
+        node.fault_flags.write_fails = 0
+        restart_nodes([node])
 
 
 @nemesis
@@ -109,7 +109,7 @@ def _without_power(field: Field, nodes: list[HurtNode]) -> Iterator[None]:
     try:
         yield
     finally:
-        start_again(nodes)
+        restart_nodes(nodes)
 
 
 @nemesis
@@ -173,9 +173,9 @@ def interrupted_snapshot(field: Field) -> Iterator[None]:
     try:
         yield
     finally:
-        links.mend(between)
+        links.restore(between)
         links.unshape()
-        start_again([follower, leader])
+        restart_nodes([follower, leader])
 
 
 def _tells_of_sending(log: Path, position: int) -> bool:

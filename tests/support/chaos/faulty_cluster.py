@@ -59,7 +59,8 @@ class HurtNode(ClusterNode):
     def _launch(self, arguments: Sequence[str]) -> Process:
         return self._nursery.start(
             arguments, directory=self.directory, log=self.log,
-            plant=("tests.support.chaos.synced_state", str(self.wishes_path), str(self.platter)),
+            plant=("tests.support.chaos.synced_state", str(self.fault_flags_path),
+            str(self.platter)),
         )  # fmt: skip
 
     @property
@@ -150,10 +151,10 @@ class HurtCluster(Cluster):
 
     def relieve(self) -> None:
         """Remove all faults; stopped nodes are not restarted."""
-        self.links.mend()
+        self.links.restore()
         self.links.unshape()
         for node in self.nodes:
-            node.wishes.clear()
+            node.fault_flags.clear()
             node.free_disk()
             node.resume()
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator
 
 from raftkv.lab import faults
-from raftkv.lab.faults import start_again
+from raftkv.lab.faults import restart_nodes
 from raftkv.lab.links import Direction
 from tests.support.chaos import disk_nemeses
 from tests.support.chaos.context import EXIT_REFUSED, NEMESES, Field, may_end, nemesis
@@ -97,7 +97,7 @@ def flapping(field: Field) -> Iterator[None]:
         while not ended.is_set():
             links.cut(directions)
             ended.wait(dice.uniform(0.05, 0.4))
-            links.mend(directions)
+            links.restore(directions)
             ended.wait(dice.uniform(0.05, 0.4))
 
     links = field.cluster.links
@@ -170,7 +170,7 @@ def restart_storm(field: Field) -> Iterator[None]:
     for _ in range(field.dice.randint(4, 8)):
         node = field.leader_or_random()
         node.kill()
-        start_again([node])
+        restart_nodes([node])
         field.pause(0.0, 0.4)
     yield
 
@@ -187,7 +187,7 @@ def clean_restart(field: Field) -> Iterator[None]:
         assert code == 0, f"{node.id} ended with {code} when asked to stop"
     with may_end(node, 0):
         yield
-        start_again([node])
+        restart_nodes([node])
 
 
 @nemesis
@@ -336,7 +336,7 @@ def suspended(field: Field) -> Iterator[None]:
     """Advance a node's boot clock, as after a system suspend."""
     node = field.leader_or_random()
     field.strikes()
-    node.wishes.boot_offset_ms += field.dice.choice((200, 1_000, 30_000, 3_600_000))
+    node.fault_flags.boot_offset_ms += field.dice.choice((200, 1_000, 30_000, 3_600_000))
     yield
 
 

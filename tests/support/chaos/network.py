@@ -133,7 +133,7 @@ class PacketLinks(Links):
         self._ip(*(f"rule add {self._cut_rule(one)}" for one in fresh))
         self._cut.update(fresh)
 
-    def mend(self, directions: Iterable[Direction] | None = None) -> None:
+    def restore(self, directions: Iterable[Direction] | None = None) -> None:
         """Undo cuts; all of them by default."""
         gone = sorted(self._cut if directions is None else set(directions) & self._cut)
         self._ip(*(f"rule del {self._cut_rule(one)}" for one in gone))

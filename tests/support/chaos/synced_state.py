@@ -20,7 +20,7 @@ import threading
 from pathlib import Path
 
 from raftkv.lab import node
-from raftkv.lab.fault_flags import Wishes
+from raftkv.lab.fault_flags import FaultFlags
 from raftkv.lab.node import FaultyDisk, FaultyFile
 from raftkv.storage.disk import RealDisk, RealFile
 
@@ -144,8 +144,10 @@ class _Platter:
 class PlatterFile(FaultyFile):
     """An open file whose writes reach the platter when they are synced."""
 
-    def __init__(self, file: RealFile, path: str, platter: _Platter, wishes: Wishes) -> None:
-        super().__init__(file, path, wishes)
+    def __init__(
+        self, file: RealFile, path: str, platter: _Platter, fault_flags: FaultFlags
+    ) -> None:
+        super().__init__(file, path, fault_flags)
         self._platter = platter
         self._number = os.stat(path).st_ino
         self.truncate = self._truncate
@@ -181,8 +183,8 @@ class PlatterFile(FaultyFile):
 class PlatterDisk(FaultyDisk):
     """A data directory that tracks its synced state and injects the requested faults."""
 
-    def __init__(self, directory: str, platter: Path, wishes: Wishes) -> None:
-        super().__init__(directory, wishes)
+    def __init__(self, directory: str, platter: Path, fault_flags: FaultFlags) -> None:
+        super().__init__(directory, fault_flags)
         self._platter = _Platter(platter, Path(directory).resolve())
 
     def open(self, name: str, *, create: bool = False) -> PlatterFile:
@@ -193,7 +195,7 @@ class PlatterDisk(FaultyDisk):
             self._platter.created(number)
         else:
             self._platter.opened(number)
-        return PlatterFile(file, path, self._platter, self._wishes)
+        return PlatterFile(file, path, self._platter, self._fault_flags)
 
     def make_directory(self, name: str) -> None:
         super().make_directory(name)
@@ -206,8 +208,8 @@ class PlatterDisk(FaultyDisk):
 
 def plant(wishes_file: str, platter: str) -> None:
     """Install this disk and the lab's clock for the node that this process will run."""
-    wishes = Wishes(Path(wishes_file))
-    node.plant(wishes, lambda directory: PlatterDisk(directory, Path(platter), wishes))
+    fault_flags = FaultFlags(Path(wishes_file))
+    node.plant(fault_flags, lambda directory: PlatterDisk(directory, Path(platter), fault_flags))
 
 
 def clear_directory(directory: Path) -> None:

@@ -208,7 +208,7 @@ class Trial:
 
     def _set_sync_delay(self, cluster: HurtCluster) -> None:
         for node in cluster.nodes:
-            node.wishes.sync_delay_us = SYNC_DELAY_US
+            node.fault_flags.sync_delay_us = SYNC_DELAY_US
 
     def _write_bulk(self, cluster: HurtCluster) -> None:
         """Write permanent, incompressible values to make snapshots larger."""

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 
 from raftkv.deploy.cluster_files import write_cluster
 from raftkv.kv.catalog.cluster_version import NEWEST
-from raftkv.lab.nodes import Node, Process
+from raftkv.lab.nodes import ManagedNode, Process
 from tests.support.cluster.fork_server import is_in_use, nursery_of
 from tests.support.cluster.wire import Wire, call
 from tests.support.free_ports import can_listen
@@ -54,7 +54,7 @@ _CLAIM_STEP = 270
 Result = TypeVar("Result")
 
 
-class ClusterNode(Node):
+class ClusterNode(ManagedNode):
     """One member, with its ports.
 
     Attributes:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from raftkv.lab.links import Direction, Links
-from raftkv.lab.nodes import Node
+from raftkv.lab.nodes import ManagedNode
 
 
 class FakeProcess:
@@ -32,7 +32,7 @@ class FakeProcess:
             self.returncode = -sig if sig == signal.SIGKILL else None
 
 
-class FakeNode(Node):
+class FakeNode(ManagedNode):
     def __init__(self, directory: Path, node_id: str) -> None:
         super().__init__(node_id, directory, directory / "config")
         self.started: list[Sequence[str]] = []
@@ -52,7 +52,7 @@ class FakeLinks(Links):
     def cut(self, directions: Iterable[Direction]) -> None:
         self.closed.update(directions)
 
-    def mend(self, directions: Iterable[Direction] | None = None) -> None:
+    def restore(self, directions: Iterable[Direction] | None = None) -> None:
         self.closed.difference_update(self.directions if directions is None else directions)
 
     def slow(self, directions: Iterable[Direction], delay_s: float) -> None:

@@ -8,9 +8,9 @@ import pytest
 
 from raftkv.lab.checker import (
     Increment,
-    Outcome,
     Read,
     Write,
+    WriteOutcome,
     counter_problems,
     key_problems,
     register_problems,
@@ -19,15 +19,15 @@ from tests.support.linearizability import history
 from tests.support.linearizability.brute_force import is_linearizable
 
 TOLD = {
-    Outcome.ACKNOWLEDGED: history.Outcome.OK,
-    Outcome.REFUSED: history.Outcome.REFUSED,
-    Outcome.UNKNOWN: history.Outcome.UNKNOWN,
+    WriteOutcome.ACKNOWLEDGED: history.Outcome.OK,
+    WriteOutcome.REFUSED: history.Outcome.REFUSED,
+    WriteOutcome.UNKNOWN: history.Outcome.UNKNOWN,
 }
-ACKNOWLEDGED, REFUSED, UNKNOWN = Outcome
+ACKNOWLEDGED, REFUSED, UNKNOWN = WriteOutcome
 
 
 def operation(
-    client: str, kind: str, called_us: int, returned_us: int, outcome: Outcome, *,
+    client: str, kind: str, called_us: int, returned_us: int, outcome: WriteOutcome, *,
     argument: str | int | None = None, result: str | int | None = None,
 ) -> history.Operation:  # fmt: skip
     return history.Operation(

@@ -5,7 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.client.status import NodeStatus
-from raftkv.lab.explanations import Witness, explain_availability, explain_election, join_names
+from raftkv.lab.explanations import (
+    TruncationTracker,
+    explain_availability,
+    explain_election,
+    join_names,
+)
 
 NAMES = ["n1", "n2", "n3"]
 
@@ -72,7 +77,7 @@ def log(first: int, terms: list[int], commit_index: int) -> dict[str, Any]:
 
 
 def test_entries_that_a_deposed_leader_gives_up_are_counted() -> None:
-    witness = Witness()
+    witness = TruncationTracker()
     assert not witness.see("n1", log(1, [1, 1, 1, 1, 1], 2))
     assert not witness.see("n2", log(1, [1, 1, 1, 2, 2, 2], 6))
     assert witness.see("n1", log(1, [1, 1, 1, 2, 2, 2], 6)) == (
@@ -83,7 +88,7 @@ def test_entries_that_a_deposed_leader_gives_up_are_counted() -> None:
 
 
 def test_entries_that_were_committed_after_all_are_not_given_up() -> None:
-    witness = Witness()
+    witness = TruncationTracker()
     witness.see("n1", log(1, [1, 1, 1], 1))
     witness.see("n2", log(1, [1, 1, 1, 2], 4))
     assert not witness.see("n1", log(2, [1, 1, 2], 4))
@@ -91,13 +96,13 @@ def test_entries_that_were_committed_after_all_are_not_given_up() -> None:
 
 def test_what_was_out_of_sight_meanwhile_is_not_claimed() -> None:
     """The page sees the newest entries only: it may have missed what stands there now."""
-    witness = Witness()
+    witness = TruncationTracker()
     witness.see("n1", log(1, [1, 1, 1], 1))
     assert not witness.see("n1", log(500, [2, 2], 501))
 
 
 def test_entries_are_remembered_while_a_node_tells_of_later_ones() -> None:
-    witness = Witness()
+    witness = TruncationTracker()
     witness.see("n1", log(1, [1, 1], 1))
     witness.see("n2", log(2, [2], 2))
     assert not witness.see("n1", log(50, [2, 2], 1))
@@ -106,14 +111,14 @@ def test_entries_are_remembered_while_a_node_tells_of_later_ones() -> None:
 
 def test_entries_are_given_up_as_soon_as_others_stand_there() -> None:
     """All at once, also those behind the end of the shorter log."""
-    witness = Witness()
+    witness = TruncationTracker()
     witness.see("n1", log(1, [1, 1, 1, 1, 1], 1))
     assert "discarded 3 entries, 3 to 5, of term 1" in witness.see("n1", log(1, [1, 1, 2], 1))
     assert not witness.see("n1", log(1, [1, 1, 2, 2, 2], 5))
 
 
 def test_what_a_killed_process_had_not_written_may_come_back() -> None:
-    witness = Witness()
+    witness = TruncationTracker()
     witness.see("n1", {**log(1, [1, 1, 1], 1), "started_ms": 5})
     witness.see("n2", log(1, [1, 1, 1], 3))
     assert not witness.see("n1", {**log(1, [1], 1), "started_ms": 6})

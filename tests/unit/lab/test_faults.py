@@ -55,17 +55,20 @@ def test_who_sleeps_wakes_also_when_he_was_killed_meanwhile(nodes: list[FakeNode
 
 def test_what_disks_and_clocks_shall_do(nodes: list[FakeNode]) -> None:
     first, second, _ = nodes
-    first.wishes.sync_delay_us = 500
+    first.fault_flags.sync_delay_us = 500
     with (
         faults.slow_disks({first: 0.2, second: 0.1}),
         faults.full_disks([second]),
         faults.wrong_clocks({first: -60_000}),
     ):
-        assert (first.wishes.sync_delay_us, second.wishes.sync_delay_us) == (200_000, 100_000)
-        assert (first.wishes.disk_full, second.wishes.disk_full) == (0, 1)
-        assert first.wishes.wall_offset_ms == -60_000
-    assert (first.wishes.sync_delay_us, second.wishes.sync_delay_us) == (500, 0)
-    assert (second.wishes.disk_full, first.wishes.wall_offset_ms) == (0, 0)
+        assert (first.fault_flags.sync_delay_us, second.fault_flags.sync_delay_us) == (
+            200_000,
+            100_000,
+        )
+        assert (first.fault_flags.disk_full, second.fault_flags.disk_full) == (0, 1)
+        assert first.fault_flags.wall_offset_ms == -60_000
+    assert (first.fault_flags.sync_delay_us, second.fault_flags.sync_delay_us) == (500, 0)
+    assert (second.fault_flags.disk_full, first.fault_flags.wall_offset_ms) == (0, 0)
 
 
 def test_a_wiped_node_has_an_empty_directory(nodes: list[FakeNode]) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftkv.lab.http import LabSite, is_here, may_act
+from raftkv.lab.http import LabHttpServer, is_here, may_act
 from raftkv.lab.manual_faults import RefusedError
 from raftkv.lab.replay_file import Recording
 from tests.support.free_ports import free_port
@@ -47,7 +47,7 @@ class FakeGuide:
     def __getattr__(self, name: str) -> Callable[..., None]:
         return lambda *given: self.done.append((name, *given))
 
-    def judge(self) -> None:
+    def run_checks(self) -> None:
         raise RefusedError("wait")
 
 
@@ -71,7 +71,7 @@ def serve(body: Callable[[Served], Awaitable[None]]) -> None:
         port = free_port()
         recording = Recording()
         recording.take(b"{}")
-        site = LabSite(port, FakePicture(), guide, recording)
+        site = LabHttpServer(port, FakePicture(), guide, recording)
         async with site.serve(), aiohttp.ClientSession() as session:
             await asyncio.wait_for(body(Served(session, port, guide)), 30)
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.lab.manual_faults import SLOW_S, Hands, RefusedError
+from raftkv.lab.manual_faults import SLOW_S, ManualFaults, RefusedError
 from tests.support.lab.fakes import FakeLinks, FakeProcess, FaultyNode
 
 
@@ -17,7 +17,7 @@ class Told:
     def __init__(self) -> None:
         self.lines: list[str] = []
 
-    def tell(self, kind: str, text: str) -> None:
+    def report_event(self, kind: str, text: str) -> None:
         self.lines.append(f"{kind}: {text}")
 
     def explain(self, text: str) -> None:
@@ -36,12 +36,12 @@ def told() -> Told:
 
 
 @pytest.fixture
-def manual_faults(cluster: Any, told: Told) -> Hands:
-    return Hands(cluster, told, lambda: told.lines.append("filled"))
+def manual_faults(cluster: Any, told: Told) -> ManualFaults:
+    return ManualFaults(cluster, told, lambda: told.lines.append("filled"))
 
 
 def test_a_cable_is_cut_in_both_directions_and_mended(
-    cluster: Any, manual_faults: Hands, told: Told
+    cluster: Any, manual_faults: ManualFaults, told: Told
 ) -> None:
     manual_faults.cut("n2", "n1")
     assert cluster.links.closed == {("n1", "n2"), ("n2", "n1")}
@@ -56,7 +56,7 @@ def test_a_cable_is_cut_in_both_directions_and_mended(
 
 
 def test_who_is_killed_is_named_as_what_it_was(
-    cluster: Any, manual_faults: Hands, told: Told
+    cluster: Any, manual_faults: ManualFaults, told: Told
 ) -> None:
     manual_faults.inject("kill", "n1")
     assert not cluster.nodes[0].is_running
@@ -68,7 +68,7 @@ def test_who_is_killed_is_named_as_what_it_was(
     assert cluster.nodes[0].is_running
 
 
-def test_of_two_slow_nodes_the_other_stays_slow(cluster: Any, manual_faults: Hands) -> None:
+def test_of_two_slow_nodes_the_other_stays_slow(cluster: Any, manual_faults: ManualFaults) -> None:
     manual_faults.inject("slow", "n1")
     manual_faults.inject("slow", "n2")
     manual_faults.revert("slow", "n1")
@@ -77,7 +77,7 @@ def test_of_two_slow_nodes_the_other_stays_slow(cluster: Any, manual_faults: Han
 
 
 def test_everything_is_let_go_of_in_any_order(
-    cluster: Any, manual_faults: Hands, told: Told
+    cluster: Any, manual_faults: ManualFaults, told: Told
 ) -> None:
     manual_faults.revert_all()
     assert not told.lines
@@ -90,8 +90,8 @@ def test_everything_is_let_go_of_in_any_order(
     manual_faults.cut("n1", "n3")
     manual_faults.revert_all()
     assert process.signals == [signal.SIGSTOP, signal.SIGCONT]
-    assert not cluster.nodes[1].wishes.disk_full
-    assert not cluster.nodes[2].wishes.wall_offset_ms
+    assert not cluster.nodes[1].fault_flags.disk_full
+    assert not cluster.nodes[2].fault_flags.wall_offset_ms
     assert not cluster.links.closed
     assert not manual_faults.held
 
@@ -99,7 +99,7 @@ def test_everything_is_let_go_of_in_any_order(
 @pytest.mark.parametrize(
     ("kind", "node"), [("drop", "n1"), ("kill", "n4"), ("kill", "../n1"), ("", "")]
 )
-def test_what_is_unknown_is_refused(manual_faults: Hands, kind: str, node: str) -> None:
+def test_what_is_unknown_is_refused(manual_faults: ManualFaults, kind: str, node: str) -> None:
     with pytest.raises(RefusedError):
         manual_faults.inject(kind, node)
     with pytest.raises(RefusedError):

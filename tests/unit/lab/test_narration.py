@@ -6,8 +6,8 @@ from typing import Any
 
 from raftkv.cli.commands.lab_view import JsonView
 from raftkv.lab.checker import Check
-from raftkv.lab.narration import Book
-from raftkv.lab.run import Result
+from raftkv.lab.narration import Narration
+from raftkv.lab.run import ScenarioResult
 from raftkv.lab.scenarios import SCENARIOS
 
 
@@ -16,9 +16,9 @@ def texts(news: dict[str, Any]) -> list[str]:
 
 
 def test_a_sentence_comes_again_with_its_reason() -> None:
-    narration = Book(JsonView(), wall_ms=lambda: 5)
+    narration = Narration(JsonView(), wall_ms=lambda: 5)
     narration.chapter(1, 1, SCENARIOS["kill-leader"])
-    narration.tell("hurt", "n1 is killed")
+    narration.report_event("hurt", "n1 is killed")
     assert texts(narration.take_changes()) == ["kill -9 of the leader", "n1 is killed"]
     assert narration.take_changes() == {"from": 3, "told": []}
     narration.explain("Nobody")
@@ -39,11 +39,11 @@ def test_a_sentence_comes_again_with_its_reason() -> None:
 
 
 def test_a_silence_is_told_once_with_its_length() -> None:
-    narration = Book(JsonView())
-    narration.tell("silence", "no write acknowledged for 0.25 s ...")
-    narration.tell("leader", "n2 leads")
+    narration = Narration(JsonView())
+    narration.report_event("silence", "no write acknowledged for 0.25 s ...")
+    narration.report_event("leader", "n2 leads")
     narration.take_changes()
-    narration.tell("flow", "again, after 0.5 s")
+    narration.report_event("flow", "again, after 0.5 s")
     news = narration.take_changes()
     assert news["from"] == 1
     assert texts(news) == ["n2 leads", "again, after 0.5 s"]
@@ -51,9 +51,9 @@ def test_a_silence_is_told_once_with_its_length() -> None:
 
 
 def test_the_terminal_hears_everything_the_page_what_concerns_it(capsys: Any) -> None:
-    narration = Book(JsonView())
-    narration.tell("files", "data and logs are in a directory")
-    narration.result(Result("kill-leader", 0.5, 700, 2, 1, (1, 2)))
+    narration = Narration(JsonView())
+    narration.report_event("files", "data and logs are in a directory")
+    narration.result(ScenarioResult("kill-leader", 0.5, 700, 2, 1, (1, 2)))
     narration.record_checks([Check("nothing is lost", ())])
     narration.record_checks([Check("nothing is lost", ("something is",))])
     assert '"files"' in capsys.readouterr().out

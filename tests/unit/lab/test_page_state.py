@@ -14,13 +14,13 @@ import pytest
 
 from raftkv.cli.commands.lab_view import JsonView
 from raftkv.lab.load import LabLoad
-from raftkv.lab.manual_faults import CLOCK_AHEAD_MS, Hands
-from raftkv.lab.narration import Book
-from raftkv.lab.page_state import FORGOTTEN_S, LabPicture
+from raftkv.lab.manual_faults import CLOCK_AHEAD_MS, ManualFaults
+from raftkv.lab.narration import Narration
+from raftkv.lab.page_state import FORGOTTEN_S, LabPageState
 from raftkv.lab.replay_file import Recording
 from raftkv.lab.reports import Reports
 from raftkv.lab.scenarios import SCENARIOS
-from raftkv.lab.web_session import Guide
+from raftkv.lab.web_session import WebSession
 from tests.support.lab.fakes import FakeLinks, FaultyNode
 
 
@@ -36,13 +36,13 @@ class Watched:
         self.nodes: Any = [FaultyNode(directory, f"n{number}") for number in (1, 2, 3)]
         cluster: Any = SimpleNamespace(nodes=self.nodes, links=SlowLinks(), leader=self.nodes[0])
         self.reports = Reports(self.nodes)
-        narration = Book(JsonView())
-        self.manual_faults = Hands(cluster, narration, lambda: None)
+        narration = Narration(JsonView())
+        self.manual_faults = ManualFaults(cluster, narration, lambda: None)
         run: Any = SimpleNamespace(is_held=False)
-        session = Guide(run, self.manual_faults, narration, [SCENARIOS["partition"]])
+        session = WebSession(run, self.manual_faults, narration, [SCENARIOS["partition"]])
         self.load = LabLoad(["127.0.0.1:1"], clients=1, source=random.Random(1), think_s=0.0)
         self.recording = Recording()
-        self.picture = LabPicture(
+        self.picture = LabPageState(
             cluster, self.load, self.reports, narration, session, self.recording
         )
 

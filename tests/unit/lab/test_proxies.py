@@ -131,7 +131,7 @@ def test_a_cut_holds_one_direction_back_until_it_is_mended() -> None:
             assert await stays_silent(node_reader)
             node_writer.write(b"heard")
             assert await reader.readexactly(5) == b"heard"
-            links.mend()
+            links.restore()
             assert await node_reader.readexactly(4) == b"late"
             writer.close()
             node_writer.close()
@@ -146,7 +146,7 @@ def test_nobody_is_let_through_while_the_link_is_cut() -> None:
             reader, writer = await dial(address)
             assert await stays_silent(reader)
             assert node.linked.empty()
-            links.mend()
+            links.restore()
             _, node_writer = await node.linked.get()
             node_writer.close()
             writer.close()

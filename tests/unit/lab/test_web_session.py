@@ -13,10 +13,10 @@ import pytest
 from raftkv.cli.commands.lab_view import JsonView
 from raftkv.lab.checker import Check
 from raftkv.lab.manual_faults import RefusedError
-from raftkv.lab.narration import Book
+from raftkv.lab.narration import Narration
 from raftkv.lab.run import LabFailedError
 from raftkv.lab.scenarios import SCENARIOS
-from raftkv.lab.web_session import Guide, GuidedRun, Mode
+from raftkv.lab.web_session import InteractiveRun, Mode, WebSession
 
 CHOSEN = [SCENARIOS["kill-leader"], SCENARIOS["partition"]]
 
@@ -57,7 +57,7 @@ class FakeRun:
     def advance(self) -> None:
         self.is_held = False
 
-    async def judge(self) -> list[Check]:
+    async def run_checks(self) -> list[Check]:
         self.done.append("judge")
         return [Check("nothing is lost", self.problems)]
 
@@ -74,7 +74,7 @@ class Visit:
     def __init__(self) -> None:
         self.run: Any = FakeRun()
         self.manual_faults: Any = FakeHands()
-        self.session = Guide(self.run, self.manual_faults, Book(JsonView()), CHOSEN)
+        self.session = WebSession(self.run, self.manual_faults, Narration(JsonView()), CHOSEN)
 
     async def until(self, condition: Callable[[], object]) -> None:
         async with asyncio.timeout(20):
@@ -128,9 +128,9 @@ def test_next_leads_through_the_scenarios_and_the_verdict_ends_it() -> None:
 def test_a_verdict_in_between_lets_the_clients_go_on() -> None:
     async def body(visit: Visit) -> None:
         await visit.until_mode(Mode.FREE)
-        visit.session.judge()
+        visit.session.run_checks()
         with pytest.raises(RefusedError):
-            visit.session.judge()
+            visit.session.run_checks()
         await visit.until(lambda: "load" in visit.run.done)
         assert visit.session.checks
         await visit.until_mode(Mode.FREE)
@@ -177,7 +177,7 @@ def test_a_broken_promise_ends_the_run_and_is_told_in_the_terminal_too() -> None
         leading = asyncio.create_task(visit.session.lead(4))
         await visit.until_mode(Mode.FREE)
         visit.run.problems = ("one is",)
-        visit.session.judge()
+        visit.session.run_checks()
         await visit.until_mode(Mode.FAILED)
         visit.run.is_ending = True
         assert [check.problems for check in await leading] == [("one is",)]
@@ -190,7 +190,7 @@ def test_something_hurts_until_somebody_goes_on() -> None:
         cluster: Any = SimpleNamespace(failure="")
         load: Any = None
         source: Any = None
-        run = GuidedRun(cluster, load, JsonView(), source=source, hold_s=0.0)
+        run = InteractiveRun(cluster, load, JsonView(), source=source, hold_s=0.0)
         for end in (run.advance, lambda: setattr(run, "is_ending", True)):
             holding = asyncio.create_task(run.hold())
             while not run.is_held:

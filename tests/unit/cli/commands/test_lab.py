@@ -16,20 +16,20 @@ from raftkv.cli.commands.lab import _plan
 from raftkv.cli.commands.lab_view import JsonView, LinesView, View, pulse
 from raftkv.lab.checker import Check
 from raftkv.lab.load import LabLoad
-from raftkv.lab.run import LabRun, Result
+from raftkv.lab.run import LabRun, ScenarioResult
 from raftkv.lab.scenarios import SCENARIOS
 from tests.support.cli.runner import run_command
 from tests.support.repo import ROOT
 
 PAGE = ROOT / "docs" / "howto" / "lab.md"
-RESULT = Result("kill-leader", 0.5, 700, 2, 1, (1, 2))
+RESULT = ScenarioResult("kill-leader", 0.5, 700, 2, 1, (1, 2))
 CHECKS = [Check("nothing is lost", ()), Check("no read is stale", ("a read gave 1 after 2",))]
 
 
 def told(view: View) -> None:
     """Tell a whole story."""
     view.chapter(1, 2, SCENARIOS["kill-leader"])
-    view.tell("hurt", "n1 is killed")
+    view.report_event("hurt", "n1 is killed")
     view.explain("The others miss its heartbeats. " * 6)
     view.result(RESULT)
     view.verdict([RESULT], CHECKS)
