@@ -1,7 +1,8 @@
 """Writes the config files and the peer secret of a new cluster.
 
 `raftkv init` and `raftkv up` use this module, and the local examples in cluster-configs/ are its
-output. The template lives here because an installed package does not include that folder.
+output with redirect routing. The template lives here because an installed package does not include
+that folder.
 
 Invariants: existing files are overwritten only on request; the secret is never readable by others,
 even briefly; a rendered file loads without errors or warnings.
@@ -93,6 +94,7 @@ def render_node_config(
     members: tuple[Member, ...],
     peer_secret_file: str,
     password_file: str = "",
+    routing: str = "redirect",
 ) -> str:
     """Render a config file with the per-node settings and the commonly changed ones.
 
@@ -136,7 +138,7 @@ sync = "always"  # always | interval | never
 level = "linearizable"  # linearizable | lease | bounded | stale
 
 [writes]
-on_follower = "redirect"  # redirect | proxy
+on_follower = {_quoted(routing)}  # redirect | proxy
 
 [timing]
 heartbeat_ms = 50
@@ -156,6 +158,7 @@ def write_cluster(
     base_port: int = BASE_PORT,
     data_directory: str = DATA_DIRECTORY,
     working_directory: str | Path = ".",
+    routing: str = "redirect",
     overwrite: bool = False,
 ) -> ClusterFiles:
     """Write `node1.toml`, `node2.toml`, ... and the peer secret for a local cluster.
@@ -167,6 +170,7 @@ def write_cluster(
         data_directory: Directory for the secret and all nodes' data; written to the files as given.
         working_directory: Directory in which the nodes will start, used to resolve a relative
             `data_directory`.
+        routing: The value of `writes.on_follower`.
         overwrite: Replace existing config files. An existing secret is always kept, since running
             nodes may be using it.
 
@@ -187,6 +191,7 @@ def write_cluster(
             ),
             members=members,
             peer_secret_file=secret_file,
+            routing=routing,
         )
         for number, member in enumerate(members, start=1)
     }
@@ -206,6 +211,7 @@ def write_for_hosts(
     hosts: Sequence[str],
     *,
     base_port: int = BASE_PORT,
+    routing: str = "redirect",
     overwrite: bool = False,
 ) -> ClusterFiles:
     """Write the config files, peer secret and password for a cluster with one node per host.
@@ -214,6 +220,7 @@ def write_for_hosts(
         directory: Output directory, from which the operator copies the files.
         hosts: Host names or IP addresses that clients and peers connect to.
         base_port: Client port on every host.
+        routing: As in `write_cluster`.
         overwrite: As in `write_cluster`.
 
     Raises:
@@ -250,6 +257,7 @@ def write_for_hosts(
             members=members,
             peer_secret_file=HOST_SECRET,
             password_file=HOST_PASSWORD,
+            routing=routing,
         )
     secret_path, password_path = (
         Path(directory) / name for name in (PEER_SECRET_NAME, PASSWORD_NAME)

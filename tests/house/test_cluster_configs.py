@@ -25,8 +25,8 @@ def test_nothing_else_lies_there() -> None:
     assert sorted(path for path in CONFIGS.rglob("*") if path.is_file()) == FILES
 
 
-def test_the_local_cluster_is_what_init_writes(tmp_path: Path) -> None:
-    files = write_cluster(tmp_path, nodes=3, working_directory=tmp_path)
+def test_the_local_cluster_is_what_init_writes_for_redirects(tmp_path: Path) -> None:
+    files = write_cluster(tmp_path, nodes=3, working_directory=tmp_path, routing="redirect")
     assert {path.name for path in files.configs} == {path.name for path in CONFIGS.glob("*.toml")}
     for path in files.configs:
         assert (CONFIGS / path.name).read_text() == path.read_text()

@@ -1,7 +1,8 @@
 """The node processes and the directory behind `raftkv up`.
 
-The directory holds the config files and peer secret (created once), the data, and a log and a pid
-file per node. Nodes run as `python -m raftkv start`. cli.commands.up_down prints the output.
+The directory holds the config files and peer secret (created once), the data, a log and a pid
+file per node, and the overrides of the current run. Nodes run as `python -m raftkv start`.
+cli.commands.up_down prints the output.
 
 Invariants: data is never deleted. A process is signalled only if its identity matches the recorded
 one. Each node runs in its own session, so Ctrl-C reaches only the command.
@@ -9,8 +10,10 @@ one. Each node runs in its own session, so Ctrl-C reaches only the command.
 
 from __future__ import annotations
 
+import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 import time
@@ -20,7 +23,7 @@ from pathlib import Path
 
 from raftkv.cli import terminal
 from raftkv.client.protocol import split_address
-from raftkv.config.loader import load_config
+from raftkv.config.loader import SETTINGS, load_config
 from raftkv.deploy.cluster_files import (
     ADMIN_PORT_STEP,
     BASE_PORT,
@@ -36,14 +39,18 @@ from raftkv.deploy.processes import (
     node_environment,
     save_record,
 )
-from raftkv.errors import RaftKvError
+from raftkv.errors import ConfigError, RaftKvError
 
+DIRECTORY_DEFAULT = Path("raftkv-data")
 # The smallest cluster that survives the loss of a node.
 NODES = 3
 # A node stops by itself within 5 s of SIGTERM.
 STOP_S_MAX = 8.0
 _POLL_S = 0.05
 _LOG_TAIL_BYTES = 8192
+# Holds the overrides of the current run, so that a node that is started again gets them too.
+_OVERRIDES_FILE = "overrides.json"
+_PER_NODE_SECTIONS = ("node", "listen", "members")
 
 
 class LocalClusterError(RaftKvError):
@@ -65,6 +72,7 @@ class LocalNode:
         addresses: All addresses it listens on.
         log_start: Offset in its log file where this run begins.
         process: Set if this command started the node.
+        adopted: Set instead if another command has since started it again.
     """
 
     node_id: str
@@ -73,6 +81,7 @@ class LocalNode:
     addresses: tuple[str, ...]
     log_start: int = 0
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
+    adopted: ProcessRecord | None = None
 
     @property
     def log(self) -> Path:
@@ -100,6 +109,19 @@ class LocalNode:
         A process killed by signal N has the code -N.
         """
         return self.process.poll() if self.process is not None else None
+
+    def has_ended(self) -> bool:
+        """Whether the process that this command started or adopted has ended."""
+        if self.adopted is not None:
+            return not self.adopted.is_alive()
+        return self.exit_code() is not None
+
+    def adopt(self) -> bool:
+        """Follow the process that replaced an ended one; return whether there is one."""
+        record = self.record() if self.has_ended() else None
+        if record is not None:
+            self.process, self.adopted = None, record
+        return record is not None
 
     def last_log_lines(self, count: int = 8) -> list[str]:
         """Return the last log lines of this run."""
@@ -130,6 +152,13 @@ class LocalCluster:
         """URL of the first node's live page; every node serves one."""
         return f"http://{self.nodes[0].addresses[-1]}/"
 
+    @property
+    def restart_command(self) -> str:
+        """The command line that starts the stopped nodes again."""
+        is_default = self.directory == DIRECTORY_DEFAULT
+        place = "" if is_default else f" --dir {shlex.quote(str(self.directory))}"
+        return f"raftkv up --restart{place}"
+
     def running(self) -> list[LocalNode]:
         """Return the nodes whose recorded process is alive."""
         return [node for node in self.nodes if node.record() is not None]
@@ -147,21 +176,13 @@ class LocalCluster:
                 for node in running
                 if (record := node.record()) is not None
             )
-            raise InUseError(
-                f"already running in {self.directory}: {names}. "
-                f"`raftkv down --dir {self.directory}` stops it."
-            )
-        taken = [
-            f"{address} ({node.node_id})"
-            for node in self.nodes
-            for address in node.addresses
-            if not is_free(address)
-        ]
-        if taken:
-            raise InUseError(
-                f"in use by another program: {', '.join(taken)}. "
-                f"Stop it, or choose other ports with --base-port and another --dir."
-            )
+            advice = f"`raftkv down --dir {self.directory}` stops it."
+            if len(running) < len(self.nodes):
+                advice += f" `{self.restart_command}` starts the other nodes again."
+            raise InUseError(f"already running in {self.directory}: {names}. {advice}")
+        _check_addresses(
+            self.nodes, "Stop it, or choose other ports with --base-port and another --dir."
+        )
 
     def taken_client_addresses(self) -> list[str]:
         """Return the client addresses that are in use, each with its node id."""
@@ -169,15 +190,39 @@ class LocalCluster:
             f"{node.client} ({node.node_id})" for node in self.nodes if not is_free(node.client)
         ]
 
-    def start(self) -> None:
-        """Start every node; returns before they are ready."""
+    def start(self, overrides: Sequence[str] = ()) -> None:
+        """Start every node with these arguments for `--set`; returns before they are ready."""
+        from_environment = [
+            f"{key}={os.environ[setting.environment_name]}"
+            for key, setting in SETTINGS.items()
+            if setting.environment_name in os.environ
+        ]
+        text = json.dumps([*from_environment, *overrides])
+        (self.directory / _OVERRIDES_FILE).write_text(text + "\n", encoding="utf-8")
         for node in self.nodes:
-            _start_node(node, self.directory)
+            _start_node(node, self.directory, overrides)
 
-    def ended(self) -> list[tuple[LocalNode, int]]:
-        """Return the nodes started here that have ended, with their exit codes."""
-        codes = [(node, node.exit_code()) for node in self.nodes]
-        return [(node, code) for node, code in codes if code is not None]
+    def restart(self) -> list[LocalNode]:
+        """Start the nodes that are not running with the overrides of this run, and return them.
+
+        Raises:
+            InUseError: A port of such a node is taken; no node was started.
+            LocalClusterError: The overrides cannot be read.
+        """
+        stopped = [node for node in self.nodes if node.record() is None]
+        _check_addresses(stopped, "If that is the node, started by hand, it is already running.")
+        path = self.directory / _OVERRIDES_FILE
+        try:
+            overrides = json.loads(path.read_bytes()) if path.exists() else []
+        except ValueError as error:
+            raise LocalClusterError(f"{path} is not valid JSON: {error}") from None
+        for node in stopped:
+            _start_node(node, self.directory, overrides)
+        return stopped
+
+    def ended(self) -> list[tuple[LocalNode, int | None]]:
+        """Return the nodes that have ended, with their exit codes; None for an adopted one."""
+        return [(node, node.exit_code()) for node in self.nodes if node.has_ended()]
 
     def stop(
         self,
@@ -210,7 +255,19 @@ class LocalCluster:
                 time.sleep(_POLL_S)
         for node in self.nodes:
             node.pid_file.unlink(missing_ok=True)
+        (self.directory / _OVERRIDES_FILE).unlink(missing_ok=True)
         return stopping
+
+
+def _check_addresses(nodes: Sequence[LocalNode], advice: str) -> None:
+    taken = [
+        f"{address} ({node.node_id})"
+        for node in nodes
+        for address in node.addresses
+        if not is_free(address)
+    ]
+    if taken:
+        raise InUseError(f"in use by another program: {', '.join(taken)}. {advice}")
 
 
 def _is_running(node: LocalNode, record: ProcessRecord) -> bool:
@@ -220,12 +277,13 @@ def _is_running(node: LocalNode, record: ProcessRecord) -> bool:
     return record.is_alive()
 
 
-def _start_node(node: LocalNode, directory: Path) -> None:
+def _start_node(node: LocalNode, directory: Path, overrides: Sequence[str]) -> None:
+    arguments = ["start", "--config", node.config.name, *(f"--set={one}" for one in overrides)]
     with node.log.open("ab") as log:
         node.log_start = log.tell()
         # `-P` keeps the cluster directory off the import path.
         node.process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "raftkv", "start", "--config", node.config.name],
+            [sys.executable, "-P", "-m", "raftkv", *arguments],
             cwd=directory,
             env=node_environment(os.environ),
             stdin=subprocess.DEVNULL,
@@ -236,11 +294,11 @@ def _start_node(node: LocalNode, directory: Path) -> None:
     save_record(node.pid_file, ProcessRecord(node.process.pid, identity_of(node.process.pid)))
 
 
-def open_cluster(directory: Path) -> LocalCluster | None:
+def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> LocalCluster | None:
     """Return the cluster in a directory, or None if it has no config files.
 
     Raises:
-        ConfigError: A config file is invalid.
+        ConfigError: A config file is invalid, alone or with `overrides`.
     """
     found = [
         (int(match.group(1)), path)
@@ -249,7 +307,7 @@ def open_cluster(directory: Path) -> LocalCluster | None:
     ]
     nodes = []
     for _, path in sorted(found):
-        config = load_config(path, environment=os.environ).config
+        config = load_config(path, environment=os.environ, overrides=overrides).config
         nodes.append(
             LocalNode(
                 node_id=config.node.id,
@@ -280,26 +338,54 @@ def _check_ports(nodes: int, base_port: int) -> None:
         )
 
 
-def make_cluster(directory: Path, *, nodes: int | None, base_port: int | None) -> LocalCluster:
+def _check_shared(overrides: Sequence[str]) -> None:
+    """Check that overrides name only settings that all nodes can share."""
+    keys = [override.partition("=")[0].strip() for override in overrides]
+    problems = [
+        f"{key}: --set applies to every node; change this setting in the nodes' files"
+        for key in keys
+        if key.partition(".")[0] in _PER_NODE_SECTIONS
+    ]
+    if problems:
+        raise ConfigError(problems)
+
+
+def make_cluster(
+    directory: Path,
+    *,
+    nodes: int | None,
+    base_port: int | None,
+    routing: str = "proxy",
+    overrides: Sequence[str] = (),
+) -> LocalCluster:
     """Return the cluster in a directory, creating it if necessary.
 
     Args:
         directory: Kept between runs.
         nodes: Number of nodes; None for the existing number, or three.
         base_port: Client port of the first node; None for the existing one, or 7001.
+        routing: `writes.on_follower` in the files of a new cluster.
+        overrides: Arguments for `--set` to check against the files; they are not written.
 
     Raises:
         LocalClusterError: The existing cluster does not match the arguments.
         InUseError: A port of a new cluster is in use; nothing was written.
-        ConfigError: A config file is invalid or cannot be written.
+        ConfigError: A config file or an override is invalid, or a file cannot be written.
     """
-    cluster = open_cluster(directory)
+    _check_shared(overrides)
+    cluster = open_cluster(directory, overrides)
     if cluster is None:
         nodes = NODES if nodes is None else nodes
         base_port = BASE_PORT if base_port is None else base_port
         _check_ports(nodes, base_port)
-        write_cluster(directory, nodes=nodes, base_port=base_port, working_directory=directory)
-        cluster = open_cluster(directory)
+        write_cluster(
+            directory,
+            nodes=nodes,
+            base_port=base_port,
+            working_directory=directory,
+            routing=routing,
+        )
+        cluster = open_cluster(directory, overrides)
         assert cluster is not None
         return cluster
     count = len(cluster.nodes)

@@ -21,6 +21,8 @@ OVERRIDES = click.option(
     "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
     help="Override one setting; may be repeated.",
 )  # fmt: skip
+ROUTINGS = click.Choice(["proxy", "redirect"])
+ROUTING_HELP = "Whether a follower forwards requests to the leader, or replies MOVED."
 
 
 def refuse(error: ConfigError) -> NoReturn:
@@ -95,8 +97,11 @@ def start(path: str, overrides: tuple[str, ...]) -> None:
               help="Directory for the files.")  # fmt: skip
 @click.option("--base-port", type=int, default=7001, show_default=True, metavar="PORT",
               help="Client port of the first node; with --hosts, of each node.")  # fmt: skip
+@click.option("--routing", type=ROUTINGS, default="proxy", show_default=True, help=ROUTING_HELP)
 @click.option("--force", is_flag=True, help="Replace existing config files, but never the secret.")
-def init(nodes: int, hosts: str | None, directory: Path, base_port: int, force: bool) -> None:
+def init(
+    nodes: int, hosts: str | None, directory: Path, base_port: int, routing: str, force: bool
+) -> None:
     """Write a config file for each node, and the secret that the nodes share.
 
     The files are for a cluster on this machine or, with --hosts, on several machines.
@@ -112,9 +117,13 @@ def init(nodes: int, hosts: str | None, directory: Path, base_port: int, force: 
     names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
     try:
         if hosts is not None:
-            files = write_for_hosts(directory, names, base_port=base_port, overwrite=force)
+            files = write_for_hosts(
+                directory, names, base_port=base_port, routing=routing, overwrite=force
+            )
         else:
-            files = write_cluster(directory, nodes=nodes, base_port=base_port, overwrite=force)
+            files = write_cluster(
+                directory, nodes=nodes, base_port=base_port, routing=routing, overwrite=force
+            )
     except ConfigError as error:
         refuse(error)
     if hosts is not None:

@@ -24,6 +24,7 @@ from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.commands import cluster as admin
 from raftkv.cli.commands.local_cluster import (
+    DIRECTORY_DEFAULT,
     InUseError,
     LocalCluster,
     LocalClusterError,
@@ -31,11 +32,10 @@ from raftkv.cli.commands.local_cluster import (
     make_cluster,
     open_cluster,
 )
-from raftkv.cli.commands.node import refuse
+from raftkv.cli.commands.node import ROUTING_HELP, ROUTINGS, refuse
 from raftkv.client.status import NodeStatus
 from raftkv.errors import ConfigError
 
-DIRECTORY_DEFAULT = Path("raftkv-data")
 # Generous, because the first election waits for all members and the machine may be busy.
 _READY_S_MAX = 30.0
 _REFRESH_S = 0.5
@@ -82,27 +82,49 @@ def _exit_label(code: int) -> str:
 @_DIRECTORY
 @click.option("--base-port", type=int, metavar="PORT",
               help="Client port of the first node. [default: 7001]")  # fmt: skip
+@click.option("--routing", type=ROUTINGS,
+              help=f"{ROUTING_HELP} Written to new files; overrides existing ones for this run. "
+                   "[default: proxy]")  # fmt: skip
+@click.option("--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
+              help="Override one setting on every node for this run; may be repeated.")  # fmt: skip
 @click.option("--detach", "-d", is_flag=True, help="Return when the cluster is ready.")
-def up(nodes: int | None, directory: Path, base_port: int | None, detach: bool) -> None:
+@click.option("--restart", is_flag=True,
+              help="Start the nodes that were killed or stopped again, and return.")  # fmt: skip
+def up(
+    nodes: int | None,
+    directory: Path,
+    base_port: int | None,
+    routing: str | None,
+    overrides: tuple[str, ...],
+    detach: bool,
+    restart: bool,
+) -> None:
     """Start a cluster on this machine and show its state.
 
     Ctrl-C stops it. Its data stays in DIR for the next time. The exit code is 4 if a
     port is in use or the cluster already runs.
     """
-    try:
-        cluster = make_cluster(directory, nodes=nodes, base_port=base_port)
+    if restart:
+        if nodes or base_port or routing or overrides:
+            raise click.UsageError(
+                "--restart keeps the settings of the running cluster, and takes only --dir"
+            )
+        _restart(directory)
+        return
+    if routing is not None:
+        overrides = (f"writes.on_follower={routing}", *overrides)
+    with _refusals():
+        cluster = make_cluster(
+            directory,
+            nodes=nodes,
+            base_port=base_port,
+            routing=routing or "proxy",
+            overrides=overrides,
+        )
         cluster.check_free()
-    except ConfigError as error:
-        refuse(error)
-    except InUseError as error:
-        terminal.echo_error(error)
-        raise SystemExit(terminal.EXIT_IN_USE) from None
-    except LocalClusterError as error:
-        terminal.echo_error(error)
-        raise SystemExit(terminal.EXIT_USAGE) from None
     with _stop_signals():
         try:
-            cluster.start()
+            cluster.start(overrides)
             count = terminal.count_of(len(cluster.nodes), "node")
             _say(f"Starting {count} in {cluster.directory}")
             view = _View(cluster)
@@ -125,19 +147,55 @@ def up(nodes: int | None, directory: Path, base_port: int | None, detach: bool) 
 @_DIRECTORY
 def down(directory: Path) -> None:
     """Stop the cluster that `up` started in DIR, and keep its data."""
-    try:
-        cluster = open_cluster(directory)
-    except ConfigError as error:
-        refuse(error)
-    if cluster is None:
-        terminal.echo_error(f"there is no cluster in {directory}")
-        raise SystemExit(terminal.EXIT_FAILED)
+    cluster = _existing_cluster(directory)
     stopped = cluster.stop(killed=_report_killed)
     for node in stopped:
         click.echo(f"{node.node_id} stopped")
     if not stopped:
         click.echo(f"Nothing is running in {directory}")
     _report_left_alone(cluster)
+
+
+@contextlib.contextmanager
+def _refusals() -> Iterator[None]:
+    """Print why a cluster cannot be started, and exit with the matching code."""
+    try:
+        yield
+    except ConfigError as error:
+        refuse(error)
+    except InUseError as error:
+        terminal.echo_error(error)
+        raise SystemExit(terminal.EXIT_IN_USE) from None
+    except LocalClusterError as error:
+        terminal.echo_error(error)
+        raise SystemExit(terminal.EXIT_USAGE) from None
+    except OSError as error:
+        terminal.echo_error(error)
+        raise SystemExit(terminal.EXIT_FAILED) from None
+
+
+def _existing_cluster(directory: Path) -> LocalCluster:
+    with _refusals():
+        cluster = open_cluster(directory)
+    if cluster is None:
+        terminal.echo_error(f"there is no cluster in {directory}")
+        raise SystemExit(terminal.EXIT_FAILED)
+    return cluster
+
+
+def _restart(directory: Path) -> None:
+    """Start the stopped nodes and wait for them. A failure leaves the other nodes running."""
+    cluster = _existing_cluster(directory)
+    with _refusals():
+        started = cluster.restart()
+    if not started:
+        _say(f"Every node in {directory} is running")
+        return
+    _say(f"Starting {', '.join(node.node_id for node in started)} again")
+    if failure := _await_leader(_View(cluster)):
+        terminal.echo_error(failure)
+        raise SystemExit(terminal.EXIT_FAILED)
+    _say(f"Ready: {cluster.clients}")
 
 
 class _StopRequestedError(Exception):
@@ -226,6 +284,9 @@ class _View:
             if node.node_id not in self._reported:
                 self._reported.add(node.node_id)
                 self._report_exit(node, code, say)
+            if node.adopt():
+                self._reported.discard(node.node_id)
+                say(f"{node.node_id} was started again")
         leaders = [status for status in self.statuses if status.is_leader]
         if leaders:
             leader = max(leaders, key=lambda status: status.term)
@@ -236,15 +297,15 @@ class _View:
     def _ask(self, node: LocalNode) -> NodeStatus:
         return self._client.node_status(node.client)
 
-    def _report_exit(self, node: LocalNode, code: int, say: Reporter) -> None:
+    def _report_exit(self, node: LocalNode, code: int | None, say: Reporter) -> None:
         colour = "green" if code == 0 else "red"
-        say(click.style(f"{node.node_id} ended ({exit_meaning(code)})", fg=colour))
+        meaning = "" if code is None else f" ({exit_meaning(code)})"
+        say(click.style(f"{node.node_id} ended{meaning}", fg=colour))
         if code != 0:
             for line in node.last_log_lines():
                 say(f"  {line}")
             say(f"  Full log: {node.log}")
-            directory = self.cluster.directory
-            say(f"  To start it again: cd {directory} && raftkv start --config {node.config.name}")
+            say(f"  To start it again: {self.cluster.restart_command}")
 
     @property
     def has_leader(self) -> bool:
@@ -262,12 +323,13 @@ class _View:
             code = node.exit_code()
             row[0] = node.node_id
             if status.error:
-                row[1] = ("starting", "yellow") if code is None else ("stopped", "red")
+                row[1] = ("stopped", "red") if node.has_ended() else ("starting", "yellow")
             process: terminal.Cell = "by hand"
-            if code is None and node.process is not None:
-                process = str(node.process.pid)
-            elif code is not None and status.error:
-                process = (_exit_label(code), "red")
+            known = node.process or node.adopted
+            if known is not None and not node.has_ended():
+                process = str(known.pid)
+            elif known is not None and status.error:
+                process = ("ended" if code is None else _exit_label(code), "red")
             row.append(process)
         return rows
 
@@ -285,19 +347,26 @@ def _hints(cluster: LocalCluster) -> list[str]:
     return hints
 
 
-def _wait_until_ready(view: _View) -> None:
-    """Wait for a leader; stop everything and fail if a node ends or time runs out."""
+def _await_leader(view: _View) -> str:
+    """Wait until every node knows a leader; return what went wrong, or an empty string."""
     end_s = time.monotonic() + _READY_S_MAX
     with contextlib.closing(view):
         while not view.is_ready:
             view.refresh(_say)
-            ended = view.cluster.ended()
-            if ended or time.monotonic() > end_s:
-                reason = "a node ended" if ended else f"no leader within {_READY_S_MAX:.0f} s"
-                terminal.echo_error(f"{reason}; stopping the others")
-                view.cluster.stop(killed=_report_killed)
-                raise SystemExit(terminal.EXIT_FAILED)
+            if view.cluster.ended():
+                return "a node ended"
+            if time.monotonic() > end_s:
+                return f"no leader within {_READY_S_MAX:.0f} s"
             time.sleep(0.1)
+    return ""
+
+
+def _wait_until_ready(view: _View) -> None:
+    """Wait for a leader; stop everything and fail if a node ends or time runs out."""
+    if failure := _await_leader(view):
+        terminal.echo_error(f"{failure}; stopping the others")
+        view.cluster.stop(killed=_report_killed)
+        raise SystemExit(terminal.EXIT_FAILED)
     _say(f"Ready: {view.cluster.clients}")
     _say(f"Watch: {view.cluster.page}")
     _say("Try:   " + "\n       ".join(_hints(view.cluster)))
@@ -313,7 +382,7 @@ def _show_while_running(view: _View) -> None:
             _show_lines(view)
     codes = [code for _, code in view.cluster.ended()]
     view.cluster.stop()
-    raise SystemExit(terminal.EXIT_FAILED if any(codes) else 0)
+    raise SystemExit(terminal.EXIT_FAILED if any(code != 0 for code in codes) else 0)
 
 
 def _show_lines(view: _View) -> None:

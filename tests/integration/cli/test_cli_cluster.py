@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+import redis
 
 from raftkv import Client
 from tests.support.cli.process import WAIT_S, raftkv
@@ -26,14 +27,14 @@ pytestmark = pytest.mark.slow
 class Up:
     """A running `raftkv up` and what it has printed."""
 
-    def __init__(self, directory: Path, base_port: int) -> None:
+    def __init__(self, directory: Path, base_port: int, *options: str) -> None:
         self.directory = directory
         self.nodes = ",".join(f"127.0.0.1:{base_port + number}" for number in range(3))
         self.lines: list[str] = []
         self._changed = threading.Condition()
         self.process = subprocess.Popen(
             [sys.executable, "-u", "-m", "raftkv", "up",
-             "--dir", str(directory), "--base-port", str(base_port)],
+             "--dir", str(directory), "--base-port", str(base_port), *options],
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
             env={**os.environ, "PYTHONPATH": str(ROOT)},
         )  # fmt: skip
@@ -75,7 +76,7 @@ class Up:
         return code
 
 
-Start = Callable[[], Up]
+Start = Callable[..., Up]
 
 
 @pytest.fixture
@@ -84,8 +85,8 @@ def start(tmp_path: Path) -> Iterator[Start]:
     base_port = free_base_port()
     started: list[Up] = []
 
-    def launch() -> Up:
-        started.append(Up(tmp_path / "cluster", base_port))
+    def launch(*options: str) -> Up:
+        started.append(Up(tmp_path / "cluster", base_port, *options))
         return started[-1]
 
     yield launch
@@ -178,6 +179,60 @@ def test_a_node_that_dies_is_shown_and_its_cluster_goes_on(start: Start) -> None
 
     wait_until(is_shown_without_it)
     assert up.stop() == 0
+
+
+def plain_reply(address, *command):
+    """Return the reply or the error that a client without cluster support gets."""
+    with redis.Redis.from_url(f"redis://{address}", decode_responses=True) as plain:
+        try:
+            return plain.execute_command(*command)
+        except redis.RedisError as error:
+            return error
+
+
+@pytest.mark.long
+def test_every_port_of_a_new_cluster_serves_a_plain_client(start: Start) -> None:
+    up = start()
+    up.wait_for("Ready:")
+    addresses = up.nodes.split(",")
+    for address in addresses:
+        assert plain_reply(address, "RAFT", "ROUTING") == "proxy"
+        wait_until(lambda at=address: plain_reply(at, "SET", "last", at) is True)
+        wait_until(lambda at=address: plain_reply(at, "GET", "last") == at)
+    assert up.stop() == 0
+
+    up = start("--routing", "redirect")
+    up.wait_for("Ready:")
+
+    def redirects() -> int:
+        replies = [plain_reply(address, "SET", "a", "1") for address in addresses]
+        return sum(isinstance(reply, redis.exceptions.MovedError) for reply in replies)
+
+    wait_until(lambda: redirects() == 2)
+    assert 'on_follower = "proxy"' in (up.directory / "node1.toml").read_text()
+
+
+@pytest.mark.long
+def test_killed_nodes_are_started_again_with_the_settings_of_the_run(start, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setenv("RAFTKV_WRITES_ON_FOLLOWER", "redirect")
+        up = start("--set", "limits.maxmemory=5000000")
+    up.wait_for("Ready:")
+    restart = ("up", "--restart", "--dir", str(up.directory))
+    assert "Every node" in raftkv(*restart)[1]
+    for node, address in zip(("n1", "n2", "n3"), up.nodes.split(","), strict=True):
+        os.kill(up.pid_of(node), signal.SIGKILL)
+        up.wait_for(f"{node} ended")
+        code, output, errors = raftkv(*restart)
+        assert code == 0, output + errors
+        assert f"Starting {node} again" in output
+        up.wait_for(f"{node} was started again")
+        assert plain_reply(address, "CONFIG GET", "maxmemory") == {"maxmemory": "5000000"}
+        assert plain_reply(address, "RAFT", "ROUTING") == "redirect"
+    os.kill(up.pid_of("n1"), signal.SIGKILL)
+    wait_until(lambda: "n1 ended" in up.lines)
+    assert up.stop() == 0
+    assert all(can_listen(int(address.split(":")[1])) for address in up.nodes.split(","))
 
 
 def test_detach_and_down(tmp_path: Path) -> None:

@@ -205,3 +205,32 @@ def test_up_says_what_is_in_the_way(run: Run, cluster_here: LocalCluster, port: 
     result = run("up", "--dir", directory)
     assert result.exit_code == 2
     assert "node.id" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "problem"),
+    [
+        (["--set", "limits.maxmemry=1"], "did you mean limits.maxmemory?"),
+        (["--set", "node.data_dir=shared"], "node.data_dir: --set applies to every node"),
+        (["--set", "listen.client=127.0.0.1:1"], "listen.client: --set applies to every node"),
+        (["--restart", "--set", "limits.maxmemory=1"], "takes only --dir"),
+    ],
+)
+def test_up_refuses_a_bad_override_before_it_starts_a_node(run, cluster_here, words, problem):
+    result = run("up", "--dir", str(cluster_here.directory), *words)
+    assert result.exit_code == 2
+    assert problem in result.stderr
+    assert not list(cluster_here.directory.glob("*.log"))
+
+
+def test_restart_creates_no_cluster(run, tmp_path):
+    result = run("up", "--restart", "--dir", str(tmp_path / "none"))
+    assert result.exit_code == 1
+    assert "there is no cluster" in result.stderr
+    assert not (tmp_path / "none").exists()
+
+
+def test_a_second_up_says_how_to_start_the_missing_nodes(cluster_here, child):
+    save_record(cluster_here.nodes[0].pid_file, ProcessRecord(child.pid, identity_of(child.pid)))
+    with pytest.raises(InUseError, match=r"`raftkv up --restart --dir .*` starts the other nodes"):
+        cluster_here.check_free()

@@ -23,6 +23,15 @@ def test_init_writes_configs_that_load(run: Run) -> None:
     assert Path("data/peer.secret").stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.parametrize("place", [[], ["--hosts", "a.example,b.example"]])
+@pytest.mark.parametrize(
+    ("words", "routing"), [([], "proxy"), (["--routing", "redirect"], "redirect")]
+)
+def test_init_writes_proxy_routing_unless_asked_otherwise(run, place, words, routing):
+    assert run("init", "--dir", "made", *place, *words).exit_code == 0
+    assert load_config("made/node2.toml").config.writes.on_follower == routing
+
+
 def test_init_overwrites_nothing_unless_forced(run: Run) -> None:
     run("init", "--dir", "made")
     result = run("init", "--dir", "made")

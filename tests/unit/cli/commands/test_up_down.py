@@ -79,7 +79,7 @@ def test_the_end_of_a_node_is_told_with_its_log(view: _View, cluster: FakeCluste
     assert told.count("n2 ended (exit code 3: damaged data)") == 1
     assert "  wal/1: damaged at byte 12" in said
     assert f"  Full log: {node.log}" in said
-    assert "raftkv start --config node2.toml" in told
+    assert f"raftkv up --restart --dir {view.cluster.directory}" in told
     assert [cell_text(cell) for cell in view.rows()[1]][1] == "stopped"
     assert cell_text(view.rows()[1][-1]) == "exit 3"
 
