@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 
 from raftkv.cli import terminal
-from raftkv.errors import ConfigError
+from raftkv.errors import ConfigError, StorageError
 
 if TYPE_CHECKING:
     from raftkv.config.loader import LoadedConfig
@@ -43,9 +43,65 @@ def load_file(path: str, overrides: tuple[str, ...]) -> LoadedConfig:
         loaded = load_config(path, environment=os.environ, overrides=overrides)
     except ConfigError as error:
         refuse(error)
+    _warn(loaded)
+    return loaded
+
+
+def _warn(loaded: LoadedConfig) -> None:
     for warning in loaded.warnings:
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
+
+
+def _load_without_file(overrides: tuple[str, ...]) -> LoadedConfig:
+    """Return the config that flags and variables describe, or else that of a single node.
+
+    Raises:
+        ConfigError: A setting is invalid, or the user probably forgot `--config`.
+    """
+    from raftkv.config.loader import parse_config
+    from raftkv.deploy import single_node
+
+    if nearby := single_node.config_files_nearby():
+        raise ConfigError([
+            f"--config: is missing, but {nearby[0]} exists. "
+            f"Start that node with: raftkv start --config {nearby[0]}"
+        ])  # fmt: skip
+    if single_node.describes_a_member(os.environ, overrides):
+        try:
+            return parse_config("", source="(none)", environment=os.environ, overrides=overrides)
+        except ConfigError as error:
+            advice = (
+                "--config: is missing; with a node or member setting, give a file or all of these"
+            )
+            raise ConfigError([advice, *error.problems]) from None
+    loaded = single_node.single_node_config(os.environ, overrides)
+    node, listen = loaded.config.node, loaded.config.listen
+    _check_owner(node.data_dir, node.id)
+    click.echo(
+        f"No config file: running a single node on {listen.client}, with its data in "
+        f"{node.data_dir}. Nothing is replicated; `raftkv up` starts a cluster.",
+        err=True,
+    )
     return loaded
+
+
+def _check_owner(data_directory: str, node_id: str) -> None:
+    """Raise `ConfigError` if a data directory belongs to another node; writes nothing."""
+    from raftkv.storage.disk import RealDisk
+    from raftkv.storage.identity import read_identity
+
+    if not os.path.isdir(data_directory):
+        return
+    try:
+        identity = read_identity(RealDisk(data_directory))
+    except (StorageError, OSError):
+        # The node reports this, with its own exit code.
+        return
+    if identity is not None and identity.node_id != node_id:
+        raise ConfigError([
+            f"--config: is missing, but {data_directory} belongs to the cluster member "
+            f"{identity.node_id}. Start it with its config file"
+        ])  # fmt: skip
 
 
 def _check_working_directory(path: str, data_directory: str) -> None:
@@ -67,10 +123,13 @@ def _check_working_directory(path: str, data_directory: str) -> None:
 
 
 @click.command()
-@click.option("--config", "-c", "path", required=True, metavar="FILE", help="Config file.")
+@click.option("--config", "-c", "path", metavar="FILE", help="Config file.")
 @OVERRIDES
-def start(path: str, overrides: tuple[str, ...]) -> None:
+def start(path: str | None, overrides: tuple[str, ...]) -> None:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
+
+    Without --config, run a single node on 127.0.0.1:7001 with its data in raftkv-data/, unless
+    ./node*.toml or /etc/raftkv/node.toml exists, or flags or variables describe a cluster member.
 
     \b
     Exit codes:
@@ -81,8 +140,15 @@ def start(path: str, overrides: tuple[str, ...]) -> None:
       6  the disk failed, no memory was left, or an internal error
       7  removed from the cluster, or refused by it
     """
-    loaded = load_file(path, overrides)
-    _check_working_directory(path, loaded.config.node.data_dir)
+    if path is None:
+        try:
+            loaded = _load_without_file(overrides)
+        except ConfigError as error:
+            refuse(error)
+        _warn(loaded)
+    else:
+        loaded = load_file(path, overrides)
+        _check_working_directory(path, loaded.config.node.data_dir)
     from raftkv.node import run
 
     raise SystemExit(run(loaded.config))

@@ -6,7 +6,10 @@ from pathlib import Path
 import pytest
 
 from raftkv.config.loader import load_config
+from raftkv.storage.disk import RealDisk
+from raftkv.storage.identity import Identity, save_identity
 from tests.support.cli.runner import Run
+from tests.support.free_ports import free_base_port
 
 
 @pytest.fixture(autouse=True)
@@ -57,6 +60,49 @@ def test_a_node_is_not_started_as_new_from_the_wrong_directory(run: Run) -> None
     assert result.exit_code == 2
     assert "cd made && raftkv start --config node1.toml" in result.stderr
     assert not Path("data/n1").exists()
+
+
+def start_without_a_file(run, *words):
+    """Run `start` on a port of this test, in case it is not refused."""
+    return run("start", "--set", f"listen.client=127.0.0.1:{free_base_port(1)}", *words)
+
+
+def test_start_without_a_file_is_refused_beside_config_files(run):
+    run("init", "--dir", ".")
+    result = start_without_a_file(run)
+    assert result.exit_code == 2
+    assert "raftkv start --config node1.toml" in result.stderr
+    assert not Path("raftkv-data").exists()
+
+
+@pytest.mark.parametrize(
+    ("words", "variables"),
+    [
+        (["--set", "node.data_dir=data/n1"], {}),
+        (["--set", "members=[]"], {}),
+        ([], {"RAFTKV_NODE_ID": "n1"}),
+        ([], {"RAFTKV_MEMBERS": "[]"}),
+    ],
+)
+def test_part_of_a_members_settings_starts_no_single_node(run, monkeypatch, words, variables):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    result = start_without_a_file(run, *words)
+    assert result.exit_code == 2
+    assert "--config: is missing" in result.stderr
+    assert "listen.peer: is missing" in result.stderr
+    assert not list(Path().iterdir())
+
+
+def test_start_without_a_file_leaves_a_members_directory_alone(run):
+    port = free_base_port(1)
+    directory = Path(f"raftkv-data/single-{port}")
+    save_identity(RealDisk(str(directory)), Identity(cluster_id="", node_id="n2", disk_id="0" * 32))
+    before = sorted(Path().rglob("*"))
+    result = run("start", "--set", f"listen.client=127.0.0.1:{port}")
+    assert result.exit_code == 2
+    assert "belongs to the cluster member n2" in result.stderr
+    assert sorted(Path().rglob("*")) == before
 
 
 def bad_config() -> str:
