@@ -193,7 +193,7 @@ def test_the_constraints_fit_what_is_declared(extra: str) -> None:
     declared = project()["project"]
     for line in declared["optional-dependencies"][extra] if extra else declared["dependencies"]:
         wanted = Requirement(line)
-        if wanted.name == "raftkv":
+        if wanted.name == "raftkv" or not applies_here(wanted):
             continue
         assert wanted.specifier.contains(chosen[wanted.name]), wanted
         if extra in ("", "test"):
@@ -201,10 +201,15 @@ def test_the_constraints_fit_what_is_declared(extra: str) -> None:
             assert [Version(one) for one in low] == [lowest[wanted.name]], wanted
 
 
+def applies_here(wanted: Requirement) -> bool:
+    return wanted.marker is None or wanted.marker.evaluate()
+
+
 def pinned(name: str) -> dict[str, Version]:
     """The versions of a file of constraints."""
     lines = (ROOT / "tests" / name).read_text(encoding="utf-8").splitlines()
     pins = [Requirement(line) for line in lines if not line.startswith("#")]
+    pins = list(filter(applies_here, pins))
     return {pin.name: Version(str(pin.specifier).removeprefix("==")) for pin in pins}
 
 

@@ -1,0 +1,35 @@
+"""The dependencies ask for nothing that lacks a wheel; `tests.tools.wheels` asks the registry."""
+
+from __future__ import annotations
+
+import pytest
+from packaging.specifiers import SpecifierSet
+
+from tests.support.repo import project
+from tests.tools.wheels import PLATFORMS, python_versions, requirements
+
+
+def wanted(python: str, platform: str) -> dict[str, SpecifierSet]:
+    found = requirements(python, PLATFORMS[platform])
+    by_name = {one.name: one.specifier for one in found}
+    assert len(by_name) == len(found)
+    return by_name
+
+
+def test_the_classifiers_begin_with_the_oldest_python_and_leave_none_out() -> None:
+    versions = python_versions()
+    assert project()["project"]["requires-python"] == f">={versions[0]}"
+    assert versions == [f"3.{minor}" for minor in range(11, 16)]
+
+
+@pytest.mark.parametrize("platform", PLATFORMS)
+def test_only_lua_depends_on_the_python_version(platform: str) -> None:
+    assert wanted("3.11", platform) == wanted("3.14", platform)
+    assert wanted("3.14", platform).keys() - wanted("3.15", platform).keys() == {"lupa"}
+
+
+@pytest.mark.parametrize("platform", PLATFORMS)
+def test_only_intel_macs_stay_with_an_older_cryptography(platform: str) -> None:
+    versions = wanted("3.13", platform)["cryptography"]
+    assert "48.0.1" in versions
+    assert ("49.0.0" in versions) == (platform != "macOS x86-64")
