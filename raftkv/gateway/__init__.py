@@ -1,0 +1,1 @@
+"""One address for plain Redis clients that survives the loss of any node."""

@@ -1,0 +1,209 @@
+"""Keeps track of the members and the leader by probing every node.
+
+The configured addresses are always probed, and the others for as long as they are members or have
+clients. A connection is given to a node only after that node has answered a probe sent since the
+client arrived, so a leader that has just died or hangs gets none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.client.protocol import Login, unreachable
+from raftkv.client.tls import Tls
+from raftkv.client.topology import ADDRESSES_MAX
+from raftkv.errors import ProtocolError
+from raftkv.gateway.probe import Probe
+from raftkv.gateway.relay import ClientEnd
+from raftkv.gateway.routing import STRANDED_S, Report, choose_node, find_leader
+
+# The time between probes, normally and while connections are waiting.
+_IDLE_S: Final = 0.5
+_URGENT_S: Final = 0.05
+
+_log = logging.getLogger("raftkv.gateway")
+
+
+class WatchedNode:
+    """What the gateway knows about one address.
+
+    Attributes:
+        report: The answer to the last probe; None if there was none.
+        problem: Why the last probe failed or was refused; empty if it succeeded.
+        clients: The connections relayed to this node.
+        stranded_since_s: Since when it has been silent or leaderless while another node leads.
+        wake: Set to probe it now.
+    """
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+        self.report: Report | None = None
+        self.problem = ""
+        self.clients: set[ClientEnd] = set()
+        self.stranded_since_s: float | None = None
+        self.wake = asyncio.Event()
+
+
+class Discovery:
+    """The nodes of one cluster, as seen from the gateway.
+
+    Args:
+        addresses: The configured nodes.
+        login: Credentials for the probes.
+        tls: TLS settings for the probes.
+        is_exposed: Other machines can connect to the gateway.
+
+    Attributes:
+        leader: Address of the leader; None if no node that answers is the leader.
+    """
+
+    def __init__(
+        self, addresses: Sequence[str], login: Login | None, tls: Tls | None, *, is_exposed: bool
+    ) -> None:
+        self.leader: str | None = None
+        self._configured = tuple(addresses)
+        self._login = login
+        self._tls = tls
+        self._is_exposed = is_exposed
+        self._members: tuple[str, ...] = ()
+        self._nodes: dict[str, WatchedNode] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._changed = asyncio.Event()
+        self._leaderless_since_s: float | None = None
+        self._urgent_until_s = 0.0
+
+    def start(self) -> None:
+        self._leaderless_since_s = time.monotonic()
+        self._watch_new_nodes()
+
+    async def close(self) -> None:
+        self._nodes.clear()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def problems(self) -> str:
+        """Describe the nodes that do not answer or refuse to."""
+        return "; ".join(node.problem for node in self._nodes.values() if node.problem)
+
+    def release(self, client: ClientEnd) -> None:
+        """Forget a connection that has closed."""
+        for node in self._nodes.values():
+            node.clients.discard(client)
+
+    async def next_node(self) -> tuple[WatchedNode, Report]:
+        """Wait until the best node for a new connection has shown that it is alive."""
+        arrived_s = time.monotonic()
+        while True:
+            now_s, since_s = time.monotonic(), self._leaderless_since_s
+            waited_s = 0.0 if since_s is None else now_s - since_s
+            report = choose_node(self._reports(), leaderless_s=waited_s)
+            if report is not None:
+                node = self._nodes[report.address]
+                if report.asked_s >= arrived_s:
+                    return node, report
+                node.wake.set()
+            if report is None or now_s - arrived_s >= _URGENT_S:
+                self._hurry(now_s)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_URGENT_S):
+                    await self._changed.wait()
+
+    def _hurry(self, now_s: float) -> None:
+        if now_s >= self._urgent_until_s:
+            for node in self._nodes.values():
+                node.wake.set()
+        self._urgent_until_s = now_s + 2 * _URGENT_S
+
+    def _reports(self) -> list[Report]:
+        return [node.report for node in self._nodes.values() if node.report is not None]
+
+    def _watch_new_nodes(self) -> None:
+        for address in (*self._configured, *self._members):
+            if address not in self._nodes:
+                node = self._nodes[address] = WatchedNode(address)
+                task = asyncio.create_task(self._watch(node))
+                self._tasks.add(task)
+                task.add_done_callback(self._tasks.discard)
+
+    async def _watch(self, node: WatchedNode) -> None:
+        address = node.address
+        with contextlib.closing(Probe(address, self._login, self._tls)) as probe:
+            while address in self._configured or address in self._members or node.clients:
+                node.wake.clear()
+                try:
+                    report = await probe.ask()
+                except (OSError, ProtocolError, UnicodeError) as error:
+                    self._record(node, None, unreachable(address, error))
+                else:
+                    self._record(node, report, report.refusal and f"{address}: {report.refusal}")
+                is_urgent = time.monotonic() < self._urgent_until_s
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_URGENT_S if is_urgent else _IDLE_S):
+                        await node.wake.wait()
+        del self._nodes[address]
+
+    def _record(self, node: WatchedNode, report: Report | None, problem: str) -> None:
+        self._log_changes(node, report, problem)
+        node.report, node.problem = report, problem
+        now_s = time.monotonic()
+        leader = find_leader(self._reports())
+        if leader is not None:
+            if leader.address != self.leader:
+                _log.info("the leader is %s", leader.address)
+            self._leaderless_since_s = None
+        elif self._leaderless_since_s is None:
+            self._leaderless_since_s = now_s
+        self.leader = leader.address if leader else None
+        # Only the leader's list is current, but any list helps to find the leader.
+        if report is not None and report.members:
+            known = () if report is leader else self._members
+            if leader is None or report is leader:
+                self._members = tuple(dict.fromkeys((*known, *report.members)))[:ADDRESSES_MAX]
+                self._watch_new_nodes()
+        self._close_if_stranded(node, now_s)
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
+
+    def _close_if_stranded(self, node: WatchedNode, now_s: float) -> None:
+        """Close the connections to a node that hangs or is cut off, so that clients reconnect."""
+        if self.leader is None or (node.report is not None and not node.report.is_leaderless):
+            node.stranded_since_s = None
+        elif node.stranded_since_s is None:
+            node.stranded_since_s = now_s
+        elif now_s - node.stranded_since_s >= STRANDED_S and node.clients:
+            why = node.problem or f"{node.address} is cut off from the leader"
+            _log.warning("%s; closing its %d connections", why, len(node.clients))
+            for client in tuple(node.clients):
+                client.abort()
+
+    def _log_changes(self, node: WatchedNode, report: Report | None, problem: str) -> None:
+        if report is None:
+            if node.report is not None or not node.problem:
+                _log.warning("cannot reach %s", problem)
+            return
+        if problem and problem != node.problem:
+            _log.warning(
+                "cannot find the leader or the members through %s (the gateway needs a login that "
+                "may run RAFT STATUS, RAFT MEMBERS and RAFT ROUTING: see --user, --password-file)",
+                problem,
+            )
+        elif node.problem and not problem:
+            _log.info("%s answers again", node.address)
+        if self._is_exposed and report.is_open and node.report is None:
+            _log.warning(
+                "%s requires no password and the gateway does not listen on loopback: anyone who "
+                "reaches the gateway can read and write everything",
+                node.address,
+            )
+        if report.redirects and not (node.report and node.report.redirects):
+            _log.warning(
+                "%s redirects instead of proxying, so its clients get MOVED errors whenever it is "
+                'not the leader: set writes.on_follower = "proxy" on every node',
+                node.address,
+            )

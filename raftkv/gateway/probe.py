@@ -1,0 +1,155 @@
+"""The gateway's own connection to a node, over which it asks for the leader and the members.
+
+This is the only connection that carries the gateway's login, and no client's bytes enter it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import ssl
+import time
+from collections.abc import Sequence
+from typing import Any, Final
+
+from raftkv.client.protocol import (
+    NOT_READY,
+    Login,
+    ReplyReader,
+    decode_text,
+    encode_request,
+    split_address,
+)
+from raftkv.client.status import members_from_reply, status_from_reply
+from raftkv.client.tls import Tls, explained, server_name
+from raftkv.errors import ProtocolError
+from raftkv.gateway.routing import Report
+
+CONNECT_S: Final = 1.0
+REPLY_S: Final = 2.0
+# Nodes slow down an address whose logins fail, and the clients share the gateway's address.
+LOGIN_RETRY_S: Final = 30.0
+_REPLY_BYTES_MAX: Final = 1024 * 1024
+_QUESTIONS: Final = [(b"RAFT", b"STATUS"), (b"RAFT", b"MEMBERS"), (b"RAFT", b"ROUTING")]
+
+
+class Probe:
+    """Asks one node for its report, and reconnects when necessary."""
+
+    def __init__(self, address: str, login: Login | None, tls: Tls | None) -> None:
+        self._address = address
+        self._login = login
+        self._tls = tls
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self._endpoint = ("", 0)
+        self._is_open = False
+        self._needs_login = False
+        self._login_due_s = 0.0
+        self._login_error = ""
+
+    def close(self) -> None:
+        if self._streams is not None:
+            self._streams[1].transport.abort()
+            self._streams = None
+
+    async def ask(self) -> Report:
+        """Return the node's report.
+
+        Raises:
+            OSError: The node did not answer.
+            ProtocolError: What answered is not a node.
+        """
+        try:
+            if self._streams is not None:
+                try:
+                    return await self._ask()
+                except ConnectionError:
+                    self.close()  # The node may have closed only this connection.
+            await self._connect()
+            (pong,) = await self._exchange([(b"PING",)])
+            self._is_open = not str(pong).startswith("NOAUTH")
+            self._needs_login = True
+            return await self._ask()
+        except BaseException:
+            self.close()
+            raise
+
+    async def _connect(self) -> None:
+        host, port = split_address(self._address)
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        options: dict[str, Any] = {}
+        if self._tls is not None:
+            options = {"ssl": self._tls.context(), "server_hostname": server_name(self._address)}
+        failure: OSError = ConnectionError("the host name resolves to no address")
+        for *_, target in found:
+            self._endpoint = (str(target[0]), port)
+            try:
+                async with asyncio.timeout(REPLY_S if options else CONNECT_S):
+                    self._streams = await asyncio.open_connection(*self._endpoint, **options)
+                return
+            except ssl.SSLError as error:
+                failure = explained(error)
+            except OSError as error:
+                # asyncio's message gives the address instead of the reason.
+                failure = OSError(error.errno, os.strerror(error.errno)) if error.errno else error
+        raise failure
+
+    async def _log_in(self) -> None:
+        if self._login is None or not self._needs_login or time.monotonic() < self._login_due_s:
+            return
+        (reply,) = await self._exchange([(b"AUTH", *self._login)])
+        self._needs_login = isinstance(reply, Exception)
+        self._login_error = str(reply) if self._needs_login else ""
+        if self._login_error.startswith("WRONGPASS"):
+            self._login_due_s = time.monotonic() + LOGIN_RETRY_S
+
+    async def _ask(self) -> Report:
+        await self._log_in()
+        asked_s = time.monotonic()
+        reply, members, routing = await self._exchange(_QUESTIONS)
+        refusal = next((one for one in (reply, members) if isinstance(one, Exception)), None)
+        status = None if isinstance(reply, Exception) else status_from_reply(self._address, reply)
+        if status is not None and status.error:
+            raise ProtocolError(status.error)
+        return Report(
+            address=self._address,
+            endpoint=self._endpoint,
+            asked_s=asked_s,
+            status=status,
+            refusal="" if refusal is None else self._login_error or str(refusal),
+            members=() if refusal else _client_addresses(members),
+            redirects=routing == b"redirect",
+            is_open=self._is_open,
+        )
+
+    async def _exchange(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+        assert self._streams is not None
+        reader, writer = self._streams
+        writer.write(b"".join(map(encode_request, requests)))
+        parser, received = ReplyReader(), 0
+        replies: list[Any] = []
+        async with asyncio.timeout(REPLY_S):
+            while len(replies) < len(requests):
+                if (reply := parser.next_reply()) is not NOT_READY:
+                    replies.append(reply)
+                    continue
+                data = await reader.read(_REPLY_BYTES_MAX)
+                if not data:
+                    raise ConnectionError(str(replies[-1]) if replies else "closed by the server")
+                received += len(data)
+                if received > _REPLY_BYTES_MAX:
+                    raise ProtocolError(f"the reply exceeds {_REPLY_BYTES_MAX} bytes")
+                parser.feed(data)
+        return replies
+
+
+def _client_addresses(reply: object) -> tuple[str, ...]:
+    found = [member.get("client") for member in members_from_reply(reply)]
+    addresses = tuple(decode_text(one) if isinstance(one, bytes) else str(one) for one in found)
+    try:
+        for address in addresses:
+            split_address(address)
+    except ValueError as error:
+        raise ProtocolError(f"invalid member address: {error}") from None
+    return addresses

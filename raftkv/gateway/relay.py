@@ -1,0 +1,127 @@
+"""Copies bytes between a client and its node, without looking at them.
+
+Invariants: a client is joined to at most one node, so no byte is sent twice. One side is read only
+while the other accepts data, so a connection buffers at most one read in each direction beyond the
+transport's high-water mark.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable
+from typing import cast
+
+
+class _End(asyncio.Protocol):
+    """One of the two sockets of a relayed connection."""
+
+    transport: asyncio.Transport
+
+    def __init__(self) -> None:
+        self._other: asyncio.Transport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        with contextlib.suppress(OSError):
+            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+
+    def data_received(self, data: bytes) -> None:
+        other = self._other
+        if other is not None and not other.is_closing():
+            other.write(data)
+
+    def pause_writing(self) -> None:
+        if self._other is not None and not self._other.is_closing():
+            self._other.pause_reading()
+
+    def resume_writing(self) -> None:
+        if self._other is not None and not self._other.is_closing():
+            self._other.resume_reading()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._other is not None:
+            self._other.close()
+
+
+class NodeEnd(_End):
+    """The connection to the node; joins the client as soon as it is established."""
+
+    def __init__(self, client: ClientEnd) -> None:
+        super().__init__()
+        self._client = client
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._other = self._client.transport
+        self._client.join(self.transport)
+
+
+class ClientEnd(_End):
+    """A client's connection, which is held until `join` gives it a node.
+
+    Args:
+        on_open: Called when the client has connected.
+        on_close: Called when its connection has closed.
+    """
+
+    def __init__(
+        self, on_open: Callable[[ClientEnd], None], on_close: Callable[[ClientEnd], None]
+    ) -> None:
+        super().__init__()
+        self._on_open = on_open
+        self._on_close = on_close
+        self._held = b""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the client is still connected and has never had a node."""
+        return self._other is None and not self.transport.is_closing()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._on_open(self)
+
+    def data_received(self, data: bytes) -> None:
+        other = self._other
+        if other is None:
+            self._held += data
+            self.transport.pause_reading()
+        elif not other.is_closing():
+            other.write(data)
+
+    def eof_received(self) -> bool:
+        """Pass the end on, and stay open for the replies that are still due."""
+        if self._other is None:
+            return False  # It has sent nothing: reading pauses after the first bytes.
+        if not self._other.is_closing():
+            self._other.write_eof()
+        return True
+
+    def connection_lost(self, error: Exception | None) -> None:
+        super().connection_lost(error)
+        self._on_close(self)
+
+    def join(self, node: asyncio.Transport) -> None:
+        """Start relaying to `node`."""
+        if not self.is_waiting:
+            node.abort()
+            return
+        self._other = node
+        held, self._held = self._held, b""
+        if held:
+            self.transport.resume_reading()
+            node.write(held)
+
+    def refuse(self, error: bytes) -> None:
+        """Send an error, which may be empty, and close."""
+        if self.is_waiting:
+            self.transport.write(error)
+            self.transport.close()
+
+    def abort(self) -> None:
+        """Close both sockets and discard what they have not sent."""
+        self.transport.abort()
+        if self._other is not None:
+            self._other.abort()

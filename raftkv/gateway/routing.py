@@ -1,0 +1,74 @@
+"""Decides which node gets a new connection, and which node's connections are closed.
+
+Pure functions of what the nodes last reported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from raftkv.client.status import NodeStatus
+
+# How long new connections wait for a leader before another node gets them.
+ELECTION_S: Final = 3.0
+# How long a node may be silent or leaderless, while another one leads, and keep its connections.
+STRANDED_S: Final = 3.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """A node's answer to one probe.
+
+    Attributes:
+        address: `host:port` as configured or advertised.
+        endpoint: IP address and port that answered; a host name may have several.
+        asked_s: When the probe was sent.
+        status: None if the node refused to tell.
+        refusal: The error that it replied with instead.
+        members: Client addresses of all members.
+        redirects: As a follower, the node replies MOVED instead of proxying.
+        is_open: The node serves clients that have not logged in.
+    """
+
+    address: str
+    endpoint: tuple[str, int]
+    asked_s: float
+    status: NodeStatus | None = None
+    refusal: str = ""
+    members: tuple[str, ...] = ()
+    redirects: bool = False
+    is_open: bool = False
+
+    @property
+    def is_leaderless(self) -> bool:
+        """Whether the node said that it knows no leader."""
+        return self.status is not None and not self.status.leader_id
+
+
+def find_leader(reports: Sequence[Report]) -> Report | None:
+    """Return the leader's report, unless another node knows the leader of a later term."""
+    led = [(one, one.status) for one in reports if one.status and one.status.leader_id]
+    term = max((status.term for _, status in led), default=0)
+    return next((one for one, status in led if status.is_leader and status.term == term), None)
+
+
+def choose_node(reports: Sequence[Report], *, leaderless_s: float) -> Report | None:
+    """Return the node for a new connection, or None if the connection should wait.
+
+    Args:
+        reports: Those of the nodes that answer.
+        leaderless_s: For how long none of them has been the leader.
+    """
+    if leader := find_leader(reports):
+        return leader
+    if leaderless_s < ELECTION_S and any(one.status for one in reports):
+        return None
+    # A follower may reach a leader that the gateway cannot. Even a node without a leader serves
+    # stale reads, and tells the client what is wrong.
+    return min(
+        reports,
+        key=lambda one: (one.is_leaderless, -one.status.term if one.status else 0),
+        default=None,
+    )

@@ -1,0 +1,148 @@
+"""Fake nodes for the gateway: they answer its probes, and record what else they receive."""
+
+import asyncio
+import contextlib
+import time
+
+import hiredis
+
+from raftkv.client.protocol import encode_request, split_address
+
+WAIT_S = 60.0
+
+
+def _encode(value):
+    if isinstance(value, dict):
+        value = [item for pair in value.items() for item in pair]
+    if isinstance(value, list):
+        return b"*%d\r\n%b" % (len(value), b"".join(map(_encode, value)))
+    text = value if isinstance(value, bytes) else str(value).encode()
+    return b"$%d\r\n%b\r\n" % (len(text), text)
+
+
+class FakeNode:
+    """Replies to `WHO` with its id, to `ECHO` with the argument, and never to `HANG`."""
+
+    def __init__(self, cluster, node_id):
+        self.cluster = cluster
+        self.id = node_id
+        self.address = ""
+        self.requests = []
+        self.logins = []
+        self.is_cut_off = False
+        self.running = asyncio.Event()
+        self.running.set()
+        self._writers = {}
+
+    async def start(self):
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self.address = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+
+    async def kill(self):
+        self._server.close()
+        for writer in self._writers:
+            writer.transport.abort()
+        self.running.set()
+        await asyncio.gather(*self._writers.values())
+
+    async def _serve(self, reader, writer):
+        self._writers[writer] = asyncio.current_task()
+        parser, session = hiredis.Reader(), set()
+        with contextlib.suppress(OSError), contextlib.closing(writer):
+            while self._server.is_serving() and (data := await reader.read(65536)):
+                await self.running.wait()
+                parser.feed(data)
+                while not writer.is_closing() and (request := parser.gets()):
+                    writer.write(self._reply(request, session))
+                    await writer.drain()
+
+    def _reply(self, request, session):
+        cluster = self.cluster
+        if request[0] == b"AUTH":
+            self.logins.append(request[-1])
+            if request[-1] != cluster.password:
+                return b"-WRONGPASS invalid username-password pair\r\n"
+            session.add("logged in")
+            return b"+OK\r\n"
+        if cluster.password and not session:
+            return b"-NOAUTH Authentication required.\r\n"
+        leader = "" if self.is_cut_off else cluster.leader
+        match request:
+            case [b"PING"]:
+                return b"+PONG\r\n"
+            case [b"RAFT", b"STATUS"]:
+                role = "leader" if leader == self.id else "follower"
+                return _encode({"raft_role": role, "raft_term": 1, "raft_leader_id": leader})
+            case [b"RAFT", b"MEMBERS"]:
+                return _encode([{"client": node.address} for node in cluster.members])
+            case [b"RAFT", b"ROUTING"]:
+                return _encode(cluster.routing)
+        self.requests.append(request)
+        return b"" if request == [b"HANG"] else _encode(request[1] if request[1:] else self.id)
+
+
+class FakeCluster:
+    """Three fake nodes, of which n2 leads."""
+
+    def __init__(self):
+        self.nodes = [FakeNode(self, f"n{number}") for number in (1, 2, 3)]
+        self.members = list(self.nodes)
+        self.leader = "n2"
+        self.routing = "proxy"
+        self.password = b""
+        self._clients = []
+
+    @property
+    def addresses(self):
+        return [node.address for node in self.nodes]
+
+    async def __aenter__(self):
+        for node in self.nodes:
+            await node.start()
+        return self
+
+    async def __aexit__(self, *_):
+        for client in self._clients:
+            client.writer.transport.abort()
+        for node in self.nodes:
+            await node.kill()
+        await asyncio.sleep(0)
+
+    async def connect(self, address, **options):
+        """Return a client that is closed with the cluster."""
+        if "/" in address:
+            streams = await asyncio.open_unix_connection(address)
+        else:
+            streams = await asyncio.open_connection(*split_address(address), **options)
+        self._clients.append(PlainClient(*streams))
+        return self._clients[-1]
+
+
+class PlainClient:
+    def __init__(self, reader, writer):
+        self.reader, self.writer = reader, writer
+        self._parser = hiredis.Reader()
+
+    def send(self, *request):
+        self.writer.write(encode_request(request))
+
+    async def reply(self):
+        """Return the next reply, or None if the connection has closed."""
+        with contextlib.suppress(ConnectionError):
+            async with asyncio.timeout(WAIT_S):
+                while (reply := self._parser.gets()) is False:
+                    if not (data := await self.reader.read(65536)):
+                        return None
+                    self._parser.feed(data)
+                return reply
+
+    async def call(self, *request):
+        self.send(*request)
+        return await self.reply()
+
+
+async def until(condition):
+    end_s = time.monotonic() + WAIT_S
+    while not condition():
+        assert time.monotonic() < end_s, "the condition never held"
+        await asyncio.sleep(0.005)

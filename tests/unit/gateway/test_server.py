@@ -1,0 +1,232 @@
+"""The gateway in front of fake nodes, on both event loops."""
+
+import asyncio
+import functools
+import socket
+
+import pytest
+import uvloop
+
+from raftkv.client.protocol import Login
+from raftkv.gateway import discovery, probe, routing
+from raftkv.gateway.server import Gateway
+from tests.support.gateway_nodes import FakeCluster, until
+
+
+@pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def runner(request, monkeypatch):
+    monkeypatch.setattr(discovery, "_IDLE_S", 0.01)
+    monkeypatch.setattr(discovery, "_URGENT_S", 0.005)
+    monkeypatch.setattr(routing, "ELECTION_S", 600)
+    with asyncio.Runner(loop_factory=request.param) as runner:
+        yield runner
+
+
+@pytest.fixture
+def cluster(runner):
+    cluster = runner.run(FakeCluster().__aenter__())
+    yield cluster
+    runner.run(cluster.__aexit__())
+
+
+def on_the_loop(test):
+    @functools.wraps(test)
+    def run(**fixtures):
+        fixtures["runner"].run(test(**fixtures))
+
+    return run
+
+
+async def who(cluster, gateway):
+    return await (await cluster.connect(gateway.address)).call(b"WHO")
+
+
+@on_the_loop
+async def test_one_follower_is_enough_to_find_the_leader_and_its_successor(runner, cluster):
+    async with Gateway(cluster.addresses[:1]) as gateway:
+        assert await who(cluster, gateway) == b"n2"
+        await cluster.nodes[0].kill()
+        cluster.leader = "n3"
+        assert await who(cluster, gateway) == b"n3"
+
+
+@on_the_loop
+async def test_a_connection_closes_with_its_node_and_no_request_is_repeated(runner, cluster):
+    async with Gateway(cluster.addresses) as gateway:
+        client = await cluster.connect(gateway.address)
+        client.send(b"HANG")
+        await until(lambda: cluster.nodes[1].requests)
+        cluster.leader = "n3"
+        await cluster.nodes[1].kill()
+        assert await client.reply() is None
+        assert await who(cluster, gateway) == b"n3"
+    assert [node.requests for node in cluster.nodes] == [[], [[b"HANG"]], [[b"WHO"]]]
+
+
+@on_the_loop
+async def test_a_connection_stays_with_its_node_when_another_one_leads(runner, cluster):
+    async with Gateway(cluster.addresses) as gateway:
+        client = await cluster.connect(gateway.address)
+        assert await client.call(b"WHO") == b"n2"
+        cluster.leader = "n1"
+        assert await who(cluster, gateway) == b"n1"
+        assert await client.call(b"WHO") == b"n2"
+
+
+@pytest.mark.parametrize("fault", ["killed", "paused"])
+@on_the_loop
+async def test_a_new_connection_is_held_through_an_election(runner, cluster, fault):
+    async with Gateway(cluster.addresses) as gateway:
+        await until(lambda: gateway.leader)
+        if fault == "killed":
+            await cluster.nodes[1].kill()
+        else:
+            cluster.nodes[1].running.clear()
+        client = await cluster.connect(gateway.address)
+        client.send(b"WHO")
+        client.send(b"ECHO", b"\xff\r\n" * 100_000)
+        await asyncio.sleep(0.02)
+        cluster.leader = "n1"
+        assert await client.reply() == b"n1"
+        assert await client.reply() == b"\xff\r\n" * 100_000
+
+
+@on_the_loop
+async def test_a_follower_serves_if_the_leader_stays_out_of_reach(runner, cluster, monkeypatch):
+    await cluster.nodes[1].kill()
+    cluster.nodes[0].is_cut_off = True
+    monkeypatch.setattr(routing, "ELECTION_S", 0)
+    async with Gateway(cluster.addresses[1:]) as gateway:
+        assert await who(cluster, gateway) == b"n3"
+
+
+@pytest.mark.parametrize("fault", ["cut off", "paused"])
+@on_the_loop
+async def test_clients_of_a_stranded_node_are_disconnected(runner, cluster, fault, monkeypatch):
+    async with Gateway(cluster.addresses) as gateway:
+        client = await cluster.connect(gateway.address)
+        assert await client.call(b"WHO") == b"n2"
+        monkeypatch.setattr(discovery, "STRANDED_S", 0.01)
+        monkeypatch.setattr(probe, "REPLY_S", 0.03)
+        cluster.leader = "n1"
+        if fault == "paused":
+            cluster.nodes[1].running.clear()
+        else:
+            cluster.nodes[1].is_cut_off = True
+        assert await client.reply() is None
+
+
+@on_the_loop
+async def test_connections_stay_while_there_is_no_better_node(runner, cluster, monkeypatch):
+    async with Gateway(cluster.addresses) as gateway:
+        client = await cluster.connect(gateway.address)
+        assert await client.call(b"WHO") == b"n2"
+        for node in cluster.nodes:
+            node.is_cut_off = True
+        await until(lambda: gateway.leader is None)
+        monkeypatch.setattr(discovery, "STRANDED_S", 0)
+        await asyncio.sleep(0.04)
+        assert await client.call(b"WHO") == b"n2"
+
+
+@on_the_loop
+async def test_without_any_node_the_client_is_told_why(runner, cluster, caplog):
+    await cluster.nodes[0].kill()
+    async with Gateway(cluster.addresses[:1], hold_s=0.02) as gateway:
+        await until(lambda: "cannot reach" in caplog.text)
+        error = str(await (await cluster.connect(gateway.address)).reply())
+    assert error.startswith("CLUSTERDOWN the gateway found no node")
+    assert f"{cluster.addresses[0]}: Connection refused" in error
+
+
+@on_the_loop
+async def test_the_login_of_the_gateway_lets_no_client_in(runner, cluster):
+    cluster.password = b"secret"
+    async with Gateway(cluster.addresses[:1], login=Login(b"default", b"secret")) as gateway:
+        client = await cluster.connect(gateway.address)
+        assert str(await client.call(b"WHO")).startswith("NOAUTH")
+        assert await client.call(b"AUTH", b"secret") == b"OK"
+        assert await client.call(b"WHO") == b"n2"
+
+
+@on_the_loop
+async def test_a_wrong_login_is_reported_once_and_clients_are_still_served(runner, cluster, caplog):
+    cluster.password = b"secret"
+    async with Gateway(cluster.addresses[:1], login=Login(b"default", b"outdated")) as gateway:
+        for _ in range(3):
+            client = await cluster.connect(gateway.address)
+            assert await client.call(b"AUTH", b"secret") == b"OK"
+    assert caplog.text.count("WRONGPASS") == cluster.nodes[0].logins.count(b"outdated") == 1
+    assert "outdated" not in caplog.text
+
+
+@on_the_loop
+async def test_it_says_so_if_the_nodes_redirect(runner, cluster, caplog):
+    cluster.routing = "redirect"
+    async with Gateway(cluster.addresses) as gateway:
+        assert await who(cluster, gateway) == b"n2"
+    assert f"{cluster.addresses[1]} redirects instead of proxying" in caplog.text
+
+
+@pytest.mark.parametrize(("password", "warns"), [(b"", True), (b"secret", False)])
+@on_the_loop
+async def test_it_warns_if_it_exposes_an_open_cluster(runner, cluster, caplog, password, warns):
+    cluster.password = password
+    found = discovery.Discovery(cluster.addresses, None, None, is_exposed=True)
+    found.start()
+    await found.next_node()
+    await found.close()
+    assert ("requires no password" in caplog.text) == warns
+
+
+@on_the_loop
+async def test_replies_arrive_after_the_client_has_stopped_sending(runner, cluster):
+    async with Gateway(cluster.addresses) as gateway:
+        client = await cluster.connect(gateway.address)
+        client.send(b"WHO")
+        client.writer.write_eof()
+        assert [await client.reply(), await client.reply()] == [b"n2", None]
+
+
+@on_the_loop
+async def test_a_client_that_does_not_read_is_not_read_either(runner, cluster):
+    value = b"x" * 2**20
+    async with Gateway(cluster.addresses) as gateway:
+        client = await cluster.connect(gateway.address)
+        assert await client.call(b"WHO") == b"n2"
+        for count in range(1, 200):  # noqa: B007
+            client.send(b"ECHO", value)
+            try:
+                await asyncio.wait_for(client.writer.drain(), 0.05)
+            except TimeoutError:
+                break
+        assert count < 100, "the gateway buffers without bound"
+        for _ in range(count):
+            assert await client.reply() == value
+
+
+@on_the_loop
+async def test_connections_beyond_the_limit_are_refused(runner, cluster):
+    async with Gateway(cluster.addresses, clients_max=1) as gateway:
+        assert await who(cluster, gateway) == b"n2"
+        client = await cluster.connect(gateway.address)
+        assert str(await client.reply()) == "ERR max number of clients reached"
+
+
+@on_the_loop
+async def test_a_unix_socket_replaces_a_dead_one_but_not_a_live_one(runner, cluster, tmp_path):
+    path = str(tmp_path / "s")
+    with socket.socket(socket.AF_UNIX) as dead:
+        dead.bind(path)
+    async with Gateway(cluster.addresses, path) as gateway:
+        with pytest.raises(OSError, match="already in use"):
+            await Gateway(cluster.addresses, path).start()
+        assert gateway.url == f"unix://{path}"
+        assert await who(cluster, gateway) == b"n2"
+    assert not (tmp_path / "s").exists()
+
+
+@pytest.mark.parametrize("listen", ["6379", ":0", "redis://127.0.0.1:1", "h:65536", "127.0.0.1:1"])
+def test_an_invalid_listen_address_is_named(listen):
+    with pytest.raises(ValueError, match=listen):
+        Gateway("127.0.0.1:1", listen)
