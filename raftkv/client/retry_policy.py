@@ -173,6 +173,25 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
     return None
 
 
+def with_leader_check(exchange: Exchange) -> Exchange:
+    """Return an exchange that first asks for the members, in the same round trip."""
+    return exchange._replace(
+        payload=encode_request((b"CLUSTER", b"SLOTS")) + exchange.payload,
+        reply_count=exchange.reply_count + 1,
+    )
+
+
+def accept_leader_check(
+    route: Route, address: str, exchanged: ExchangeResult, now_s: float
+) -> ExchangeResult:
+    """Learn the leader from the result of `with_leader_check`, and return the other replies."""
+    members = _members_of(exchanged.replies[0], reported_by=address) if exchanged.replies else []
+    if members:
+        route.learn(members, all_members=True)
+        route.prefer(members[0], now_s)
+    return exchanged._replace(replies=exchanged.replies[1:])
+
+
 def refused_login(refusal: str) -> CommandError | None:
     """Return the definite error for a wrong password, or None for any other failure."""
     return CommandError(refusal) if refusal.startswith("WRONGPASS") else None

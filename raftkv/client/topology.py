@@ -15,6 +15,10 @@ from raftkv.client.protocol import Login, split_address
 ADDRESSES_MAX: Final = 64
 # How long a node that did not reply counts as down and is tried last.
 FAILURE_S_MAX: Final = 5.0
+# A follower that proxies never redirects, so the client asks for the leader this often.
+LEADER_CHECK_S: Final = 5.0
+# How long a leader that did not reply is left alone while another node serves the requests.
+SHUN_S: Final = 60.0
 
 
 class _Failure(NamedTuple):
@@ -64,6 +68,7 @@ class Route:
         # when the last failed.
         self._unanswered_s: tuple[float, float] | None = None
         self._failures: dict[str, _Failure] = {}
+        self._leader_checked_s: float | None = None
         self._position = first
         self._patience_s = patience_s
         self._suspect: str | None = None
@@ -126,6 +131,24 @@ class Route:
         merged = dict.fromkeys((*self.addresses, *addresses))
         self.addresses = tuple(merged)[:ADDRESSES_MAX]
         if leader and self.leader is None and leader != self._suspect:
+            self.leader = leader
+
+    def begin_leader_check(self, address: str, now_s: float) -> bool:
+        """Return whether the next request to `address` should also ask for the leader.
+
+        Never through a gateway or a mapped port, from where the members may be out of reach.
+        """
+        if self._leader_checked_s is None:
+            self._leader_checked_s = now_s
+        if now_s - self._leader_checked_s < LEADER_CHECK_S or address not in self.members:
+            return False
+        self._leader_checked_s = now_s
+        return True
+
+    def prefer(self, leader: str, now_s: float) -> None:
+        """Send later requests to the leader that a node named, unless it recently did not reply."""
+        failure = self._failures.get(leader)
+        if failure is None or now_s - failure.at_s >= SHUN_S:
             self.leader = leader
 
     # ------------------------------------------------------------ nodes that are down

@@ -159,7 +159,15 @@ class Pool:
             return ExchangeResult(ExchangeStatus.COMPLETE)
         if self.is_closed:
             raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
-        end_s = time.monotonic() + effect.reply_s_max
+        now_s = time.monotonic()
+        # A connection that keeps its state may be inside MULTI, and must stay with its node.
+        if self._keep_state or not route.begin_leader_check(effect.address, now_s):
+            return self._exchange(effect, route, now_s)
+        exchanged = self._exchange(retry_policy.with_leader_check(effect), route, now_s)
+        return retry_policy.accept_leader_check(route, effect.address, exchanged, now_s)
+
+    def _exchange(self, effect: Exchange, route: Route, now_s: float) -> ExchangeResult:
+        end_s = now_s + effect.reply_s_max
         try:
             connection = self._idle.take(effect.address) or self._connect(effect, route)
         except CommandError as error:

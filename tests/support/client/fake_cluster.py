@@ -151,7 +151,7 @@ class FakeNode:
             return encode(Failing(act))
         if cluster.leader is None:
             return encode(Failing("CLUSTERDOWN no leader elected"))
-        if cluster.leader is not self:
+        if cluster.leader is not self and not cluster.proxies:
             return encode(Failing(f"MOVED 0 {cluster.leader.address}"))
         with cluster.lock:
             try:
@@ -242,6 +242,7 @@ class FakeCluster:
         self.hanging = threading.Event()
         self.released = threading.Event()
         self.announces_members = True
+        self.proxies = False
 
     def __enter__(self) -> FakeCluster:
         for node in self.nodes:
