@@ -297,6 +297,22 @@ def _write(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
         raise ConfigError([f"{where}: cannot be written: {error.strerror or error}"]) from None
 
 
+def check_shared(overrides: Sequence[str]) -> None:
+    """Check that overrides for a whole cluster name only settings that all nodes can share.
+
+    Raises:
+        ConfigError: Lists the others.
+    """
+    keys = [override.partition("=")[0].strip() for override in overrides]
+    problems = [
+        f"{key}: differs between nodes, so it cannot be set for the whole cluster"
+        for key in keys
+        if key.partition(".")[0] in ("node", "listen", "members")
+    ]
+    if problems:
+        raise ConfigError(problems)
+
+
 def is_local_cluster(config: Config) -> bool:
     """Whether all nodes are local, in which case the first to start creates the peer secret."""
     addresses = [config.listen.peer, *(member.peer for member in config.members)]

@@ -4,8 +4,8 @@ Owns a temporary directory, the ports, the config files, the processes and the l
 It cannot affect another cluster: it generates its own addresses, directory and settings, passes on
 no `RAFTKV_*` variables, and signals only processes that it started.
 
-A lab that is killed cannot clean up. The next lab kills its processes, identified by pid and start
-time, and deletes its directory.
+A lab that is killed cannot clean up. The next lab, or `raftkv.lab.watchdog`, kills its processes,
+identified by pid and start time, and deletes its directory.
 
 Not thread-safe: use it from one event loop.
 """
@@ -53,6 +53,9 @@ _OWNER_FILE = "lab.pid"
 # Each lab takes a block of ports: one row per purpose, one port per node.
 _PORTS = range(17400, 25400, 40)
 _PORT_ROW = 10
+# The rows in the order of probing. A lab holds its proxies' ports throughout, so other labs stop at
+# that row and never bind, even briefly, the port of a node that is about to start.
+_ROWS_TO_PROBE = (3, 0, 1, 2)
 _STOP_S_MAX = 8.0
 _POLL_S = 0.02
 # Offset of the lab page's port in the first row, after the nodes' ports.
@@ -327,7 +330,9 @@ def _free_ports(count: int) -> int:
     blocks = list(_PORTS)
     first = os.getpid() % len(blocks)
     for base_port in blocks[first:] + blocks[:first]:
-        ports = [base_port + row * _PORT_ROW + node for row in range(4) for node in range(count)]
+        ports = [
+            base_port + row * _PORT_ROW + node for row in _ROWS_TO_PROBE for node in range(count)
+        ]
         ports.append(base_port + _PAGE_PORT_OFFSET)
         if all(is_free(f"{LOCAL_HOST}:{port}") for port in ports):
             return base_port
@@ -336,21 +341,25 @@ def _free_ports(count: int) -> int:
 
 def sweep_abandoned() -> list[Path]:
     """Clean up after this user's labs that were killed; return the deleted directories."""
-    swept = []
-    for directory in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
-        with contextlib.suppress(OSError):
-            stat = directory.lstat()
-            owner = load_record(directory / _OWNER_FILE)
-            if directory.is_symlink() or stat.st_uid != os.getuid():
-                continue
-            if owner is None or owner.is_alive():
-                continue
-            records = [load_record(path) for path in directory.glob("n*.pid")]
-            nodes = [record for record in records if record is not None and record.kill()]
-            end_s = time.monotonic() + _STOP_S_MAX
-            # A node that is still writing would recreate the directory.
-            while any(node.is_alive() for node in nodes) and time.monotonic() < end_s:
-                time.sleep(_POLL_S)
-            shutil.rmtree(directory, ignore_errors=True)
-            swept.append(directory)
-    return swept
+    directories = Path(tempfile.gettempdir()).glob(f"{_PREFIX}*")
+    return [directory for directory in directories if remove_if_abandoned(directory)]
+
+
+def remove_if_abandoned(directory: Path) -> bool:
+    """Kill a lab's nodes and delete its directory if its owner is gone; return whether it was."""
+    try:
+        if directory.is_symlink() or directory.lstat().st_uid != os.getuid():
+            return False
+        owner = load_record(directory / _OWNER_FILE)
+        if owner is None or owner.is_alive():
+            return False
+        records = [load_record(path) for path in directory.glob("n*.pid")]
+        nodes = [record for record in records if record is not None and record.kill()]
+    except OSError:
+        return False
+    end_s = time.monotonic() + _STOP_S_MAX
+    # A node that is still writing would recreate the directory.
+    while any(node.is_alive() for node in nodes) and time.monotonic() < end_s:
+        time.sleep(_POLL_S)
+    shutil.rmtree(directory, ignore_errors=True)
+    return True

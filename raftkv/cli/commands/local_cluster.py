@@ -28,6 +28,7 @@ from raftkv.deploy.cluster_files import (
     ADMIN_PORT_STEP,
     BASE_PORT,
     LOCAL_HOST,
+    check_shared,
     local_members,
     write_cluster,
 )
@@ -39,7 +40,7 @@ from raftkv.deploy.processes import (
     node_environment,
     save_record,
 )
-from raftkv.errors import ConfigError, RaftKvError
+from raftkv.errors import RaftKvError
 
 DIRECTORY_DEFAULT = Path("raftkv-data")
 # The smallest cluster that survives the loss of a node.
@@ -50,7 +51,6 @@ _POLL_S = 0.05
 _LOG_TAIL_BYTES = 8192
 # Holds the overrides of the current run, so that a node that is started again gets them too.
 _OVERRIDES_FILE = "overrides.json"
-_PER_NODE_SECTIONS = ("node", "listen", "members")
 
 
 class LocalClusterError(RaftKvError):
@@ -338,18 +338,6 @@ def _check_ports(nodes: int, base_port: int) -> None:
         )
 
 
-def _check_shared(overrides: Sequence[str]) -> None:
-    """Check that overrides name only settings that all nodes can share."""
-    keys = [override.partition("=")[0].strip() for override in overrides]
-    problems = [
-        f"{key}: --set applies to every node; change this setting in the nodes' files"
-        for key in keys
-        if key.partition(".")[0] in _PER_NODE_SECTIONS
-    ]
-    if problems:
-        raise ConfigError(problems)
-
-
 def make_cluster(
     directory: Path,
     *,
@@ -372,7 +360,7 @@ def make_cluster(
         InUseError: A port of a new cluster is in use; nothing was written.
         ConfigError: A config file or an override is invalid, or a file cannot be written.
     """
-    _check_shared(overrides)
+    check_shared(overrides)
     cluster = open_cluster(directory, overrides)
     if cluster is None:
         nodes = NODES if nodes is None else nodes

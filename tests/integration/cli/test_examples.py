@@ -1,6 +1,7 @@
 """What the pages show is what one sees: their examples, run against a real cluster.
 
-Only the ports differ. The two command lines that install are run by `.ci/run`.
+Only the ports differ. The two command lines that install are run by `.ci/run`, and the examples
+that are tests by tests/integration/testing/test_pytest_plugin.py.
 """
 
 from __future__ import annotations
@@ -100,7 +101,9 @@ PAGES = ("README.md", "docs/quickstart.md", "docs/howto/connect-clients.md")
 def examples(language: str) -> list[str]:
     texts = [(ROOT / page).read_text(encoding="utf-8") for page in PAGES]
     block = re.compile(rf"^```{language}\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-    return [program for text in texts for program in block.findall(text)]
+    return [
+        program for text in texts for program in block.findall(text) if "def test_" not in program
+    ]
 
 
 @pytest.mark.parametrize("program", examples("python"))

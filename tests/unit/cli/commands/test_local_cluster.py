@@ -211,8 +211,8 @@ def test_up_says_what_is_in_the_way(run: Run, cluster_here: LocalCluster, port: 
     ("words", "problem"),
     [
         (["--set", "limits.maxmemry=1"], "did you mean limits.maxmemory?"),
-        (["--set", "node.data_dir=shared"], "node.data_dir: --set applies to every node"),
-        (["--set", "listen.client=127.0.0.1:1"], "listen.client: --set applies to every node"),
+        (["--set", "node.data_dir=shared"], "node.data_dir: differs between nodes"),
+        (["--set", "listen.client=127.0.0.1:1"], "listen.client: differs between nodes"),
         (["--restart", "--set", "limits.maxmemory=1"], "takes only --dir"),
     ],
 )

@@ -1,0 +1,39 @@
+"""The pytest fixtures `raftkv_url` and `raftkv_cluster`; see docs/howto/testing.md.
+
+pytest loads this module in every project that has raftkv installed. It therefore imports only
+pytest until a fixture is used, and adds no options, markers or autouse fixtures.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from raftkv.testing import LocalCluster
+
+
+@pytest.fixture(scope="session")
+def _raftkv_node() -> Iterator[LocalCluster]:
+    from raftkv.testing import LocalCluster
+
+    with LocalCluster(nodes=1) as node:
+        yield node
+
+
+@pytest.fixture
+def raftkv_url(_raftkv_node: LocalCluster) -> str:
+    """The redis:// URL of one raftkv node, which is emptied for each test."""
+    _raftkv_node.reset()
+    return _raftkv_node.url
+
+
+@pytest.fixture
+def raftkv_cluster() -> Iterator[LocalCluster]:
+    """A new raftkv.testing.LocalCluster of three nodes, to kill, pause and partition."""
+    from raftkv.testing import LocalCluster
+
+    with LocalCluster(nodes=3) as cluster:
+        yield cluster

@@ -1,0 +1,404 @@
+"""`LocalCluster`: real nodes for the tests of other programs; see docs/howto/testing.md.
+
+A blocking front for the lab's cluster. The peer links and the gateway run on an event loop in a
+background thread, so the caller may use an event loop of its own or none.
+
+Invariants: every wait has a deadline; no process or file outlives the cluster or its owner.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import os
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Self, TypeVar
+from urllib.parse import quote
+
+from raftkv import Client
+from raftkv.client.protocol import parse_login
+from raftkv.config.loader import load_config
+from raftkv.deploy.cluster_files import PASSWORD_NAME, check_shared
+from raftkv.deploy.processes import node_environment
+from raftkv.errors import RaftKvError, RequestError
+from raftkv.file_writing import create_file
+from raftkv.gateway.server import Gateway
+from raftkv.lab.cluster import LabCluster, LabNode
+
+__all__ = ["LocalCluster", "LocalClusterError"]
+
+T = TypeVar("T")
+
+_SIZES = (1, 3, 5)
+# Every port serves plain clients, and a node needs little disk. No request limit changes.
+_SETTINGS = (
+    "writes.on_follower=proxy",
+    "limits.wal_segment_bytes=1310720",
+    "limits.snapshot_log_bytes=4194304",
+    "limits.snapshot_keep_log_bytes=262144",
+    "limits.disk_reserve_bytes_max=0",
+)
+_FLUSHES = (("FLUSHALL",), ("SCRIPT", "FLUSH"), ("FUNCTION", "FLUSH"))
+# These show what the flushes leave behind.
+_INSPECTIONS = (
+    ("ACL", "LIST"),
+    ("CONFIG", "GET", "*"),
+    ("KV", "LEASE", "LIST"),
+    ("RAFT", "MEMBERS"),
+)
+_REQUEST_S_MAX = 2.0
+_POLL_S = 0.01
+_PORT_ATTEMPTS = 20
+
+
+class LocalClusterError(RaftKvError):
+    """The cluster did not reach the expected state, or a node exited by itself."""
+
+
+class LocalCluster:
+    """A temporary cluster on free loopback ports; a context manager.
+
+    Entering starts the nodes and waits until they serve. Leaving kills them and deletes their data.
+    Nodes are named `n1`, `n2`, ... Control a cluster from one thread at a time.
+
+    Args:
+        nodes: Number of nodes: 1, 3 or 5.
+        settings: `section.key=value` overrides for every node.
+        password: Password of the user `default`; `url` includes it.
+        timeout_s: How long a method may wait before it raises `LocalClusterError`.
+
+    Raises:
+        ValueError: `nodes` or `password` is invalid.
+        ConfigError: On entry, if a setting is invalid.
+    """
+
+    def __init__(
+        self,
+        nodes: int = 3,
+        *,
+        settings: Sequence[str] = (),
+        password: str | None = None,
+        timeout_s: float = 60.0,
+    ) -> None:
+        if nodes not in _SIZES:
+            raise ValueError(f"nodes must be 1, 3 or 5, got {nodes!r}")
+        if password is not None and not (
+            password.isprintable() and password.strip() == password != ""
+        ):
+            raise ValueError(
+                "password must be printable, not empty, and have no space at either end"
+            )
+        self._count = nodes
+        self._settings = [*_SETTINGS, *([settings] if isinstance(settings, str) else settings)]
+        if password is not None:
+            self._settings.append(f"security.password_file={PASSWORD_NAME}")
+        self._password = password
+        self._timeout_s = timeout_s
+        self._running: LabCluster | None = None
+        self._cleanup = contextlib.ExitStack()
+
+    def __enter__(self) -> Self:
+        if self._running is not None:
+            raise LocalClusterError("the cluster is already running")
+        try:
+            self._start()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._running = None
+        self._cleanup.close()
+
+    # -------------------------------------------------------------------- queries
+
+    @property
+    def url(self) -> str:
+        """A `redis://` URL that works while a majority of the nodes does."""
+        lab = self._lab
+        address = lab.clients[0] if self._count == 1 else self._gateway.address
+        login = "" if self._password is None else f"default:{quote(self._password, safe='')}@"
+        return f"redis://{login}{address}"
+
+    @property
+    def addresses(self) -> dict[str, str]:
+        """The `host:port` of each node, by name."""
+        return {node.id: node.client for node in self._lab.nodes}
+
+    @property
+    def directory(self) -> Path:
+        """The directory with the nodes' configs, logs and data."""
+        return self._lab.directory
+
+    def leader(self) -> str:
+        """Wait until a majority follows one leader, and return its name."""
+        return self._wait_for("no leader was elected", self._find_leader).id
+
+    # --------------------------------------------------------------------- faults
+
+    def kill(self, node: str) -> None:
+        """Kill a node with SIGKILL."""
+        self._node(node).kill()
+
+    def kill_leader(self) -> str:
+        """Kill the leader and return its name, without waiting for the election."""
+        leader = self.leader()
+        self.kill(leader)
+        return leader
+
+    def restart(self, *nodes: str) -> None:
+        """Start these nodes again, killing them first if they run; by default, all killed ones.
+
+        Waits until they answer and, if they can reach a majority, have caught up.
+        """
+        chosen = [self._node(node) for node in nodes]
+        chosen = chosen or [node for node in self._lab.nodes if not node.is_running]
+        for node in chosen:
+            node.kill()
+            node.spawn()
+        self._settle()
+
+    def pause(self, node: str | None = None) -> str:
+        """Freeze a node, by default the leader, and return its name. Its sockets stay open."""
+        chosen = self._node(self.leader() if node is None else node)
+        if not chosen.is_running:
+            raise LocalClusterError(f"{chosen.id} cannot be paused: it is not running")
+        chosen.pause()
+        return chosen.id
+
+    def resume(self) -> None:
+        """Let all frozen nodes continue, and wait as `restart` does."""
+        for node in self._lab.nodes:
+            node.resume()
+        self._settle()
+
+    def partition(self, *nodes: str) -> list[str]:
+        """Cut these nodes, by default the leader, off from the others, and return their names.
+
+        Clients still reach every node.
+        """
+        inside = [self._node(node).id for node in nodes] or [self.leader()]
+        outside = [node for node in self.addresses if node not in inside]
+        if not outside:
+            raise ValueError(f"a partition needs a node on each side, got all of them: {inside}")
+        links = self._lab.links
+        self._call(lambda: links.cut(links.between(inside, outside)))
+        return inside
+
+    def heal(self) -> None:
+        """End all partitions, and wait as `restart` does."""
+        self._call(self._lab.links.restore)
+        self._settle()
+
+    def reset(self) -> None:
+        """End all faults and remove all data, scripts, users, leases and changed settings.
+
+        `url` stays the same. If flushing is not enough, the nodes restart with empty directories.
+        """
+        lab = self._lab
+        if all(node.can_respond() and not lab.links.is_cut_off(node.id) for node in lab.nodes):
+            with contextlib.suppress(RequestError):
+                for command in _FLUSHES:
+                    self._client.execute(*command)
+                if self._inspect() == self._pristine:
+                    return
+        for node in lab.nodes:
+            node.kill()
+            node.wipe()
+        self._call(lab.links.restore)
+        self.restart()
+
+    # ------------------------------------------------------------------- starting
+
+    def _start(self) -> None:
+        check_shared(self._settings)
+        self._loop = self._cleanup.enter_context(_background_loop())
+        self._running = lab = self._await(self._claim_ports())
+        # Registered first, so that the watchdog is the last to go.
+        watching = self._cleanup.enter_context(contextlib.ExitStack())
+        self._cleanup.callback(lambda: self._await(lab.close()))
+        watching.enter_context(_watchdog(lab.directory))
+        load_config(lab.nodes[0].config, overrides=self._settings)
+        if self._password is not None:
+            with create_file(lab.directory / PASSWORD_NAME) as file:
+                file.write(f"{self._password}\n".encode())
+        self._client = self._cleanup.enter_context(
+            Client(
+                lab.clients, deadline_s=_REQUEST_S_MAX, exactly_once=False, password=self._password
+            )
+        )
+        self.restart()
+        self._pristine = self._wait_for("the nodes did not serve requests", self._try_to_inspect)
+        if self._count > 1:
+            self._gateway = Gateway(lab.clients, login=parse_login((), None, self._password))
+            self._await(self._gateway.start())
+            self._cleanup.callback(lambda: self._await(self._gateway.close()))
+
+    async def _claim_ports(self) -> LabCluster:
+        """Return a cluster whose proxies listen, which keeps other processes off its ports."""
+        for _ in range(_PORT_ATTEMPTS):
+            lab = LabCluster(self._count, settings=self._settings)
+            try:
+                await lab.links.start()
+            except OSError as error:
+                await lab.close()
+                if error.errno != errno.EADDRINUSE:
+                    raise
+            else:
+                return lab
+        raise LocalClusterError(f"other processes took the free ports {_PORT_ATTEMPTS} times")
+
+    def _await(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+
+    def _call(self, action: Callable[[], None]) -> None:
+        """Run `action` on the background loop, which owns the links."""
+
+        async def call() -> None:
+            action()
+
+        self._await(call())
+
+    # -------------------------------------------------------------------- waiting
+
+    @property
+    def _lab(self) -> LabCluster:
+        if self._running is None:
+            raise LocalClusterError("the cluster is not running: use it in a `with` statement")
+        return self._running
+
+    def _node(self, name: str) -> LabNode:
+        for node in self._lab.nodes:
+            if node.id == name:
+                return node
+        raise ValueError(f"node must be one of {', '.join(self.addresses)}, got {name!r}")
+
+    def _inspect(self) -> list[object]:
+        views = [self._client.node(address) for address in self._lab.clients]
+        return [view.execute(*command) for view in views for command in _INSPECTIONS]
+
+    def _try_to_inspect(self) -> list[object] | None:
+        with contextlib.suppress(RequestError):
+            return self._inspect()
+        return None
+
+    def _wait_for(self, problem: str, look: Callable[[], T | None]) -> T:
+        """Refresh the nodes' statuses until `look` returns a true value, and return that."""
+        lab = self._lab
+        end_s = time.monotonic() + self._timeout_s
+        while not lab.failure:
+            states = []
+            for node in lab.nodes:
+                status = self._client.node_status(node.client) if node.can_respond() else None
+                node.status = None if status is None or status.error else status
+                states.append(f"{node.id}: {(status and status.error) or node.role}")
+            if found := look():
+                return found
+            if time.monotonic() > end_s:
+                raise LocalClusterError(
+                    f"{problem} within {self._timeout_s:g} s ({'; '.join(states)})"
+                )
+            time.sleep(_POLL_S)
+        raise LocalClusterError(lab.failure)
+
+    def _reached_by(self, node: LabNode) -> list[LabNode]:
+        """Return the nodes that this one can talk to, including itself."""
+        lab = self._lab
+        return [
+            other
+            for other in lab.nodes
+            if other.can_respond() and (other is node or not lab.links.is_cut((node.id, other.id)))
+        ]
+
+    def _followers_of(self, leader: LabNode) -> list[LabNode]:
+        """Return the nodes that reach this one and take it for the leader, including itself."""
+        return [
+            node
+            for node in self._reached_by(leader)
+            if node.status is not None and node.status.leader_id == leader.id
+        ]
+
+    def _has_majority(self) -> bool:
+        lab = self._lab
+        return any(len(self._reached_by(node)) >= lab.majority for node in lab.nodes)
+
+    def _find_leader(self) -> LabNode | None:
+        lab = self._lab
+        if not self._has_majority():
+            raise LocalClusterError(
+                f"there is no leader: {lab.majority} of {self._count} nodes "
+                "must run and reach each other"
+            )
+        leader = lab.leader
+        return leader if leader and len(self._followers_of(leader)) >= lab.majority else None
+
+    def _settle(self) -> None:
+        """Wait until every running node answers, and those in a majority have caught up."""
+        lab = self._lab
+        awake = [node for node in lab.nodes if node.can_respond()]
+        target_index = 0
+
+        def is_settled() -> bool:
+            nonlocal target_index
+            if any(node.status is None for node in awake):
+                return False
+            if not self._has_majority():
+                return True
+            leader = self._find_leader()
+            if leader is None or leader.status is None:
+                return False
+            # Fixed once, because under load the followers always lag a little.
+            target_index = target_index or leader.status.commit_index
+            return target_index > 0 and all(
+                node.status is not None
+                and node.status.leader_id == leader.id
+                and node.status.applied_index >= target_index
+                and int(node.status.fields.get("admitted") or 0) == 1
+                for node in self._reached_by(leader)
+            )
+
+        self._wait_for("the nodes were not ready", is_settled)
+
+
+@contextlib.contextmanager
+def _background_loop() -> Iterator[asyncio.AbstractEventLoop]:
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever, name="raftkv-testing", daemon=True)
+    thread.start()
+    try:
+        yield loop
+    finally:
+        asyncio.run_coroutine_threadsafe(_finish_tasks(), loop).result()
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+async def _finish_tasks() -> None:
+    """Cancel what is left on the loop, and let closed transports release their sockets."""
+    tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+    await asyncio.sleep(0)
+
+
+@contextlib.contextmanager
+def _watchdog(directory: Path) -> Iterator[None]:
+    # In a session of its own, to survive a signal to the owner's process group.
+    with subprocess.Popen(
+        [sys.executable, "-P", "-m", "raftkv.lab.watchdog", str(directory), str(os.getpid())],
+        env=node_environment(os.environ), start_new_session=True,
+        stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+    ) as process:  # fmt: skip
+        try:
+            yield
+        finally:
+            process.kill()
