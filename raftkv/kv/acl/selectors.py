@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
+from raftkv.kv.acl.absent_commands import ABSENT
 from raftkv.kv.acl.command_sets import CONTAINERS, NAMES, covered_by
 from raftkv.kv.algorithms.glob_match import compile_pattern
 
@@ -89,7 +90,7 @@ class Selector(NamedTuple):
 
         Args:
             rule: A rule on commands, keys or channels.
-            checks_names: Reject commands and categories that this release does not know. Off for
+            checks_names: Reject commands and categories that neither raftkv nor Redis has. Off for
                 rules from the log, which were already validated, possibly by a newer release.
 
         Raises:
@@ -203,10 +204,10 @@ class Selector(NamedTuple):
 def _check_name(rule: bytes) -> None:
     """Raise `RuleError` for an unknown command or category, checking in Redis' order."""
     name = rule[1:].decode("utf-8", "replace")
-    if covered_by(name):
+    if covered_by(name) or name in ABSENT:
         return
     command, bar, first_arg = name.rpartition("|")
-    if rule.startswith(b"+") and bar and not name.startswith("@") and command in NAMES:
+    if rule.startswith(b"+") and bar and (command in NAMES or command in ABSENT):
         if "|" in command:
             raise RuleError(_FIRST_ARG_OF_SUBCOMMAND)
         if not first_arg:

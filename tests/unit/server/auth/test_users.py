@@ -17,6 +17,7 @@ from raftkv.server.auth.logins import WRONG_PASSWORD
 from raftkv.server.net.connection import ClientConnection
 from raftkv.server.pipeline.forwarding import PEER_FORWARD
 from raftkv.types import NodeId
+from tests.support.server.databases import Session, cluster_at
 from tests.support.server.fake_replica import FakeClock, SharedStore
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 from tests.support.server.requests import logged_in
@@ -504,3 +505,13 @@ def test_requests_in_one_piece_keep_their_order(node: Node) -> None:
     for _ in range(8):
         node.replica.turn()
     assert client.replies() == [b"OK", b"OK", KEY, b"OK", b"OK", b"OK"]
+
+
+def test_rules_may_name_commands_of_redis_that_raftkv_lacks():
+    client = Session(cluster_at(), node="n2")
+    rules = "+@all -debug -shutdown -cluster|meet +debug|sleep -hotkeys|get"
+    assert client.ask(f"ACL SETUSER u on nopass ~* {rules}") == b"OK"
+    assert client.ask("ACL LIST")[-1].endswith(rules.encode())
+    for rule in ("-debugs", "-debug|sleep", "-cluster|nothing"):
+        assert "Unknown command" in client.ask(f"ACL SETUSER u {rule}")
+    assert client.ask("ACL DRYRUN u CLUSTER NODES") == b"OK"
