@@ -15,6 +15,7 @@ SOURCES = [
     *("return 1", "#!lua name=a", "#!\n" + F, "#!lua\n" + F, "#!foo name=a\n" + F),
     *(f"#!lua {words}\n{F}" for words in ("name=a-b", "name=", "name=a x=y", "name=a name=b")),
     *(f"#!{words}\n{F}" for words in ("LUA name=a", "lua NAME=a", "lua  name=a ")),
+    *(f"#!lua {words}\n{F}" for words in ('name="q"', "'name=q'", 'name="q', 'name="a b"')),
 ]
 CODES = [
     *("return 1", "foo", "local x = nil; x.y = 1", "foo = 1", "return foo", "return KEYS[1]"),

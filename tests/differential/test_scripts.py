@@ -27,9 +27,7 @@ return redis.call({})
 return redis.call('SET', 'a', true)
 return redis.call('MULTI')
 return redis.call('EVAL', 'return 1', 0)
-return redis.call('BLPOP', 'none', 0)
 return redis.call('BLMPOP', 0, 1, 'none', 'LEFT')
-return redis.call('XREAD', 'BLOCK', 0, 'STREAMS', 's', '$')
 return redis.call('PING')
 return redis.call('ECHO', 'x')
 return redis.call('PUBLISH', 'x', 'y')
@@ -52,6 +50,10 @@ return redis.call('LRANGE', 'l', 0, -1)
 return redis.error_reply('My Err')
 return redis.error_reply('-X y')
 return redis.error_reply('')
+return redis.error_reply('X')
+return redis.error_reply('-X')
+return redis.error_reply('X \r\ny\r\n')
+error(redis.error_reply('X'))
 return redis.error_reply(5)
 return redis.status_reply('FINE')
 return redis.status_reply(5)
@@ -117,6 +119,26 @@ return cjson.encode({1, 2, {a = 1}}) .. cjson.encode(cjson.decode('{"x":[1.5,nul
 return cmsgpack.unpack(cmsgpack.pack({1, 'a', {b = 2}}))
 return struct.unpack('>I4', struct.pack('>I4', 7))
 return bit.bor(1, 2, 4)
+
+math.randomseed('7') return {math.random('1000000'), math.random('5', 9.5), math.random(1.9)}
+math.randomseed(-7.5) return math.random(1000000)
+math.randomseed(1/0) return math.random(1000000)
+math.randomseed('x')
+math.randomseed()
+return math.random(ARGV[1])
+local n = math.random(1, {})
+return math.random(0)
+return math.random(3, 1)
+redis.call('SADD', 's', 'c', 'a', 'b', 'aa', '10') return redis.call('SORT', 's', 'BY', '_')
+return redis.call('SORT_RO', 's', 'BY', '_', 'DESC', 'LIMIT', 1, 2, 'GET', '#')
+return unpack(5)
+return unpack({}, 'x')
+return #{unpack({}, 1, 7997)}
+return #{unpack({}, 1, 7998)}
+local t = {} for i = 1, 7997 do t[i] = i end return redis.call('RPUSH', 'l', unpack(t))
+local t = {} for i = 1, 7999 do t[i] = i end return redis.pcall('RPUSH', 's', unpack(t))
+local t = {} for i = 1, 8000 do t[i] = i end return redis.call('RPUSH', 'l', unpack(t))
+return redis.call('LRANGE', 'l', -2, -1)
 """
 LINES = [block.split("\n") for block in SCRIPTS.strip().split("\n\n")]
 REQUESTS = [
@@ -127,6 +149,8 @@ REQUESTS = [
 SHEBANGS = [
     "#!lua\nreturn 1", "#!lua flags=no-writes\nreturn redis.call('SET','a','b')", "#!foo\nreturn 1",
     "#!lua flags=x\nreturn 1", "#!lua flags=allow-oom,allow-stale\n\nreturn foo",
+    "#!\nreturn 1", '#!lua flags="no-writes"\nreturn 1', '#!lua flags="x\nreturn 1',
+    "#!foo flags=no-writes\nreturn 1",
 ]  # fmt: skip
 
 

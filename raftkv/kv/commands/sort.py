@@ -93,17 +93,22 @@ def _parse_sort(*, may_store: bool) -> Parser:
 
 def sort(keyspace: Keyspace, command: Command) -> object:
     """Operands: key, SortFlag bits, BY pattern or nil, offset, count or -1, GET patterns."""
-    return _rows(keyspace, command[1:], stores=False)
+    return _rows(keyspace, command[1:], needs_order=False)
+
+
+def sort_for_script(keyspace: Keyspace, command: Command) -> object:
+    """Like `sort`, but a set is always sorted, as Redis does for scripts. Never in the log."""
+    return _rows(keyspace, command[1:], needs_order=True)
 
 
 def sort_store(keyspace: Keyspace, command: Command) -> object:
     """Operands: target, then the operands of SORT."""
-    rows = _rows(keyspace, command[2:], stores=True)
+    rows = _rows(keyspace, command[2:], needs_order=True)
     found = [b"" if row is None else row for row in rows]
     return store_result(keyspace, command[1], List.empty().replaced(0, 0, found))
 
 
-def _rows(keyspace: Keyspace, args: Command, *, stores: bool) -> list[bytes | None]:
+def _rows(keyspace: Keyspace, args: Command, *, needs_order: bool) -> list[bytes | None]:
     """Return the sorted elements or, with GET, the values that the patterns select for each.
 
     Source: sortCommandGeneric() of Redis 7.
@@ -116,8 +121,8 @@ def _rows(keyspace: Keyspace, args: Command, *, stores: bool) -> list[bytes | No
     is_set = entry is not None and type(entry[VALUE]) is Set
     if by is None or b"*" in by:
         elements = _sorted(keyspace, elements, by, flags)
-    elif is_set and stores:
-        # A set has no defined order, and a stored result must have one.
+    elif is_set and needs_order:
+        # A set has no defined order, but a stored result or a script needs one.
         elements = _sorted(keyspace, elements, None, flags | SortFlag.ALPHA)
     elif flags & SortFlag.DESCENDING and not is_set:
         elements.reverse()

@@ -30,6 +30,7 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS
+from raftkv.kv.commands.sort import sort_for_script
 from raftkv.kv.lua.replies import error_table, format_number, to_lua
 from raftkv.kv.lua.runtime import ScriptError
 from raftkv.kv.scripts.eval import Budget
@@ -50,8 +51,7 @@ _HANDLED_BY_SERVER: Final = frozenset(
         *(b"MEMORY|DOCTOR", b"MEMORY|MALLOC-STATS", b"MEMORY|PURGE", b"MEMORY|STATS"),
     )
 )
-# These block only with BLOCK, which is an error in a script. Other blocking commands try once.
-_OPTIONALLY_BLOCKING: Final = frozenset((b"XREAD", b"XREADGROUP"))
+_READERS: Final = {**HANDLERS, Opcode.SORT: sort_for_script}
 _CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
 # Limit: effects of one script while members of release 0.1.0 may have to take them as one entry.
 _OLD_EFFECTS_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -70,7 +70,6 @@ _NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
 _NO_ARGUMENTS: Final = "ERR Please specify at least one argument for this redis lib call"
 _WRONG_ARGUMENT_TYPE: Final = "ERR Lua redis lib command arguments must be strings or integers"
 _ONLY_READS: Final = "ERR Write commands are not allowed from read-only scripts."
-_BLOCKS: Final = "ERR {} command is not allowed with BLOCK option from scripts"
 _DENIED: Final = {
     COMMAND: "ERR The user executing the script can't run this command or subcommand",
     KEY: "ERR The user executing the script can't access at least one of the keys mentioned in the "
@@ -240,6 +239,7 @@ class Calls:
             "random": self._random,
             "seed": self._seed,
             "sha1hex": digest_of,
+            "clock": lambda: self._now_ms() / 1000,
             "log": lambda _level, _text: None,
             "set_protocol": self._set_protocol,
             "may_call": self._may_call,
@@ -359,8 +359,6 @@ class Calls:
         """Parse a request with stored key names into a command for the selected database."""
         if spec.parse is None:
             raise CommandError(_NOT_ALLOWED)
-        if spec.name in _OPTIONALLY_BLOCKING and b"BLOCK" in map(bytes.upper, args):
-            raise CommandError(_BLOCKS.format(spec.name.decode()))
         command = spec.parse(args, self._limits)
         if self.database and spec.name in _WHOLE:
             return (*command[: _WHOLE[spec.name]], self.database)
@@ -376,7 +374,7 @@ class Calls:
             try:
                 if opcode in SLICED_HANDLERS:
                     return self._walk(SLICED_HANDLERS[Opcode(opcode)](keyspace, command))
-                return HANDLERS[opcode](keyspace, command)
+                return _READERS[opcode](keyspace, command)
             finally:
                 keyspace.batch.copied_bytes = copied
         if not self.may_write:
@@ -541,9 +539,11 @@ def _all_specs() -> dict[bytes, _CommandSpec]:
         name = row.name.encode()
         container = name.partition(b"|")[0]
         arity = shape_of(row).arity
-        is_refused = "noscript" in row.flags or name in _HANDLED_BY_SERVER
+        # A blocking command tries once, as in a transaction.
+        is_refused = "noscript" in row.flags and "blocking" not in row.flags
+        is_refused = is_refused or name in _HANDLED_BY_SERVER
         parse = None if is_refused else PARSERS.get(container)
-        special = name in _LOCAL or name in _OPTIONALLY_BLOCKING or name in _WHOLE
+        special = name in _LOCAL or name in _WHOLE
         spec = _CommandSpec(
             container,
             abs(arity),

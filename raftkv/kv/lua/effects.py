@@ -5,7 +5,8 @@ that changed something, so no node ever runs the script again. A read-only scrip
 that serves the read. A running script blocks the node, so it is stopped and rolled back when it
 reaches its time limit.
 
-Lua itself (`runner`) is imported only when the first script runs.
+Lua itself (`runner`) is imported only when the first script runs. Where that fails, scripts are
+refused; such a node still applies the effects of scripts that another leader ran.
 """
 
 from __future__ import annotations
@@ -89,6 +90,8 @@ class Scripting:
         self._limits = limits
         self._clock = script_clock
         self._lua: Runner | None = None
+        self._import_error: str | None = None
+        self._version = cluster_version.NEWEST
         self._result_bytes_max = self._entry_room = 0
         self._begun_ms: int | None = None
         self.reply_bytes = 0
@@ -98,9 +101,8 @@ class Scripting:
 
     def begin(self, version: int) -> None:
         """Start a dry run whose effects must be valid at the given cluster version."""
-        calls = self._runner().calls
-        calls.cluster_version = version
-        calls.messages = self.messages = []
+        self._version = version
+        self.messages = []
 
     def expect(self, result_bytes_max: int, command_bytes: int = 0) -> None:
         """Start a command that contains scripts.
@@ -120,9 +122,13 @@ class Scripting:
         Raises:
             AbortError: The scripts of a transaction together exceed a time or size limit.
         """
-        runner = self._runner()
+        try:
+            runner = self._runner()
+        except CommandError as error:
+            self.done.append(ScriptOutcome(ErrorReply(error.message), (), _SCRIPT_BYTES))
+            return self.done[-1].result
         calls = runner.calls
-        calls.asker = self.asker
+        calls.asker, calls.messages = self.asker, self.messages
         budget = self._budget(keyspace, self.reply_bytes)
         if self._result_bytes_max:
             budget = budget._replace(time_ms=min(budget.time_ms, self._time_left_ms()))
@@ -210,8 +216,24 @@ class Scripting:
         return Budget(limit_ms, max(room, _SMALL_REPLY_BYTES))
 
     def _runner(self) -> Runner:
-        if self._lua is None:
-            from raftkv.kv.lua.runner import Runner
+        """Return the runner, importing Lua at the first call.
 
-            self._lua = Runner(self._limits, self._clock.now_ms)
+        Raises:
+            CommandError: Lua cannot be imported.
+        """
+        if self._lua is None and self._import_error is None:
+            try:
+                from raftkv.kv.lua.runner import Runner
+            except ImportError as error:
+                self._import_error = " ".join(
+                    str(error).encode("ascii", "replace").decode().split()
+                )
+            else:
+                self._lua = Runner(self._limits, self._clock.now_ms)
+        if self._lua is None:
+            raise CommandError(
+                "ERR scripts need the Python package lupa, which this node cannot import: "
+                f"{self._import_error}; install it and restart the node"
+            )
+        self._lua.calls.cluster_version = self._version
         return self._lua

@@ -107,6 +107,7 @@ class Runtime:
         libraries[b"bounded"] = bounded
         functions = {name.encode(): one for name, one in host.functions().items()}
         functions[b"memory"] = memory_bytes_max
+        functions[b"spread"] = _spread
         sandbox = self._load("sandbox")(
             self.table_from(functions), NULL, self.table_from(libraries)
         )
@@ -234,6 +235,11 @@ class LocatedError(CommandError):
     def __init__(self, text: bytes, line: int) -> None:
         super().__init__(text.decode("utf-8", "surrogateescape"))
         self.line = line
+
+
+def _spread(function: Callable[..., Any], arguments: Any, count: int) -> Any:
+    """Call a host function with the values of a Lua table as its arguments."""
+    return function(*(arguments[position] for position in range(1, count + 1)))
 
 
 def _deny_attribute(_owner: object, _name: object, _is_setting: bool) -> object:

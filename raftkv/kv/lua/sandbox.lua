@@ -13,9 +13,11 @@ local rawequal, rawget, rawset, select, setfenv, setmetatable, tonumber, tostrin
 local xpcall, collectgarbage, gcinfo, coroutine, math, string, table =
   xpcall, collectgarbage, gcinfo, coroutine, math, string, table
 local getinfo, sethook = debug.getinfo, debug.sethook
+local ceil, floor = math.ceil, math.floor
 local call, try, reason_to_end, message_of, random, seed, sha1hex, log, set_protocol, may_call =
   host.call, host.try, host.reason_to_end, host.message_of, host.random, host.seed,
   host.sha1hex, host.log, host.set_protocol, host.may_call
+local clock, spread = host.clock, host.spread
 
 local bounded = libraries.bounded
 local check_time, int_of = bounded.check_time, bounded.int_of
@@ -103,6 +105,24 @@ end
 
 local environment
 
+-- Raise an error at the script's line, as a native function does. `level` is as for `error`.
+local function fail(text, level)
+  if getinfo(level + 1, 'S').what == 'tail' then error('user_script:1: ' .. text, 0) end
+  error(text, level + 1)
+end
+
+-- Return the argument at `position` as a whole number; a string that holds a number counts.
+local function whole_number(name, position, ...)
+  local value = select(position, ...)
+  local number = (type(value) == 'number' or type(value) == 'string') and tonumber(value)
+  if not number then
+    local found = select('#', ...) < position and 'no value' or type(value)
+    local text = "bad argument #%d to '%s' (number expected, got %s)"
+    fail(string.format(text, position, name, found), 3)
+  end
+  return number < 0 and ceil(number) or floor(number)
+end
+
 local COMPILED_AT_ONCE = 2048
 
 -- Compile time is quadratic for some expressions and no hook runs, so check between pieces.
@@ -168,22 +188,27 @@ for name, f in pairs(libraries.patterns) do strings[name] = f end
 
 local numbers = with_bounded('math', math)
 
-function numbers.random(low, high)
+function numbers.random(...)
+  local low, high = ...
   local chance = random()
   if low == nil then return chance end
-  if high == nil then low, high = 1, low end
-  if low > high then error("bad argument #1 to 'random' (interval is empty)", 2) end
-  return math.floor(chance * (high - low + 1)) + low
+  local last = high == nil and 1 or 2
+  low = last == 1 and 1 or whole_number('random', 1, ...)
+  high = whole_number('random', last, ...)
+  if low > high then fail('bad argument #' .. last .. " to 'random' (interval is empty)", 2) end
+  return floor(chance * (high - low + 1)) + low
 end
 
-function numbers.randomseed(number) seed(number) end
+function numbers.randomseed(...) seed(int_of(whole_number('randomseed', 1, ...))) end
 
 local garbage = {count = true, collect = true, step = true}
 
 -- ------------------------------------------------------------ redis
 
--- Lua refuses to unpack more values than this.
-local UNPACKED_MAX = 8000
+-- The stack slots of a native function, for its arguments and results together.
+local SLOTS_MAX = 8000
+-- A call of the host needs a few slots of its own, and may have 250 arguments before `unpack`.
+local PASSED_MAX = 7700
 
 -- Return the total length of the strings at positions `first` to `last` of a list.
 local function string_bytes(list, first, last)
@@ -196,20 +221,40 @@ local function string_bytes(list, first, last)
 end
 
 -- Lua stores a repeated string only once, but redis.call copies every argument.
-local function bounded_unpack(list, first, last)
-  if type(list) == 'table' then
-    local from, to = first == nil and 1 or int_of(first), last == nil and #list or int_of(last)
-    if from and to then
-      -- Lua's own range check overflows, after which it writes past the end of its stack.
-      if to - from >= UNPACKED_MAX then error('too many results to unpack', 2) end
-      first, last = from, to
-    end
-    if from and to and string_bytes(list, from, to) > host.memory then
-      ended = 'not enough memory'
-      error(ended, 0)
-    end
+local function check_copies(list, first, last)
+  if string_bytes(list, first, last) > host.memory then
+    ended = 'not enough memory'
+    error(ended, 0)
   end
-  return unpack(list, first, last)
+end
+
+local host_objects = debug.getmetatable(call)
+local call_directly = host_objects.__call
+
+-- Call a host function with more arguments than fit on its stack. This is slower and loses the
+-- line of a tail call, so a script gets it only once it has unpacked that many values.
+local function call_with_table(f, ...)
+  local count = select('#', ...)
+  if count <= PASSED_MAX then return call_directly(f, ...) end
+  local arguments = {...}
+  check_copies(arguments, 1, count)
+  return call_directly(spread, f, arguments, count)
+end
+
+local function bounded_unpack(list, first, last)
+  if type(list) ~= 'table' then
+    fail("bad argument #1 to 'unpack' (table expected, got " .. type(list) .. ')', 2)
+  end
+  local from = first == nil and 1 or int_of(whole_number('unpack', 2, list, first))
+  local to = last == nil and #list or int_of(whole_number('unpack', 3, list, first, last))
+  local count, given = to - from + 1, last ~= nil and 3 or first ~= nil and 2 or 1
+  -- Lua's own range check overflows, after which it writes past the end of its stack.
+  if count + given > SLOTS_MAX then fail('too many results to unpack', 2) end
+  check_copies(list, from, to)
+  if count > PASSED_MAX then host_objects.__call = call_with_table end
+  if given == 1 then return unpack(list) end
+  if given == 2 then return unpack(list, from) end
+  return unpack(list, from, to)
 end
 
 local redis = {
@@ -229,11 +274,18 @@ local redis = {
 }
 
 local WRONG = 'ERR wrong number or type of arguments'
+local LINE_ENDS = {[10] = true, [13] = true}
 
 function redis.error_reply(text)
   if type(text) ~= 'string' then return {err = WRONG} end
   if string.sub(text, 1, 1) == '-' then text = string.sub(text, 2) end
-  return {err = text == '' and 'ERR ' or text}
+  -- The first word is the error code, unless it is the only word.
+  local space = string.find(text, ' ', 1, true)
+  local code = space and string.sub(text, 1, space) or 'ERR '
+  local first, last = (space or 0) + 1, #text
+  while LINE_ENDS[string.byte(text, first) or 0] do first = first + 1 end
+  while last > first and LINE_ENDS[string.byte(text, last)] do last = last - 1 end
+  return {err = code .. string.sub(text, first, last)}
 end
 
 function redis.status_reply(text)
@@ -293,6 +345,7 @@ local globals = {
   gcinfo = gcinfo,
   ipairs = ipairs,
   math = sealed(numbers),
+  os = sealed({clock = function() return clock() end}),
   pcall = guarded_pcall,
   rawequal = rawequal,
   redis = sealed(redis),
@@ -396,6 +449,7 @@ local function run(f, is_given, keys, arguments)
   sethook(watch, '', interval)
   local ok, value = xpcall(started, located)
   sethook()
+  host_objects.__call = call_directly
   -- Fail even if the script managed to catch the stop error.
   if ended then return false, ended end
   return ok, value

@@ -22,6 +22,7 @@ from raftkv.kv.commands.strings import Handler
 from raftkv.kv.rdb.dump_restore import seal, unseal
 from raftkv.kv.rdb.reader import Reader, read_string
 from raftkv.kv.rdb.writer import write_string
+from raftkv.kv.scripts.shebang import split_shebang
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.script_cache import Library, unpack_library
@@ -47,9 +48,10 @@ def name_of(text: bytes) -> bytes:
     if not text.startswith(b"#!"):
         raise CommandError("ERR Missing library metadata")
     line, end, _ = text.partition(b"\n")
-    if not end:
+    words = split_shebang(line)
+    if not end or words is None:
         raise CommandError("ERR Invalid library metadata")
-    engine, *options = line[2:].split() or [b""]
+    engine, *options = words
     name = None
     for option in options:
         kind, _, value = option.partition(b"=")

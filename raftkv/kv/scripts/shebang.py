@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
@@ -12,6 +13,8 @@ REDIS_VERSION: Final = "7.0.15"
 
 _MARK: Final = b"#!"
 _ENGINE: Final = b"lua"
+# Limit: length of a first line with quotes, which is slow to split.
+_QUOTED_BYTES_MAX: Final = 4096
 # Redis' script flags. Only the first two have an effect; the others allow what is allowed anyway.
 _FLAGS: Final = frozenset(
     (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
@@ -39,9 +42,12 @@ def read_shebang(text: bytes) -> Shebang:
     if not text.startswith(_MARK):
         return Shebang(text)
     line, end, code = text.partition(b"\n")
-    engine, *options = line[len(_MARK) :].split()
+    words = split_shebang(line)
+    if words is None:
+        raise CommandError("ERR Invalid engine in script shebang")
+    engine, *options = words
     if engine != _ENGINE:
-        raise CommandError(f"ERR Unexpected engine in script shebang: {_shown(line)}")
+        raise CommandError(f"ERR Unexpected engine in script shebang: #!{_shown(engine)}")
     flags: set[bytes] = set()
     for option in options:
         name, _, value = option.partition(b"=")
@@ -51,6 +57,19 @@ def read_shebang(text: bytes) -> Shebang:
     for flag in flags - _FLAGS:
         raise CommandError(f"ERR Unexpected flag in script shebang: {_shown(flag)}")
     return Shebang(end + code, frozenset(flags))
+
+
+def split_shebang(line: bytes) -> list[bytes] | None:
+    """Return the engine and the options of a first line, without quotes; None if it is invalid."""
+    line = line.removeprefix(_MARK)
+    if b'"' not in line and b"'" not in line:
+        return line.split() or [b""]
+    if len(line) > _QUOTED_BYTES_MAX:
+        return None
+    try:
+        return [word.encode("latin-1") for word in shlex.split(line.decode("latin-1"))]
+    except ValueError:
+        return None
 
 
 def _shown(word: bytes) -> str:

@@ -1,0 +1,95 @@
+"""What scripts gained with Redis 7.4, calls with very many arguments, and nodes without Lua."""
+
+from __future__ import annotations
+
+import itertools
+import sys
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.kv.lua.effects import ScriptClock, Scripting
+from raftkv.kv.scripts.shebang import REDIS_VERSION
+from tests.support.kv.commands import command
+from tests.support.kv.leader import Leader
+from tests.support.server.databases import Session, cluster_at
+
+CALL = "return redis.call(unpack(ARGV))"
+
+
+@pytest.fixture(scope="module")
+def session():
+    return Session(cluster_at(), "SELECT 3", node="n2")
+
+
+@pytest.mark.parametrize(
+    ("fill", "line", "reply"),
+    [
+        ("RPUSH k a", "BLPOP k 0", [b"k", b"a"]),
+        ("RPUSH k a", "BRPOP k 0", [b"k", b"a"]),
+        ("RPUSH k a", "BLMOVE k to LEFT LEFT 0", b"a"),
+        ("RPUSH k a", "BRPOPLPUSH k to 0", b"a"),
+        ("ZADD k 1 a", "BZPOPMIN k 0", [b"k", b"a", b"1"]),
+        ("ZADD k 1 a", "BZPOPMAX k 0", [b"k", b"a", b"1"]),
+        ("XADD k 1-1 f v", "XREAD BLOCK 0 STREAMS k 0", [[b"k", [[b"1-1", [b"f", b"v"]]]]]),
+    ],
+)
+def test_a_blocking_command_tries_once(session, fill, line, reply):
+    script = f"EVAL '{CALL}' 0 {line}"
+    _, empty, _, full = session.all("FLUSHDB", script, fill, script)
+    assert (empty, full) == (None, reply)
+
+
+def test_a_blocking_read_of_a_group_is_replicated():
+    leader = Leader()
+    leader.take(command("XGROUP", "CREATE", "s", "g", "0", "MKSTREAM"))
+    read = ("XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", "s", ">")
+    assert leader.run(CALL, *read) is None
+    leader.take(command("XADD", "s", "1-1", "f", "v"))
+    assert leader.run(CALL, *read) == [[b"s", [[b"1-1", [b"f", b"v"]]]]]
+    assert leader.follower.execute(command("XPENDING", "s", "g"))[0] == 1
+
+
+def test_os_has_only_a_clock_in_seconds():
+    ticks = itertools.count(0, 250)
+    leader = Leader(Scripting(Limits(), ScriptClock(lambda: next(ticks), 10**6)))
+    assert leader.run("local first = os.clock() return tostring(os.clock() - first)") == b"0.25"
+    assert leader.run("local t = {} for k in pairs(os) do t[#t + 1] = k end return t") == [b"clock"]
+    assert "readonly table" in leader.run("os.clock = nil").message
+
+
+def test_scripts_see_the_reported_version(session):
+    text, number = session.ask("EVAL 'return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}' 0")
+    assert b"redis_version:%b\r\n" % text in session.ask("INFO server")
+    assert ".".join(map(str, number.to_bytes(3))) == REDIS_VERSION
+
+
+def test_a_call_with_very_many_arguments_is_bounded_and_leaves_nothing_behind():
+    leader = Leader()
+    script = """
+        local t = {} for i = 1, 7800 do t[i] = 'x' end
+        local long = string.rep('x', 8 * 1024 * 1024)
+        local function grow(n, ...)
+          if n == 0 then return redis.pcall('RPUSH', 'l', ...) end
+          return grow(n - 1, long, ...)
+        end
+        return grow(tonumber(ARGV[1]), unpack(t))"""
+    assert leader.run(script, 0) == 7800
+    assert leader.run("\n\nreturn redis.call('NOPE')").message.endswith("user_script:3.")
+    assert "more than 64 MiB of memory" in leader.run(script, 9).message
+
+
+def test_without_lupa_scripts_are_refused_with_the_reason(monkeypatch):
+    for name in ("runner", "runtime", "calls", "replies"):
+        monkeypatch.delitem(sys.modules, f"raftkv.kv.lua.{name}", raising=False)
+    monkeypatch.setitem(sys.modules, "lupa.lua51", None)
+    client = Session(cluster_at(), node="n2")
+    lines = ("EVAL 'return 1' 0", "EVAL_RO 'return 1' 0", "SCRIPT LOAD x", "FUNCTION LOAD x")
+    refusals = client.all(*lines, "FCALL f 0")
+    once = f"KV ONCE {client.ask('KV SESSION OPEN')} 1 1 {lines[0]}"
+    refusals += client.all(once, once)
+    before, inside, after = client.all("MULTI", "INCR a", lines[0], "INCR a", "EXEC")[-1]
+    assert (before, after) == (1, 2)
+    assert set(refusals) == {inside}
+    assert inside.startswith("ERR scripts need the Python package lupa, which this node cannot")
+    assert "import of lupa.lua51 halted" in inside
