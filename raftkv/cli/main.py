@@ -43,6 +43,11 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     ),
     "member": ("commands.cluster:member", "Cluster", "List and change the members."),
     "transfer": ("commands.cluster:transfer", "Cluster", "Transfer leadership to another node."),
+    "gateway": (
+        "commands.gateway:gateway",
+        "Cluster",
+        "Give Redis clients one address that survives any node.",
+    ),
     "info": ("commands.cluster:info", "Cluster", "Show a node's INFO fields."),
     "ping": ("commands.cluster:ping", "Cluster", "Check whether the cluster answers."),
     "export": ("commands.export_import:export", "Cluster", "Write all keys to a file."),
