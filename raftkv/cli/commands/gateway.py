@@ -74,8 +74,8 @@ def gateway(target: Target, listen: str) -> None:
 
 async def _serve(server: Gateway, target: Target) -> None:
     stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    for stopping in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(stopping, stop.set)
     try:
         await server.start()
     except OSError as error:
