@@ -9,7 +9,7 @@ Only the replica's thread may call it. See docs/internals/store.md.
 
 from __future__ import annotations
 
-from collections.abc import Container, Generator, Iterable, Sequence
+from collections.abc import Collection, Generator, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -236,15 +236,15 @@ class KvStore:
         """Whether expired keys await removal by the next batches."""
         return self._keyspace.has_due()
 
-    def await_keys(self, keys: Container[bytes]) -> None:
-        """Track which of `keys` receive a collection, for blocking commands; not replicated.
+    def await_keys(self, keys: Collection[bytes]) -> None:
+        """Track which of `keys` receive or lose a collection, for blocking commands.
 
         The caller keeps updating the container, which is consulted on every such write.
         """
         self._keyspace.local.awaited = keys
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return the awaited keys that received a collection since the last call, in order."""
+        """Return the awaited keys that received or lost a collection since the last call."""
         return self._keyspace.local.take_ready()
 
     # ------------------------------------------------------------ scripts

@@ -6,7 +6,7 @@ A request that can be rejected immediately is; all others wait for the next turn
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
@@ -45,7 +45,7 @@ class ReplicaRequests(ReplicaViews):
     _incremental: IncrementalWork
     _wake: Callable[[], None]
     _draining: bool
-    _awaited: Container[bytes] = ()
+    _awaited: Collection[bytes] = ()
     stopped: Stopped | None
 
     def propose(self, commands: Sequence[Command], completion: Completion) -> None:
@@ -112,13 +112,13 @@ class ReplicaRequests(ReplicaViews):
         """Evaluate one read on this node's store immediately."""
         return self.store.execute(command)
 
-    def await_keys(self, keys: Container[bytes]) -> None:
-        """Start recording which of these keys receive elements that a blocked client can pop."""
+    def await_keys(self, keys: Collection[bytes]) -> None:
+        """Start recording which of these keys receive or lose a collection."""
         self._awaited = keys
         self.store.await_keys(keys)
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return the awaited keys that have received elements since the last call."""
+        """Return the awaited keys that were recorded since the last call."""
         return self.store.take_ready()
 
     def take_snapshot(self, completion: Completion) -> None:

@@ -8,7 +8,7 @@ time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Protocol
 
 from raftkv.kv.acl.checker import Refusal
@@ -242,8 +242,8 @@ class Replica(ReplicaControl, Protocol):
         """Return the error to reply if this node's store is too stale for a read, or None."""
         ...
 
-    def await_keys(self, keys: Container[bytes]) -> None:
-        """Start recording which of `keys` receive an element that can be popped."""
+    def await_keys(self, keys: Collection[bytes]) -> None:
+        """Start recording which of `keys` receive or lose a collection."""
         ...
 
     def take_ready(self) -> Iterable[bytes]:

@@ -373,6 +373,8 @@ class Keyspace:
             self.dataset_bytes += size - bytes_of(key, old_value, old_deadline_ms)
             if not shares and type(old_value) is not bytes and old_value is not value:
                 self.lazy_free.discard(old_value)
+                if key in self.local.awaited:
+                    self.local.ready[key] = None
             if old_deadline_ms != deadline_ms:
                 if old_deadline_ms:
                     self.deadlines.remove((old_deadline_ms, key))
@@ -429,8 +431,11 @@ class Keyspace:
         if self.databases is not None:
             self.databases.remove(key)
         self.dataset_bytes -= bytes_of(key, value, deadline_ms)
-        if type(value) is not bytes and not keeps_value:
-            self.lazy_free.discard(value)
+        if type(value) is not bytes:
+            if not keeps_value:
+                self.lazy_free.discard(value)
+            if key in self.local.awaited:
+                self.local.ready[key] = None
         if has_deadline and deadline_ms:
             self.deadlines.remove((deadline_ms, key))
         if self.expiring_hashes:
@@ -515,6 +520,7 @@ class Keyspace:
 
     def _begin_flush(self) -> None:
         self.batch.usage.note_flush()
+        self.local.was_flushed = True
         before = BeforeFlush(
             self.buckets, self.deadlines, self.field_deadlines, self.databases, self.dataset_bytes
         )

@@ -5,7 +5,7 @@ None of this is replicated, hashed or written to a snapshot, so no result may de
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.checker import Refusal
@@ -30,7 +30,8 @@ class NodeLocal:
         misses: Reads that did not.
         expired_count: Keys removed by expiry.
         awaited: Keys that clients of this node are blocked on; the server updates the container.
-        ready: Awaited keys that received a collection since the last `take_ready`.
+        ready: Awaited keys that received or lost a collection since the last `take_ready`.
+        was_flushed: Whether any key may have been removed since then, without being in `ready`.
         denied: ACL denials from scripts, sessions and leases, as (user name, reason).
         forward_markers: Markers of the forwarded requests in the last batch.
         at_checkpoint: Whether the last batch asked all nodes to compare their snapshot hashes.
@@ -45,12 +46,14 @@ class NodeLocal:
         "hits",
         "misses",
         "ready",
+        "was_flushed",
     )
 
     def __init__(self) -> None:
         self.hits = self.misses = self.expired_count = 0
-        self.awaited: Container[bytes] = ()
+        self.awaited: Collection[bytes] = ()
         self.ready: dict[bytes, None] = {}
+        self.was_flushed = False
         self.denied: list[tuple[bytes, Refusal]] = []
         self.forward_markers: list[bytes] = []
         self.at_checkpoint = False
@@ -72,6 +75,9 @@ class NodeLocal:
         return denied
 
     def take_ready(self) -> Iterable[bytes]:
+        if self.was_flushed:
+            self.was_flushed = False
+            self.ready.update(dict.fromkeys(self.awaited))
         ready = self.ready
         if ready:
             self.ready = {}

@@ -119,10 +119,12 @@ class BlockedRun(Run):
     def _lost(self, tried: bytes | None, result: object) -> bool:
         """Whether the key changed type after it became ready, which counts as empty.
 
-        A WRONGTYPE error about the destination of a move is a real result.
+        A WRONGTYPE error is a real result for a consumer, whose group is gone, and if it is about
+        the destination of a move.
         """
         return (
             tried is not None
+            and self.pop.group is None
             and isinstance(result, ErrorReply)
             and result.message.startswith("WRONGTYPE")
             and self._clients.type_at(tried) != self.type_name
@@ -240,11 +242,9 @@ class BlockedClients:
             return
         for key in {**again, **dict.fromkeys(self._replica.take_ready())}:
             type_name = str(self.type_at(key))
-            if type_name == "stream":
-                for run in self._readers(key):
-                    run.tried = key
-                    self._replica.propose([run.pop.command], run)
-                continue
+            for run in self._readers(key, is_stream=type_name == "stream"):
+                run.tried = key
+                self._replica.propose([run.pop.command], run)
             opcode = _SIZE_OPCODES.get(type_name)
             if opcode is None:
                 continue
@@ -254,17 +254,21 @@ class BlockedClients:
                 run.tried = key
                 self._replica.propose([run.pop.command_for(key)], run)
 
-    def _readers(self, key: bytes) -> list[BlockedRun]:
-        """Return the waiters for which a stream now has entries.
+    def _readers(self, key: bytes, *, is_stream: bool) -> list[BlockedRun]:
+        """Return the waiters for which a stream now has entries, or whose group is gone.
 
         From a consumer group, choose at most one waiter per new entry.
         """
+        if not self._waits.await_any((key,), "stream"):
+            return []
         waiting = self._waits.first(key, "stream", len(self._waits))
+        if not is_stream:
+            return [run for run in waiting if run.pop.group is not None]
         new: dict[bytes, int] = {}
         chosen = []
         for run in waiting:
             group = run.pop.group
-            if not group:
+            if group is None:
                 if not isinstance(self._replica.read_stale(run.pop.command), NullArray):
                     chosen.append(run)
                 continue

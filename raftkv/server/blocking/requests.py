@@ -35,7 +35,7 @@ class BlockingPop(NamedTuple):
         type_name: The awaited type, as TYPE reports it.
         timeout_ms: Time after which the reply is null; 0 to wait forever.
         timeout_at: Position of the timeout among the request's arguments.
-        group: The consumer group of XREADGROUP; otherwise empty.
+        group: The consumer group of XREADGROUP; otherwise None.
     """
 
     command: Command
@@ -43,7 +43,7 @@ class BlockingPop(NamedTuple):
     type_name: str
     timeout_ms: int
     timeout_at: int
-    group: bytes = b""
+    group: bytes | None = None
 
     def command_for(self, key: bytes) -> Command:
         """Return the command that pops only from `key`; a stream read keeps all its keys."""
@@ -79,7 +79,7 @@ def _reading(arguments: list[bytes], command: Command) -> BlockingPop | None:
     if not timeout_at:
         return None
     keys = command[keys_at : keys_at + count]
-    group = command[3] if command[0] == Opcode.XREADGROUP else b""
+    group = command[3] if command[0] == Opcode.XREADGROUP else None
     return BlockingPop(command, keys, "stream", int(arguments[timeout_at]), timeout_at, group)
 
 

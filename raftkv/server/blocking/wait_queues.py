@@ -7,7 +7,8 @@ still ahead of later clients.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
 from typing import Generic, Protocol, TypeVar
 
 from sortedcontainers import SortedList
@@ -48,6 +49,7 @@ class WaitList(Generic[W]):
         self._number = 0
         self._waiters: dict[int, W] = {}
         self._by_key: dict[bytes, dict[int, W]] = {}
+        self._by_type: Counter[tuple[bytes, str]] = Counter()
         self._deadlines: SortedList[tuple[int, int]] = SortedList()
 
     def __len__(self) -> int:
@@ -58,7 +60,7 @@ class WaitList(Generic[W]):
         return iter(list(self._waiters.values()))
 
     @property
-    def keys(self) -> Container[bytes]:
+    def keys(self) -> Collection[bytes]:
         """A live view of the awaited keys."""
         return self._by_key
 
@@ -82,6 +84,7 @@ class WaitList(Generic[W]):
         self._waiters[waiter.number] = waiter
         for key in keys:
             self._by_key.setdefault(key, {})[waiter.number] = waiter
+            self._by_type[key, waiter.type_name] += 1
         if waiter.deadline_ms:
             self._deadlines.add((waiter.deadline_ms, waiter.number))
         return True
@@ -98,18 +101,15 @@ class WaitList(Generic[W]):
             del others[number]
             if not others:
                 del self._by_key[key]
+            self._by_type[key, waiter.type_name] -= 1
+            if not self._by_type[key, waiter.type_name]:
+                del self._by_type[key, waiter.type_name]
         if waiter.deadline_ms:
             self._deadlines.remove((waiter.deadline_ms, number))
 
     def await_any(self, keys: Iterable[bytes], type_name: str) -> bool:
         """Whether any waiter awaits this type at one of the keys."""
-        by_key = self._by_key
-        return any(
-            waiter.type_name == type_name
-            for key in keys
-            if key in by_key
-            for waiter in by_key[key].values()
-        )
+        return any((key, type_name) in self._by_type for key in keys)
 
     def first(self, key: bytes, type_name: str, count: int) -> list[W]:
         """Return the waiters that may attempt to pop from a key now.

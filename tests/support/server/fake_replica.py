@@ -132,6 +132,9 @@ class SharedStore:
         """Whether a client of any node is blocked on a key."""
         return any(key in keys for keys in self.awaited)
 
+    def __iter__(self):
+        return (key for keys in self.awaited for key in keys)
+
     def apply(self, commands: list[Command]) -> list[object]:
         index = self.store.applied_index + 1
         stamp = self.clock.wall_ms(), self.clock.now_ms(), index

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from tests.support.server.harness import Cluster, Node
+import pytest
+
+from tests.support.server.harness import Cluster, Node, encode
 from tests.support.server.requests import ask, settle, wait
 
 NEW = [[b"s", [[b"2-0", [b"f", b"new"]]]]]
@@ -79,4 +81,64 @@ def test_a_wait_goes_on_at_the_next_leader_from_where_it_began() -> None:
     cluster["n1"].wait(50)
     for _ in range(4):
         cluster.turn()
+    assert reader.replies() == [NEW]
+
+
+@pytest.mark.parametrize("database", [0, 3])
+@pytest.mark.parametrize(
+    ("lines", "code"),
+    [
+        (["DEL s"], "NOGROUP"),
+        (["FLUSHDB"], "NOGROUP"),
+        (["FLUSHALL"], "NOGROUP"),
+        (["RENAME s t"], "NOGROUP"),
+        (["MOVE s 5"], "NOGROUP"),
+        (["SWAPDB 0 3"], "NOGROUP"),
+        (["PEXPIRE s 0"], "NOGROUP"),
+        (["SET a 1", "SET s 1", "SET b 1"], "WRONGTYPE"),
+        (["MULTI", "DEL s", "LPUSH s a", "EXEC"], "WRONGTYPE"),
+    ],
+)
+def test_consumers_are_told_that_their_stream_is_gone(lines, code, database):
+    node = Node()
+    select = f"SELECT {database}"
+    ask(node, select, "XGROUP CREATE s g $ MKSTREAM", "XGROUP CREATE u g $ MKSTREAM")
+    requests = (
+        "XREADGROUP GROUP g a BLOCK 0 STREAMS s >",
+        "XREADGROUP GROUP g b BLOCK 0 STREAMS u s > >",
+        "XREAD BLOCK 0 STREAMS s $",
+    )
+    first, second, plain = clients = [node.client() for _ in requests]
+    for client, request in zip(clients, requests, strict=True):
+        client.ask(select)
+        client.send(request)
+    settle(node)
+    ask(node, select, *lines)
+    assert [one.split()[0] for one in first.replies() + second.replies()] == [code, code]
+    assert plain.replies() == []
+
+
+def test_a_consumer_is_told_that_its_stream_has_expired():
+    node = Node()
+    ask(node, "XGROUP CREATE s g $ MKSTREAM", "PEXPIRE s 100")
+    reader = wait(node, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >")
+    node.wait(150)
+    ask(node, "SET other 1")
+    assert reader.replies()[0].startswith("NOGROUP")
+
+
+def test_a_flush_of_another_database_ends_no_wait():
+    node = Node()
+    ask(node, "XGROUP CREATE s g $ MKSTREAM", "SELECT 1", *(f"SET k{n} 1" for n in range(2000)))
+    reader = wait(node, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >")
+    ask(node, "SELECT 1", "FLUSHDB")
+    ask(node, "XADD s 2-0 f new")
+    assert reader.replies() == [NEW]
+
+
+def test_a_group_may_have_the_empty_name():
+    node = Node()
+    node.client().ask(encode("XGROUP", "CREATE", "s", "", "$", "MKSTREAM"))
+    reader = wait(node, encode("XREADGROUP", "GROUP", "", "a", "BLOCK", "0", "STREAMS", "s", ">"))
+    ask(node, "XADD s 2-0 f new")
     assert reader.replies() == [NEW]
