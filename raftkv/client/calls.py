@@ -15,6 +15,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from raftkv.client.replies import decoded
 from raftkv.client.retry_policy import Request
 from raftkv.errors import RequestError
+from raftkv.kv.catalog.key_specs import block_position
 from raftkv.kv.catalog.table import ROWS
 
 T = TypeVar("T")
@@ -113,9 +114,8 @@ def _waits_s(name: bytes, arguments: tuple[bytes, ...]) -> float:
         return 0.0
     try:
         if name in _WAIT_BLOCK:
-            options = [word.upper() for word in arguments]
-            seconds = float(arguments[options.index(b"BLOCK", 0, options.index(b"STREAMS")) + 1])
-            seconds /= 1000
+            position = block_position(arguments)
+            seconds = float(arguments[position]) / 1000 if position else 0.0
         else:
             seconds = float(arguments[1 if name in _WAIT_FIRST else -1])
     except (ValueError, IndexError):

@@ -9,7 +9,7 @@ Only the replica's thread may call it. See docs/internals/store.md.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -43,6 +43,7 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
+from raftkv.kv.commands.strings import Handler
 from raftkv.kv.lua.dry_run import DryRun
 from raftkv.kv.lua.effects import Scripting
 from raftkv.kv.snapshot_writer import StateHeader, StateSnapshot
@@ -62,11 +63,22 @@ ALARMS_MAX: Final = 100
 _SET: Final = int(Opcode.SET)
 _GET: Final = int(Opcode.GET)
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
+_REPORTS_IDLE_TIMES: Final = (int(Opcode.XPENDING), int(Opcode.XINFO))
 # Limit: memory that one turn may drop before some is freed immediately.
 _UNFREED_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 _HANDLERS: Final = handler_table()
+
+
+def _read_at_present(handler: Handler, keyspace: Keyspace, command: Command) -> object:
+    """Execute a read outside the log, with idle times measured up to the present."""
+    local = keyspace.local
+    local.present_ms = local.estimate_present_ms()
+    try:
+        return handler(keyspace, command)
+    finally:
+        local.present_ms = 0
 
 
 class KvStore:
@@ -95,6 +107,8 @@ class KvStore:
         self._readers = {
             opcode: handler for opcode, handler in _HANDLERS.items() if opcode not in WRITE_OPCODES
         }
+        for opcode in _REPORTS_IDLE_TIMES:
+            self._readers[opcode] = partial(_read_at_present, _HANDLERS[opcode])
         self._failed = False
         self._unfreed_bytes = 0
         self.applied_index = 0
@@ -251,7 +265,7 @@ class KvStore:
 
     def run_scripts_with(self, scripting: Scripting) -> None:
         """Set the engine that runs read-only scripts."""
-        self._readers[int(Opcode.EVAL_RO)] = scripting.read
+        self._readers[int(Opcode.EVAL_RO)] = partial(_read_at_present, scripting.read)
 
     def start_dry_run(
         self, scripting: Scripting, stamp: tuple[int, int, int], version: int
@@ -477,6 +491,13 @@ class KvStore:
             self.alarms.append(alarm_of(index, command[0], error))
 
     # ------------------------------------------------------------ reads
+
+    def measure_idle_times_with(self, present_ms: Callable[[], int]) -> None:
+        """Set the estimate of the current log time, which stands still while nothing is written.
+
+        Reads outside the log use it for idle times, but never to decide whether a key exists.
+        """
+        self._keyspace.local.estimate_present_ms = present_ms
 
     def execute(self, command: Command) -> object:
         """Execute a read-only command at the current log time; a sliced read runs to completion."""

@@ -240,6 +240,7 @@ class Replica(ReadLevels):
             fail=self.fail,
         )
         self._time_keeper.note_old(core.log.last_index)
+        self.store.measure_idle_times_with(self._time_keeper.present_ms)
         self._election_ms = timing.election_timeout_ms[0]
         self._long_stall_ms = self._election_ms // _LONG_STALL_DIVISOR
         scripts_ms = TRANSACTION_TIME_FACTOR * timing.script_timeout_ms
@@ -593,6 +594,7 @@ class Replica(ReadLevels):
         store.inherit_counts(self.store.counts)
         self.store = store
         store.await_keys(self._awaited)
+        store.measure_idle_times_with(self._time_keeper.present_ms)
         self._scripts.serve(store)
         self._snapshots.note_installed(meta)
         self._admission.note_committed(meta.configuration)

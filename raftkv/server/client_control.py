@@ -139,6 +139,10 @@ class ClientHandle:
     def local_address(self) -> str:
         return self._connection.local_address
 
+    @property
+    def age_seconds(self) -> int:
+        return self._services.clients.seconds - self._connection.opened_second
+
     def describe(self, command: bytes = b"") -> bytes:
         """Return the CLIENT LIST line; `command` overrides its `cmd` field."""
         return self._services.describe(self._connection, command)

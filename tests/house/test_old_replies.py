@@ -1,5 +1,6 @@
 """Requests of programs written for a release get the replies that they got there."""
 
+import re
 import zlib
 from itertools import count
 
@@ -19,6 +20,12 @@ CORRECTED: dict[bytes, bytes] = {
         b"-ERR compare target must be VALUE, EXISTS, CREATE, MODIFY or VERSION, got 'MOD'\r\n"
     ),
 }
+# The fields that Redis 7.2 added to XINFO, and the headers that count them.
+ADDED_FIELDS = re.compile(rb"\$\d+\r\n(inactive|active-time)\r\n:-?\d+\r\n|[*%]\d+\r\n")
+
+
+def has_only_more_fields(words, before, after):
+    return words[0] == b"XINFO" and ADDED_FIELDS.sub(b"", before) == ADDED_FIELDS.sub(b"", after)
 
 
 @pytest.mark.parametrize("released", RELEASED, ids=lambda path: path.stem)
@@ -31,6 +38,8 @@ def test_every_option_means_what_it_meant(released, monkeypatch):
     changed = [
         (b" ".join(words), before, after)
         for (_, words, before), (_, _, after) in zip(told, again, strict=True)
-        if before != after and CORRECTED.get(b" ".join(words)) != after
+        if before != after
+        and CORRECTED.get(b" ".join(words)) != after
+        and not has_only_more_fields(words, before, after)
     ]
     assert changed == []

@@ -24,6 +24,15 @@ def require_tool(name: str) -> str:
     return path
 
 
+def require_redis_7_4() -> str:
+    """Return the path in `REDIS_7_4_OF_TESTS`, a redis-server 7.4 or later, or skip the test."""
+    path = os.environ.get("REDIS_7_4_OF_TESTS")
+    if not path:
+        pytest.skip("REDIS_7_4_OF_TESTS does not name a redis-server 7.4 or later")
+    assert shutil.which(path), f"REDIS_7_4_OF_TESTS must name a program, not {path!r}"
+    return path
+
+
 def report_absence(name: str) -> NoReturn:
     """Skip the test because something is not installed; fail it if tools are required."""
     message = f"{name} is not installed"

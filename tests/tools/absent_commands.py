@@ -1,4 +1,4 @@
-"""The commands of Redis 7.2 that raftkv lacks, with reasons, for docs/reference/commands.md.
+"""The commands of Redis 7.4 that raftkv lacks, with reasons, for docs/reference/commands.md.
 
 A test compares this list and the command table with a real redis-server.
 """
@@ -12,7 +12,7 @@ from typing import Final
 ABSENT: Final = {
     "BGREWRITEAOF": "the log is compacted automatically after each snapshot",
     "CLUSTER|ADDSLOTS|ADDSLOTSRANGE|BUMPEPOCH|COUNT-FAILURE-REPORTS|DELSLOTS|DELSLOTSRANGE"
-    "|FLUSHSLOTS|GETKEYSINSLOT|LINKS|MYSHARDID|REPLICAS|SAVECONFIG|SET-CONFIG-EPOCH|SETSLOT"
+    "|FLUSHSLOTS|GETKEYSINSLOT|LINKS|REPLICAS|SAVECONFIG|SET-CONFIG-EPOCH|SETSLOT"
     "|SLAVES": "one shard owns all slots; `CLUSTER NODES` and `CLUSTER SHARDS` show its nodes",
     "FAILOVER CLUSTER|FAILOVER|FORGET|MEET|REPLICATE|RESET": (
         "use `RAFT MEMBER` to change members and `RAFT TRANSFER` to change the leader"
@@ -25,30 +25,34 @@ ABSENT: Final = {
     "MODULE|LOAD|LOADEX|UNLOAD": "modules are not supported; use Lua scripts or functions",
     "PSYNC REPLCONF REPLICAOF SLAVEOF SYNC": "nodes replicate through Raft only",
     "SHUTDOWN": "stop a node by sending its process a signal",
-    "WAITAOF": "by default, a majority syncs each write to disk before it is acknowledged",
 }
 
-# Commands from Redis versions after 7.2.
-_LATER: Final = frozenset(
+# Commands that came with Redis 7.4, and after it.
+_SINCE_7_4: Final = frozenset(
     (
-        *("delex", "hgetdel", "hgetex", "hsetex"),
         *("hexpire", "hexpireat", "hexpiretime", "hpersist", "httl"),
         *("hpexpire", "hpexpireat", "hpexpiretime", "hpttl"),
     )
 )
+_LATER: Final = frozenset(("delex", "hgetdel", "hgetex", "hsetex"))
 _HEAD: Final = """
 ## Unsupported commands
 
-raftkv supports {here} of the {theirs} commands and subcommands of Redis 7.2. It lacks these:
+raftkv supports {here} of the {theirs} commands and subcommands of Redis 7.4. It lacks these:
 
 | command | reason |
 |---|---|
 """
 
 
+def is_in_7_4(name: str) -> bool:
+    """Whether Redis 7.4 has a raftkv command."""
+    return name not in _LATER and name.split("|")[0] not in ("raft", "sentinel", "kv")
+
+
 def is_newer(name: str) -> bool:
     """Whether a raftkv command is missing from Redis 7.2."""
-    return name in _LATER or name.split("|")[0] in ("raft", "sentinel", "kv")
+    return name in _SINCE_7_4 or not is_in_7_4(name)
 
 
 def names() -> set[str]:
@@ -62,7 +66,7 @@ def names() -> set[str]:
 
 def absent_section(ours: Collection[str]) -> str:
     """Return the page's section on unsupported commands; `ours` names the supported ones."""
-    here = len([name for name in ours if not is_newer(name)])
+    here = len([name for name in ours if is_in_7_4(name)])
     rows = []
     for listed, reason in ABSENT.items():
         entries = [entry.replace("|", " ", 1).replace("|", "`, `") for entry in listed.split()]

@@ -336,7 +336,7 @@ def parse_cursor(text: bytes) -> int:
 
 
 def parse_element_scan(opcode: Opcode) -> Parser:
-    """Return a parser for HSCAN, SSCAN or ZSCAN: key cursor [MATCH pattern] [COUNT count]."""
+    """Return a parser for HSCAN, SSCAN or ZSCAN: key cursor [option ...]."""
     number = int(opcode)
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
@@ -344,31 +344,34 @@ def parse_element_scan(opcode: Opcode) -> Parser:
         check_key(key, limits)
         cursor = parse_cursor(arguments[2])
         try:
-            pattern, limit = _scan_options(arguments[3:])
+            pattern, limit, omits_values = _scan_options(arguments[3:], opcode)
         except CommandError as error:
             # Redis validates the options only if the key exists.
             return (number, key, cursor, None, 0, error.message.encode())
-        return (number, key, cursor, pattern, limit, None)
+        chosen = int(Opcode.HSCAN_NOVALUES) if omits_values else number
+        return (chosen, key, cursor, pattern, limit, None)
 
     return parse
 
 
-def _scan_options(options: list[bytes]) -> tuple[bytes | None, int]:
-    """Parse MATCH and COUNT."""
+def _scan_options(options: list[bytes], opcode: Opcode) -> tuple[bytes | None, int, bool]:
+    """Parse MATCH, COUNT and NOVALUES."""
     pattern: bytes | None = None
     limit = SCAN_COUNT_DEFAULT
-    for option, value in zip(options[::2], options[1::2], strict=False):
-        if option.upper() == b"COUNT":
-            limit = integer_argument(value)
-            if limit < 1:
-                raise CommandError(SYNTAX_ERROR)
-        elif option.upper() == b"MATCH":
-            pattern = value
-        else:
+    omits_values = False
+    remaining = iter(options)
+    for option in map(bytes.upper, remaining):
+        if option == b"NOVALUES" and opcode == Opcode.HSCAN:
+            omits_values = True
+            continue
+        value = next(remaining, None)
+        if value is None or option not in (b"COUNT", b"MATCH"):
             raise CommandError(SYNTAX_ERROR)
-    if len(options) % 2:
-        raise CommandError(SYNTAX_ERROR)
-    return pattern, limit
+        if option == b"MATCH":
+            pattern = value
+        elif (limit := integer_argument(value)) < 1:
+            raise CommandError(SYNTAX_ERROR)
+    return pattern, limit, omits_values
 
 
 def parse_pop_first(opcode: Opcode, end: int) -> Parser:

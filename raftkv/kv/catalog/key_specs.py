@@ -84,6 +84,17 @@ def options_of(
         position += 1 + count
 
 
+def block_position(args: Sequence[bytes]) -> int:
+    """Return the position of the timeout in XREAD or XREADGROUP; 0 without BLOCK."""
+    found = 0
+    for option, at in options_of(args, 1, _STREAM_OPTIONS):
+        if option == b"STREAMS":
+            break
+        if option == b"BLOCK":
+            found = at
+    return found
+
+
 def sort_patterns(args: Sequence[bytes]) -> list[int]:
     """Return the positions of the BY and GET patterns with which SORT looks up other keys."""
     return [

@@ -128,6 +128,7 @@ class Opcode(enum.IntEnum):
     HSTRLEN = 131
     HSCAN = 132
     HRANDFIELD = 133
+    HSCAN_NOVALUES = 134
     HEXPIRE = 140
     HPERSIST = 141
     HTTL = 142
@@ -195,6 +196,7 @@ class Opcode(enum.IntEnum):
     ZDIFF = 229
     ZINTERCARD = 230
     ZPOP_FIRST = 231
+    ZRANK_WITHSCORE = 232
 
     # Bitmaps: 250 to 259.
     SETBIT = 250
@@ -232,6 +234,7 @@ class Opcode(enum.IntEnum):
     XPENDING = 296
     XINFO = 297
     STREAM_HELP = 298
+    XREAD_LAST = 299
 
     # Transactions and revisions: 270 to 279.
     EXEC = 270
@@ -568,7 +571,7 @@ HINCRBYFLOAT key field amount
 HRANDFIELD key [count [WITHVALUES]]
     Return hash fields chosen at random
     hash 6.2.0 O(N); readonly; keys RO access
-HSCAN key cursor [MATCH pattern] [COUNT count]
+HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
     List the fields and values of a hash one page at a time
     hash 2.8.0 O(1); readonly; keys RO access
 
@@ -715,10 +718,10 @@ ZCOUNT key min max
 ZLEXCOUNT key min max
     Count the members in a lexicographic range
     sorted-set 2.8.9 O(log(N)); readonly fast; keys RO access
-ZRANK key member
+ZRANK key member [WITHSCORE]
     Return the rank of a member, lowest score first
     sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
-ZREVRANK key member
+ZREVRANK key member [WITHSCORE]
     Return the rank of a member, highest score first
     sorted-set 2.0.0 O(log(N)); readonly fast; keys RO access
 ZRANGE key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
@@ -1186,6 +1189,9 @@ BGSAVE [SCHEDULE]
 WAIT replicas timeout
     Return how many other nodes are guaranteed to have this connection's writes
     connection 3.0.0 O(1); noscript; own ordered harmless
+WAITAOF local replicas timeout
+    Return how many nodes are guaranteed to have this connection's writes on disk
+    connection 7.2.0 O(1); noscript; own ordered harmless
 LASTSAVE
     Return the Unix time at which this node's snapshot was last up to date
     server 1.0.0 O(1); loading stale fast; access admin dangerous; own harmless
@@ -1346,6 +1352,9 @@ CLUSTER|INFO
 CLUSTER|MYID
     Return the id of this node
     cluster 3.0.0 O(1); stale
+CLUSTER|MYSHARDID
+    Return the id of the only shard
+    cluster 7.2.0 O(1); stale
 CLUSTER|KEYSLOT name
     Compute the hash slot of a key
     cluster 3.0.0 O(N); stale

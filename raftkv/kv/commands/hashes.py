@@ -302,6 +302,8 @@ def hscan(keyspace: Keyspace, command: Command) -> object:
     cursor, fields = scan_page(value.root, command)
     if type(value) is not Hash:
         fields = [field for field in fields if value.get(field) is not None]
+    if command[0] == Opcode.HSCAN_NOVALUES:
+        return [cursor, fields]
     return [cursor, [item for field in fields for item in (field, value.get(field))]]
 
 
@@ -336,6 +338,7 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.HLEN: hlen,
     Opcode.HSTRLEN: hstrlen,
     Opcode.HSCAN: hscan,
+    Opcode.HSCAN_NOVALUES: hscan,
     Opcode.HRANDFIELD: hrandfield,
 }
 PARSERS: Final[dict[bytes, Parser]] = {

@@ -403,23 +403,31 @@ def zcard(keyspace: Keyspace, command: Command) -> object:
 
 def _parse_rank(end: int) -> Parser:
     def parse(arguments: list[bytes], limits: Limits) -> Command:
-        _, key, member = arguments
+        name, key, member, *options = arguments
+        if len(options) > 1:
+            raise CommandError(
+                f"ERR wrong number of arguments for '{name.lower().decode()}' command"
+            )
+        if options and options[0].upper() != b"WITHSCORE":
+            raise CommandError(SYNTAX_ERROR)
         check_key(key, limits)
         check_value(member, limits)
-        return (int(Opcode.ZRANK), key, end, member)
+        return (int(Opcode.ZRANK_WITHSCORE if options else Opcode.ZRANK), key, end, member)
 
     return parse
 
 
 def zrank(keyspace: Keyspace, command: Command) -> object:
     """Operands: key, 0 to count from the lowest score or 1 from the highest, member."""
-    _, key, end, member = command
+    opcode, key, end, member = command
     value = sorted_set_of(keyspace.find(key))
     score = value.get(member)
     if score is None:
-        return None
+        return None if opcode == Opcode.ZRANK else NullArray()
     rank = persistent_list.rank_of(value.order, (score, member))
-    return rank if end == LOWEST else value.size - 1 - rank
+    if end != LOWEST:
+        rank = value.size - 1 - rank
+    return rank if opcode == Opcode.ZRANK else [rank, score]
 
 
 def zscan(keyspace: Keyspace, command: Command) -> object:
@@ -462,6 +470,7 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.ZMSCORE: zmscore,
     Opcode.ZCARD: zcard,
     Opcode.ZRANK: zrank,
+    Opcode.ZRANK_WITHSCORE: zrank,
     Opcode.ZSCAN: zscan,
     Opcode.ZRANDMEMBER: zrandmember,
 }

@@ -1,7 +1,9 @@
-"""Consumer group commands (XREADGROUP, XACK, XCLAIM, ...), with the semantics of Redis 7.
+"""Consumer group commands (XREADGROUP, XACK, XCLAIM, ...), with the semantics of Redis 7.4.
 
-Idle times of consumers and pending entries are measured in log time, so they are the same on every
-node. In operands, an id takes two numbers: milliseconds and sequence number.
+Entries before cluster version 4 follow Redis 7.0. Consumers and pending entries hold log times.
+Idle times run up to the entry's log time, or in a read outside the log up to the present.
+
+In operands, an id takes two numbers: milliseconds and sequence number.
 """
 
 from __future__ import annotations
@@ -26,7 +28,10 @@ from raftkv.kv.catalog.opcodes import OK, Command, InfoKind, Opcode
 from raftkv.kv.catalog.utf8 import quoted, quoted_key
 from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.commands.stream_value import (
+    HIGHEST,
     LOWEST,
+    NEVER,
+    Consumer,
     Delivery,
     Group,
     Id,
@@ -60,11 +65,15 @@ NO_STREAM: Final = (
 )
 BAD_READ_COUNT: Final = "ERR value for ENTRIESREAD must be positive or -1"
 LAST_ID_IN_GROUP: Final = (
-    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of "
-    "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would "
-    "just return an empty result set."
+    "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of "
+    "this consumer by specifying a proper ID, or use the > ID to get new messages. The {0} ID "
+    "would just return an empty result set."
 )
 COUNT_TOO_SMALL: Final = "ERR COUNT must be > 0"
+
+# Limit: a read or claim that finds nothing updates the consumer's seen time at most this often.
+# Each update is a revision, so a polling consumer would otherwise flood the history.
+_SEEN_INTERVAL_MS: Final = 50
 
 _GROUP_HELP: Final = (
     "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -105,9 +114,37 @@ def _no_group(text: str, keyspace: Keyspace, key: bytes, name: bytes) -> Command
 
 def _update(keyspace: Keyspace) -> persistent_list.Update:
     """Return the function that updates pending entry lists in the current cluster version."""
-    if keyspace.cluster_version < cluster_version.VERSION_4:
-        return legacy_persistent_list.updated_singly
-    return persistent_list.updated
+    return (
+        legacy_persistent_list.updated_singly if _is_legacy(keyspace) else persistent_list.updated
+    )
+
+
+def _is_legacy(keyspace: Keyspace) -> bool:
+    return keyspace.cluster_version < cluster_version.VERSION_4
+
+
+def _idle_ms(keyspace: Keyspace, since_ms: int) -> int:
+    """Return the time that has passed since a log time."""
+    return max(keyspace.log_time_ms, keyspace.local.present_ms, since_ms) - since_ms
+
+
+def _with_seen(keyspace: Keyspace, group: Group, consumer: bytes, *, is_active: bool) -> Group:
+    """Return the group with a consumer seen now; `is_active` if it takes entries."""
+    now_ms = keyspace.log_time_ms
+    if _is_legacy(keyspace):
+        return group.with_seen(consumer, now_ms, None)
+    before = group.consumers.get(consumer)
+    active_ms = NEVER if before is None else before.last_active_ms
+    return group.with_seen(consumer, now_ms, now_ms if is_active else active_ms)
+
+
+def _with_attempt(keyspace: Keyspace, group: Group, consumer: bytes) -> Group:
+    """Record a read or claim that found nothing; return `group` itself if nothing changes."""
+    before = group.consumers.get(consumer)
+    is_recent = before is not None and keyspace.log_time_ms - before.seen_ms < _SEEN_INTERVAL_MS
+    if is_recent or _is_legacy(keyspace):
+        return group
+    return _with_seen(keyspace, group, consumer, is_active=False)
 
 
 # ------------------------------------------------------------------------- group lag
@@ -138,10 +175,15 @@ def _entries_until(stream: Stream, id_: Id) -> int | None:
     return None
 
 
-def _lag(stream: Stream, group: Group) -> int | None:
+def _lag(keyspace: Keyspace, stream: Stream, group: Group) -> int | None:
     """Return the number of entries not yet delivered to the group, or None if unknown."""
     if not stream.added:
         return 0
+    if not _is_legacy(keyspace) and (
+        not stream.length or max(group.last, stream.removed) < stream.first
+    ):
+        # Entries that were trimmed away will never be delivered.
+        return stream.length
     read = group.read
     if read is None or _has_gaps(stream, group.last):
         read = _entries_until(stream, group.last)
@@ -158,8 +200,8 @@ def parse_xreadgroup(arguments: list[bytes], limits: Limits) -> Command:
         check_value(name, limits)
     ids: list[int | None] = []
     for text in request.ids:
-        if text == b"$":
-            raise CommandError(LAST_ID_IN_GROUP)
+        if text in (b"$", b"+"):
+            raise CommandError(LAST_ID_IN_GROUP.format(text.decode()))
         ids += (None, None) if text == b">" else parse_id(text)
     fixed = (request.max_count, int(request.acknowledges), *request.group, len(request.keys))
     return (int(Opcode.XREADGROUP), *fixed, *request.keys, *ids)
@@ -186,8 +228,11 @@ def xreadgroup(keyspace: Keyspace, command: Command) -> object:
         assert stream is not None
         group = stream.groups[name]
         if ms is None and not entries_after(stream, group.last, 1):
+            changed = _with_attempt(keyspace, group, consumer)
+            if changed is not group:
+                change(keyspace, key, entry, stream.with_group(name, changed), revision)
             continue
-        group = group.with_seen(consumer, keyspace.log_time_ms)
+        group = _with_seen(keyspace, group, consumer, is_active=ms is None and not acknowledges)
         if ms is None:
             group, result = _deliver_new(
                 keyspace, stream, group, consumer, max_count, bool(acknowledges)
@@ -212,14 +257,16 @@ def _deliver_new(
 ) -> tuple[Group, list[list[object]]]:
     """Deliver new entries to a consumer."""
     entries = charged(keyspace, entries_after(stream, group.last, max_count))
-    read = group.read
+    last, read, is_legacy = group.last, group.read, _is_legacy(keyspace)
+    was_trimmed = bool(entries) and last < stream.first and not is_legacy
     for entry in entries:
-        if read is not None and not _has_gaps(stream, entry[:2]):
+        id_ = entry[:2]
+        if read is not None and not (was_trimmed or _has_gaps(stream, id_ if is_legacy else last)):
             read += 1
         elif stream.added:
-            read = _entries_until(stream, entry[:2])
-    if entries:
-        group = group._replace(last=entries[-1][:2], read=read)
+            read = _entries_until(stream, id_)
+        last, was_trimmed = id_, False
+    group = group._replace(last=last, read=read)
     if not acknowledges:
         now_ms = keyspace.log_time_ms
         added = [Delivery(ms, number, consumer, now_ms, 1) for ms, number, _ in entries]
@@ -347,7 +394,7 @@ def xpending(keyspace: Keyspace, command: Command) -> object:
             id_ = held[:2]
             if id_ > high or len(result) == asked.max_count:
                 return result
-            idle_ms = max(keyspace.log_time_ms - held.since_ms, 0)
+            idle_ms = _idle_ms(keyspace, held.since_ms)
             if idle_ms >= (asked.idle_ms or 0):
                 charge(keyspace, 4)
                 result.append([format_id(id_), held.consumer, idle_ms, held.times])
@@ -464,9 +511,11 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     gone += [before[id_] for id_ in claimed if id_ in before]
     added = list(claimed.values())
     changed = group._replace(last=max(group.last, last))
-    if added and consumer not in group.consumers:
-        changed = changed.with_seen(consumer, now_ms)
-    if gone != added or keyspace.cluster_version < cluster_version.VERSION_4:
+    if not added:
+        changed = _with_attempt(keyspace, changed, consumer)
+    elif consumer not in group.consumers or not _is_legacy(keyspace):
+        changed = _with_seen(keyspace, changed, consumer, is_active=True)
+    if gone != added or _is_legacy(keyspace):
         changed = changed.updated(gone, added, _update(keyspace))
     if changed != group:
         _store_group(keyspace, key, name, changed)
@@ -534,10 +583,13 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
             taken.append(held)
             given.append(entry)
     _charge_each(keyspace, given)
-    if taken or gone:
+    if taken:
+        changed = _with_seen(keyspace, group, consumer, is_active=True)
+    else:
+        changed = _with_attempt(keyspace, group, consumer)
+    if gone or changed is not group:
         more = int(not only_ids)
         added = [Delivery(one.ms, one.number, consumer, now_ms, one.times + more) for one in taken]
-        changed = group.with_seen(consumer, now_ms) if taken else group
         _store_group(keyspace, key, name, changed.updated(gone + taken, added, _update(keyspace)))
     deleted = [format_id(one[:2]) for one in gone]
     return [format_id(following), _claimed(given, only_ids=only_ids), deleted]
@@ -604,8 +656,10 @@ def parse_xgroup(arguments: list[bytes], limits: Limits) -> Command:
         else:
             raise _unknown(arguments)
         position += 1
-    made = (makes_stream,) if subcommand == b"CREATE" else ()
-    return (opcode, key, name, *_parse_id_or_last(args[0]), read, *made)
+    if subcommand == b"CREATE":
+        return (opcode, key, name, *_parse_id_or_last(args[0]), read, makes_stream)
+    last = {b"-": LOWEST, b"+": HIGHEST}.get(args[0]) or _parse_id_or_last(args[0])
+    return (opcode, key, name, *last, read)
 
 
 def _stream_for(keyspace: Keyspace, key: bytes) -> Stream:
@@ -665,7 +719,7 @@ def xgroup_createconsumer(keyspace: Keyspace, command: Command) -> object:
     group = _named_group(keyspace, _stream_for(keyspace, key), key, name)
     if consumer in group.consumers:
         return 0
-    _store_group(keyspace, key, name, group.with_seen(consumer, keyspace.log_time_ms))
+    _store_group(keyspace, key, name, _with_seen(keyspace, group, consumer, is_active=False))
     return 1
 
 
@@ -716,14 +770,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
         raise CommandError(NO_SUCH_KEY)
     if kind == InfoKind.CONSUMERS:
         group = _named_group(keyspace, stream, key, name)
-        now_ms = keyspace.log_time_ms
-        return [
-            Pairs((
-                b"name", one, b"pending", persistent_list.size_of(consumer.pending),
-                b"idle", max(now_ms - consumer.seen_ms, 0),
-            ))
-            for one, consumer in in_order(group.consumers.items())
-        ]  # fmt: skip
+        return [_describe_consumer(keyspace, *one) for one in in_order(group.consumers.items())]
     if kind == InfoKind.LAST:
         return format_id(stream.last)
     if kind == InfoKind.NEWS:
@@ -734,7 +781,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
                 b"name", one, b"consumers", len(group.consumers),
                 b"pending", persistent_list.size_of(group.pending),
                 b"last-delivered-id", format_id(group.last),
-                b"entries-read", group.read, b"lag", _lag(stream, group),
+                b"entries-read", group.read, b"lag", _lag(keyspace, stream, group),
             ))
             for one, group in sorted(stream.groups.items())
         ]  # fmt: skip
@@ -757,14 +804,28 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
         return described
     entries = charged(keyspace, stream.part(0, min(max_count or stream.length, stream.length)))
     groups = [
-        _describe_group(stream, one, group, max_count)
+        _describe_group(keyspace, stream, one, group, max_count)
         for one, group in sorted(stream.groups.items())
     ]
     described += (b"entries", entries_result(entries), b"groups", groups)
     return described
 
 
-def _describe_group(stream: Stream, name: bytes, group: Group, max_count: int) -> Pairs:
+def _describe_consumer(keyspace: Keyspace, name: bytes, consumer: Consumer) -> Pairs:
+    """Describe a consumer for XINFO CONSUMERS."""
+    described = Pairs((
+        b"name", name, b"pending", persistent_list.size_of(consumer.pending),
+        b"idle", _idle_ms(keyspace, consumer.seen_ms),
+    ))  # fmt: skip
+    if not _is_legacy(keyspace):
+        active_ms = consumer.last_active_ms
+        described += (b"inactive", NEVER if active_ms == NEVER else _idle_ms(keyspace, active_ms))
+    return described
+
+
+def _describe_group(
+    keyspace: Keyspace, stream: Stream, name: bytes, group: Group, max_count: int
+) -> Pairs:
     """Describe a group for XINFO STREAM FULL."""
 
     def first(source: persistent_list.Node) -> list[Delivery]:
@@ -775,6 +836,7 @@ def _describe_group(stream: Stream, name: bytes, group: Group, max_count: int) -
     consumers = [
         Pairs((
             b"name", one, b"seen-time", consumer.seen_ms,
+            *(() if _is_legacy(keyspace) else (b"active-time", consumer.last_active_ms)),
             b"pel-count", persistent_list.size_of(consumer.pending),
             b"pending", [[format_id(held[:2]), held.since_ms, held.times]
                          for held in first(consumer.pending)],
@@ -783,7 +845,7 @@ def _describe_group(stream: Stream, name: bytes, group: Group, max_count: int) -
     ]  # fmt: skip
     return Pairs((
         b"name", name, b"last-delivered-id", format_id(group.last),
-        b"entries-read", group.read, b"lag", _lag(stream, group),
+        b"entries-read", group.read, b"lag", _lag(keyspace, stream, group),
         b"pel-count", persistent_list.size_of(group.pending),
         b"pending", [[format_id(held[:2]), held.consumer, held.since_ms, held.times]
                      for held in first(group.pending)],

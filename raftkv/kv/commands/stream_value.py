@@ -25,6 +25,9 @@ StreamEntry: TypeAlias = tuple[int, int, tuple[bytes, ...]]
 LOWEST: Final[Id] = (0, 0)
 HIGHEST: Final[Id] = ((1 << 64) - 1, (1 << 64) - 1)
 
+# The active time of a consumer that has not taken any entry.
+NEVER: Final = -1
+
 # Accounted memory overhead per entry, per field or value, per pending entry and per name.
 _ENTRY_BYTES: Final = 160
 _ITEM_BYTES: Final = 41
@@ -75,10 +78,23 @@ class Consumer(NamedTuple):
     Attributes:
         seen_ms: Log time of its last command.
         pending: Ids of its unacknowledged entries, ascending.
+        active_ms: Log time at which it last took an entry, or `NEVER`. None if that was not
+            recorded, as before cluster version 4.
     """
 
     seen_ms: int
     pending: persistent_list.Node
+    active_ms: int | None = None
+
+    @property
+    def last_active_ms(self) -> int:
+        """`active_ms`, or the seen time if it was not recorded."""
+        return self.seen_ms if self.active_ms is None else self.active_ms
+
+    @property
+    def times(self) -> tuple[int, ...]:
+        """The times that a snapshot holds."""
+        return (self.seen_ms,) if self.active_ms is None else (self.seen_ms, self.active_ms)
 
 
 class Group(NamedTuple):
@@ -113,10 +129,10 @@ class Group(NamedTuple):
         """Return the deliveries of those `ids` that are pending, by id."""
         return persistent_list.starting_with(self.pending, ids)
 
-    def with_seen(self, name: bytes, now_ms: int) -> Group:
-        """Return the group with a consumer's seen time set, creating the consumer if needed."""
+    def with_seen(self, name: bytes, now_ms: int, active_ms: int | None) -> Group:
+        """Return the group with a consumer's times set, creating the consumer if needed."""
         before = self.consumers.get(name)
-        seen = Consumer(now_ms, [] if before is None else before.pending)
+        seen = Consumer(now_ms, [] if before is None else before.pending, active_ms)
         return self._replace(
             consumers={**self.consumers, name: seen},
             name_bytes=self.name_bytes + (len(name) if before is None else 0),
@@ -148,18 +164,18 @@ class Group(NamedTuple):
         lost, got = _ids_by_consumer(gone), _ids_by_consumer(added)
         consumers = self.consumers.copy()
         for name in lost.keys() | got.keys():
-            seen_ms, owned = consumers[name]
-            consumers[name] = Consumer(seen_ms, update(owned, lost[name], got[name]))
+            seen_ms, owned, active_ms = consumers[name]
+            consumers[name] = Consumer(seen_ms, update(owned, lost[name], got[name]), active_ms)
         return self._replace(pending=update(self.pending, gone, added), consumers=consumers)
 
-    def with_loaded_consumers(self, seen: list[tuple[bytes, int]]) -> Group:
+    def with_loaded_consumers(self, seen: list[tuple[bytes, Consumer]]) -> Group:
         """Return the group with consumers from a snapshot added. Invalidates `self`.
 
         Raises:
             ValueError: A consumer is a duplicate.
         """
         before = len(self.consumers)
-        self.consumers.update((name, Consumer(seen_ms, [])) for name, seen_ms in seen)
+        self.consumers.update(seen)
         if len(self.consumers) != before + len(seen):
             raise ValueError("duplicate consumer in a group")
         return self._replace(name_bytes=self.name_bytes + sum(len(name) for name, _ in seen))
@@ -324,7 +340,7 @@ class Stream(Collection):
             names = sorted(group.consumers)
             for start in range(0, len(names), _PART_ITEMS):
                 yield [
-                    (_CONSUMER, one, group.consumers[one].seen_ms)
+                    (_CONSUMER, one, *group.consumers[one].times)
                     for one in names[start : start + _PART_ITEMS]
                 ]
             for leaf in persistent_list.leaves(group.pending):
@@ -355,7 +371,9 @@ class Stream(Collection):
                 self.content_bytes -= len(name) + group.weight
                 self.group_items -= group.size
                 if kind == _CONSUMER:
-                    group = group.with_loaded_consumers([(one, seen) for _, one, seen in items])
+                    group = group.with_loaded_consumers(
+                        [(one, Consumer(seen, [], *active)) for _, one, seen, *active in items]
+                    )
                 else:
                     group = group.with_loaded_deliveries([Delivery(*one) for _, *one in items])
                 self._add_group(name, group)

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
     Parser,
@@ -50,6 +51,9 @@ NEGATIVE_LIMIT: Final = "ERR The LIMIT argument must be >= 0."
 BAD_START: Final = "ERR invalid start ID for the interval"
 BAD_END: Final = "ERR invalid end ID for the interval"
 SETID_IS_SMALL: Final = "ERR The ID specified in XSETID is smaller than the target stream top item"
+SETID_IS_DELETED: Final = (
+    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
+)
 ADDED_IS_SMALL: Final = (
     "ERR The entries_added specified in XSETID is smaller than the target stream length"
 )
@@ -66,6 +70,7 @@ NEW_ID_WITHOUT_GROUP: Final = (
     "<consumer> option."
 )
 
+_SPECIAL_IDS: Final = {b"$": (None, None), b"+": (None, 1)}
 _ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
 
 
@@ -322,6 +327,8 @@ def xsetid(keyspace: Keyspace, command: Command) -> object:
     stream = stream_of(entry)
     if stream is None:
         raise CommandError(NO_SUCH_KEY)
+    if (ms, number) < stream.removed and keyspace.cluster_version >= cluster_version.VERSION_4:
+        raise CommandError(SETID_IS_DELETED)
     if stream.length and (ms, number) < stream.part(stream.length - 1, stream.length)[0][:2]:
         raise CommandError(SETID_IS_SMALL)
     if added is not None and added < stream.length:
@@ -418,16 +425,20 @@ def entries_after(stream: Stream, id_: Id, max_count: int) -> list[StreamEntry]:
 def xread(keyspace: Keyspace, command: Command) -> object:
     """Operands: count per stream or 0, number of keys, keys, ids.
 
-    A nil id is `$`, the stream's last id.
+    A nil id is `$`, the stream's last id. In XREAD_LAST, nil followed by 1 is `+`, its last entry.
     """
     _, max_count, count, *rest = command
     found = Table()
     for key, (ms, number) in zip(rest[:count], paired(rest[count:]), strict=True):
         stream = stream_of(keyspace.find(key))
-        if stream is not None and ms is not None:
+        if stream is None or number is None:
+            continue
+        if ms is None:
+            entries = stream.part(max(stream.length - 1, 0), stream.length)
+        else:
             entries = entries_after(stream, (ms, number), max_count)
-            if entries:
-                found += (key, entries_result(charged(keyspace, entries)))
+        if entries:
+            found += (key, entries_result(charged(keyspace, entries)))
     return found if found else NullArray()
 
 
@@ -489,8 +500,9 @@ def parse_xread(arguments: list[bytes], limits: Limits) -> Command:
     for text in request.ids:
         if text == b">":
             raise CommandError(NEW_ID_WITHOUT_GROUP)
-        ids += (None, None) if text == b"$" else parse_id(text)
-    return (int(Opcode.XREAD), request.max_count, len(request.keys), *request.keys, *ids)
+        ids += _SPECIAL_IDS.get(text) or parse_id(text)
+    opcode = Opcode.XREAD_LAST if b"+" in request.ids else Opcode.XREAD
+    return (int(opcode), request.max_count, len(request.keys), *request.keys, *ids)
 
 
 PARSERS: Final[dict[bytes, Parser]] = {
@@ -512,4 +524,5 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.XLEN: xlen,
     Opcode.XRANGE: xrange,
     Opcode.XREAD: xread,
+    Opcode.XREAD_LAST: xread,
 }

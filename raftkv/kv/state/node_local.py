@@ -1,11 +1,11 @@
 """Counters and notifications that commands produce for this node only.
 
-None of this is replicated, hashed or written to a snapshot, so no result may depend on it.
+None of this is replicated, hashed or written to a snapshot, so no logged result may depend on it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.checker import Refusal
@@ -32,6 +32,8 @@ class NodeLocal:
         awaited: Keys that clients of this node are blocked on; the server updates the container.
         ready: Awaited keys that received or lost a collection since the last `take_ready`.
         was_flushed: Whether any key may have been removed since then, without being in `ready`.
+        estimate_present_ms: Returns this node's estimate of the current log time, or 0.
+        present_ms: That estimate, during a read outside the log; otherwise 0.
         denied: ACL denials from scripts, sessions and leases, as (user name, reason).
         forward_markers: Markers of the forwarded requests in the last batch.
         at_checkpoint: Whether the last batch asked all nodes to compare their snapshot hashes.
@@ -41,10 +43,12 @@ class NodeLocal:
         "at_checkpoint",
         "awaited",
         "denied",
+        "estimate_present_ms",
         "expired_count",
         "forward_markers",
         "hits",
         "misses",
+        "present_ms",
         "ready",
         "was_flushed",
     )
@@ -54,6 +58,8 @@ class NodeLocal:
         self.awaited: Collection[bytes] = ()
         self.ready: dict[bytes, None] = {}
         self.was_flushed = False
+        self.estimate_present_ms: Callable[[], int] = lambda: 0
+        self.present_ms = 0
         self.denied: list[tuple[bytes, Refusal]] = []
         self.forward_markers: list[bytes] = []
         self.at_checkpoint = False

@@ -77,6 +77,10 @@ class TimeKeeper:
             return 0
         return int(self._log_time_ms) + max(0, now_ms - self._at_ms)
 
+    def present_ms(self) -> int:
+        """Return `log_time_ms` for a fresh clock reading."""
+        return self.log_time_ms(self._clock.now_ms())
+
     def error_ms(self, now_ms: int) -> int:
         """Return this node's wall clock minus log time."""
         log_time_ms = self.log_time_ms(now_ms)

@@ -53,6 +53,9 @@ class AclLogEntry:
         client: The client's CLIENT LIST line at the latest occurrence.
         updated_ms: Clock time of the latest occurrence.
         count: Number of occurrences.
+        number: Unique until the node restarts.
+        created_wall_ms: Unix time of the first occurrence.
+        updated_wall_ms: Unix time of the latest one.
     """
 
     reason: str
@@ -62,6 +65,9 @@ class AclLogEntry:
     client: bytes
     updated_ms: int
     count: int = 1
+    number: int = 0
+    created_wall_ms: int = 0
+    updated_wall_ms: int = 0
 
 
 class AclLog:
@@ -70,6 +76,7 @@ class AclLog:
     def __init__(self, clock: Clock, statistics: Statistics) -> None:
         self._clock = clock
         self._statistics = statistics
+        self._next_number = 0
         self.entries: list[AclLogEntry] = []
 
     def add(
@@ -93,11 +100,16 @@ class AclLog:
         now_ms = self._clock.now_ms()
         subject = refusal.subject[:_SUBJECT_BYTES]
         fresh = AclLogEntry(refusal.reason, context, subject, user[:_SUBJECT_BYTES], b"", now_ms)
+        fresh.created_wall_ms = fresh.updated_wall_ms = self._clock.wall_ms()
         for known in self.entries:
             if _is_same_denial(known, fresh) and now_ms - known.updated_ms <= _MERGE_WINDOW_MS:
                 fresh.count += known.count
+                fresh.number, fresh.created_wall_ms = known.number, known.created_wall_ms
                 self.entries.remove(known)
                 break
+        else:
+            fresh.number = self._next_number
+            self._next_number += 1
         fresh.client = describe()
         self.entries.insert(0, fresh)
         del self.entries[_ENTRIES_MAX:]

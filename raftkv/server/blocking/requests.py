@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from raftkv.kv.catalog.arguments import parse_timeout
+from raftkv.kv.catalog.key_specs import block_position
 from raftkv.kv.catalog.opcodes import Command, Opcode
 
 # Opcode -> awaited type, number of fields before the keys, and whether the timeout is the first
@@ -21,9 +22,7 @@ _FORMS: Final = {
     int(Opcode.ZMPOP): ("zset", 3, True),
 }
 # Position of the first key in the stream read commands; the key count precedes it.
-_KEYS_AT: Final = {int(Opcode.XREAD): 3, int(Opcode.XREADGROUP): 6}
-# Number of arguments that each stream read option takes, including its name.
-_OPTION_ARGUMENTS: Final = {b"GROUP": 3, b"COUNT": 2, b"BLOCK": 2}
+_KEYS_AT: Final = {int(Opcode.XREAD): 3, int(Opcode.XREAD_LAST): 3, int(Opcode.XREADGROUP): 6}
 
 
 class BlockingPop(NamedTuple):
@@ -58,24 +57,11 @@ class BlockingPop(NamedTuple):
         return b"%d.%03d" % divmod(left_ms, 1000)
 
 
-def _timeout_at(arguments: list[bytes]) -> int:
-    """Return the position of the argument after BLOCK; 0 if there is none.
-
-    Option values are skipped, because a group or consumer may be named "block".
-    """
-    position, found = 1, 0
-    while (option := arguments[position].upper()) != b"STREAMS":
-        if option == b"BLOCK":
-            found = position + 1
-        position += _OPTION_ARGUMENTS.get(option, 1)
-    return found
-
-
 def _reading(arguments: list[bytes], command: Command) -> BlockingPop | None:
     """Return what XREAD or XREADGROUP waits for; None without BLOCK."""
     keys_at = _KEYS_AT[command[0]]
     count = command[keys_at - 1]
-    timeout_at = _timeout_at(arguments)
+    timeout_at = block_position(arguments)
     if not timeout_at:
         return None
     keys = command[keys_at : keys_at + count]
@@ -87,7 +73,7 @@ def with_last_ids(
     arguments: list[bytes], command: Command, last_id: Callable[[bytes], bytes]
 ) -> list[bytes]:
     """Replace each `$` in an XREAD with the stream's last id, so that retries miss nothing."""
-    if command[0] != Opcode.XREAD or None not in command:
+    if command[0] not in (Opcode.XREAD, Opcode.XREAD_LAST) or None not in command:
         return arguments
     count = command[_KEYS_AT[command[0]] - 1]
     keys, ids = arguments[-2 * count : -count], arguments[-count:]

@@ -100,6 +100,9 @@ def handle_log(context: CommandContext, arguments: list[bytes]) -> object:
                 *(b"username", entry.user),
                 *(b"age-seconds", (now_ms - entry.updated_ms) / 1000),
                 *(b"client-info", entry.client),
+                *(b"entry-id", entry.number),
+                *(b"timestamp-created", entry.created_wall_ms),
+                *(b"timestamp-last-updated", entry.updated_wall_ms),
             )
         )
         for entry in denials.entries[: max(count, 0)]

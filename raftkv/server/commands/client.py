@@ -32,7 +32,7 @@ INFO
 KILL <ip:port>
     Kill connection made from <ip:port>.
 KILL <option> <value> [<option> <value> [...]]
-    Kill connections. Options are: ADDR, LADDR, ID, TYPE, USER, SKIPME.
+    Kill connections. Options are: ADDR, LADDR, ID, TYPE, USER, SKIPME, MAXAGE.
 LIST [TYPE <type> | ID <id> [<id> ...]]
     Return information about client connections.
 NO-EVICT (ON|OFF)
@@ -75,6 +75,15 @@ def _parse_number(arg: bytes, error: str) -> int:
     if number is None or number < 0:
         raise CommandError(error)
     return number
+
+
+def _parse_age(arg: bytes) -> int:
+    seconds = parse_integer(arg)
+    if seconds is None:
+        raise CommandError("ERR maxage is not an integer or out of range")
+    if seconds <= 0:
+        raise CommandError("ERR maxage should be greater than 0")
+    return seconds
 
 
 def _check_type(arg: bytes) -> bytes:
@@ -195,6 +204,9 @@ def handle_kill(context: CommandContext, arguments: list[bytes]) -> object:
             if not context.node.clients.user_exists(value):
                 raise CommandError(f"ERR No such user '{text}'")
             clients = [other for other in clients if other.session.user == value]
+        elif option == b"maxage":
+            age = _parse_age(value)
+            clients = [other for other in clients if other.age_seconds >= age]
         elif option == b"skipme" and value.lower() in (b"yes", b"no"):
             skips_caller = value.lower() == b"yes"
         else:

@@ -26,6 +26,8 @@ KEYSLOT <key>
     Return the hash slot for <key>.
 MYID
     Return the node id.
+MYSHARDID
+    Return the id of the only shard.
 NODES
     Return cluster configuration seen by node. Output format:
     <id> <ip:port@bus-port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...
@@ -115,6 +117,11 @@ def handle_myid(context: CommandContext, arguments: list[bytes]) -> object:
     return cluster_node_id(context.node.replica.node_id).encode()
 
 
+def handle_myshardid(context: CommandContext, arguments: list[bytes]) -> object:
+    """CLUSTER MYSHARDID"""
+    return cluster_node_id(context.node.replica.configuration.cluster_id).encode()
+
+
 def handle_keyslot(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER KEYSLOT key"""
     return key_slot(arguments[2])
@@ -158,6 +165,7 @@ HANDLERS = {
     "cluster|nodes": handle_nodes,
     "cluster|info": handle_info,
     "cluster|myid": handle_myid,
+    "cluster|myshardid": handle_myshardid,
     "cluster|keyslot": handle_keyslot,
     "cluster|countkeysinslot": handle_countkeysinslot,
     "cluster|help": handle_help,

@@ -130,6 +130,8 @@ GENERIC: Catalog = {
 HASHES: Catalog = {
     "hincrbyfloat": lambda d: [d.key("hash"), d.element(), d.decimal()],
     "hrandfield": lambda d: [d.key("hash"), *count_and(d, b"WITHVALUES")],
+    # Redis 7.0 lacks their option WITHSCORE.
+    **dict.fromkeys(("zrank", "zrevrank"), lambda d: [d.key("zset"), d.element()]),
     "hscan": lambda d: [d.key("hash"), b"0", *pages(d)],
 }
 

@@ -123,6 +123,7 @@ class SharedStore:
         self.clock = clock or FakeClock()
         self.awaited: list[Container[bytes]] = []
         self.store.await_keys(self)
+        self.store.measure_idle_times_with(self.clock.wall_ms)
         self.scripting = scripting()
         self.store.run_scripts_with(self.scripting)
         self.published: list[list[bytes]] = []

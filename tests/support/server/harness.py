@@ -14,6 +14,7 @@ import hiredis
 
 from raftkv.config.schema import (
     Config,
+    DurabilityConfig,
     Limits,
     ReadsConfig,
     SecurityConfig,
@@ -164,6 +165,7 @@ class Node:
         limits: Limits | None = None,
         timing: TimingConfig | None = None,
         security: SecurityConfig | None = None,
+        durability: DurabilityConfig | None = None,
     ) -> None:
         everyone = members([7001 + position for position in range(count)], host)
         configuration = Configuration("c" * 32, everyone)
@@ -182,6 +184,7 @@ class Node:
             limits=limits or Limits(),
             timing=timing or TimingConfig(),
             security=security or SecurityConfig(),
+            durability=durability or DurabilityConfig(),
         )
         self.listener = ClientListener(
             self.replica, self.network, self.config, self.clock, self.observer

@@ -185,7 +185,12 @@ ACCEPTED = (
     # Commands that behave differently in raftkv.
     Difference("that Redis is not in cluster mode", "CLUSTER.*|READONLY|READWRITE|ASKING",
                ANY, "ERR This instance has cluster support disabled"),
-    Difference("they came with Redis 7.2", "CLIENT (SETINFO|NO-TOUCH)", ANY, "ERR [uU]nknown"),
+    Difference("they came with Redis 7.2", "CLIENT (SETINFO|NO-TOUCH)|WAITAOF|CLUSTER MYSHARDID",
+               ANY, "ERR [uU]nknown"),
+    Difference("WITHSCORE came with Redis 7.2", "Z(REV)?RANK", ANY, "ERR [wW]rong number of arg",
+               lambda case, _: len(case.words) >= 4),
+    Difference("NOVALUES came with Redis 7.4", "HSCAN", ANY, "ERR syntax error",
+               _with(b"NOVALUES")),
     Difference("IFEQ and IFNE came with Redis 8.4", "SET", ANY, "ERR syntax error",
                _with(b"IFEQ", b"IFNE")),
     Difference("there is no file of users", "ACL (SAVE|LOAD)", ANY, "ERR This Redis inst"),

@@ -323,6 +323,8 @@ def test_an_error_is_raised_and_text_decoded_on_demand() -> None:
         (("BLPOP", "a", "b", "2.5"), 2.5),
         (("bzmpop", "3", "1", "k", "MIN"), 3.0),
         (("BLPOP", "a", "0"), 0.0),
+        (("XREADGROUP", "GROUP", "block", "streams", "BLOCK", "1500", "STREAMS", "s", ">"), 1.5),
+        (("XREAD", "STREAMS", "block", "5"), 0.0),
         (("BLPOP", "a", "inf"), 0.0),
         (("BLPOP", "a", "text"), 0.0),
         (("BLPOP",), 0.0),

@@ -43,7 +43,8 @@ def test_arity_flags_and_key_positions_are_those_of_redis(
     (theirs,) = redis.call(b"COMMAND", b"INFO", name.encode())
     spec = ALL[name]
     assert theirs is not None
-    assert spec.arity == theirs[1]
+    # These have had the option WITHSCORE since Redis 7.2.
+    assert spec.arity == (-abs(theirs[1]) if name in ("zrank", "zrevrank") else theirs[1])
     assert set(spec.flags) == words(theirs[2])
     assert {f"@{category}" for category in spec.categories} == words(theirs[6])
     assert [spec.first_key, spec.last_key, spec.key_step] == theirs[3:6]

@@ -1,0 +1,131 @@
+"""The newest cluster version beside Redis 7.4, the release that a node reports.
+
+The other comparisons use Redis 7.0. docs/reference/commands.md lists the differences that
+`comparable` removes.
+"""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Opcode
+from tests.support.cases import first_short
+from tests.support.differential.draw import Draw
+from tests.support.differential.pair import words
+from tests.support.differential.redis_process import running_redis
+from tests.support.differential.replies import Failed, Map
+from tests.support.differential.store_under_test import StoreUnderTest
+from tests.support.differential.streams import KEYS, stream_request
+from tests.support.kv.driver import apply
+from tests.support.programs import require_redis_7_4
+from tests.support.server.command_table import ALL
+from tests.tools.absent_commands import is_in_7_4, names
+
+TIMES = (b"idle", b"inactive", b"seen-time", b"active-time")
+LAYOUT = (b"radix-tree-keys", b"radix-tree-nodes")
+
+
+@pytest.fixture(scope="module")
+def server():
+    with running_redis(require_redis_7_4()) as connection:
+        yield connection
+
+
+@pytest.fixture(scope="module")
+def is_later(server):
+    """Whether the server is Redis 8 or later, which has more commands and reply fields."""
+    return not re.search(rb"redis_version:7\.", server.call(b"INFO", b"server"))
+
+
+@pytest.fixture(params=first_short([2, 3]))
+def check(request, server):
+    """Return a function that sends one request to both sides and compares the replies."""
+    ours = StoreUnderTest()
+    ours.protocol = request.param
+    apply(ours.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+    server.call_all([(b"FLUSHALL",), (b"HELLO", b"%d" % ours.protocol)])
+
+    def check(*args):
+        theirs = comparable(args, server.call(*args))
+        assert repr(comparable(args, ours.call(*args))) == repr(theirs), args
+        return theirs
+
+    yield check
+    server.call(b"HELLO", b"2")
+
+
+def comparable(args, reply):
+    """Remove what depends on the clock or on the layout in memory."""
+    if not isinstance(reply, list | Map):
+        return reply
+    if args[0] == b"XPENDING" and len(args) > 3:
+        return [[*one[:2], one[3]] for one in reply]
+    return without_times(reply) if args[0] == b"XINFO" else reply
+
+
+def without_times(reply, name=None):
+    if isinstance(reply, list | Map):
+        return list(map(without_times, reply, [None, *reply]))
+    if name in LAYOUT:
+        return None
+    is_time = isinstance(reply, int) and reply >= 0 and (name in TIMES or reply > 10**12)
+    return "time" if is_time else reply
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", first_short(range(3)))
+def test_random_requests_on_streams(check, seed, is_later):
+    if is_later:
+        pytest.skip("Redis 8 has more fields in XINFO")
+    draw = Draw(seed, lambda _: "stream")
+    failures = 0
+    for number in range(2500 if seed else 300):
+        failures += isinstance(check(*stream_request(draw)), Failed)
+        if not number % 10:
+            for key in KEYS:
+                check(b"XINFO", b"STREAM", key, b"FULL")
+                check(b"XINFO", b"CONSUMERS", key, b"g")
+            check(b"XREAD", b"STREAMS", *KEYS, b"+", b"0")
+    assert failures < number / 2
+
+
+LINES = {
+    "rank": """ZADD z 1.5 a 2 b inf c; ZRANK z a WITHSCORE; ZREVRANK z a withscore;
+        ZRANK z c WITHSCORE; ZRANK z x WITHSCORE; ZRANK none a WITHSCORE; ZRANK z x; ZRANK z a x;
+        ZREVRANK z a WITHSCORE x; SET s 1; ZRANK s a WITHSCORE""",
+    "scan": """HSET h a 1; HSCAN h 0 NOVALUES; HSCAN h 0 novalues COUNT 5 NOVALUES;
+        HSCAN h 0 MATCH NOVALUES; HSCAN h 0 MATCH b NOVALUES; HSCAN h 0 NOVALUES MATCH;
+        HSCAN h 0 NOVALUES COUNT 0; HSCAN none 0 NOVALUES; SET s 1; HSCAN s 0 NOVALUES""",
+    "last entry": """XREAD STREAMS s +; XADD s 1 f a; XADD s 2 f b; XADD t 1 f c;
+        XREAD COUNT 5 STREAMS s +; XREAD STREAMS s t none + $ +; XREAD STREAMS s t 0 +;
+        XTRIM s MAXLEN 0; XREAD STREAMS s +; XGROUP CREATE t g 0; XREADGROUP GROUP g c STREAMS t +;
+        XREADGROUP GROUP g c STREAMS t $""",
+    "group ids": """XADD s 1 f a; XGROUP CREATE s g $; XGROUP SETID s g -; XINFO GROUPS s;
+        XGROUP SETID s g +; XINFO GROUPS s; XGROUP CREATE s h -; XDEL s 1; XSETID s 0-1""",
+    "field deadlines": """HSET h a 1 b 2 c 3; HEXPIREAT h 4000000000 NX FIELDS 2 a x;
+        HEXPIREAT h 3000000000 GT FIELDS 2 a b; HPEXPIREAT h 3000000000000 LT FIELDS 2 a b;
+        HEXPIRETIME h FIELDS 3 a c x; HPEXPIRETIME h FIELDS 1 b; HPERSIST h FIELDS 3 a c x;
+        HTTL h FIELDS 1 a; HPTTL none FIELDS 1 a; HEXPIRE h 0 FIELDS 1 c; HLEN h; HSET h b 4;
+        HTTL h FIELDS 1 b; HPEXPIRE h 0 FIELDS 2 a b; EXISTS h""",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("subject", LINES)
+def test_what_came_after_redis_7_0(check, subject):
+    for line in LINES[subject].split(";"):
+        check(*words(line))
+
+
+@pytest.mark.slow
+def test_every_command_is_here_or_has_a_reason(server, is_later):
+    theirs = {name.decode() for name in server.call(b"COMMAND", b"LIST")}
+    here = {name for name in ALL if is_in_7_4(name)}
+    assert theirs >= here | names() if is_later else theirs == here | names()
+    # Without an argument for the command, both refuse it, in other words.
+    here.remove("command|getkeys")
+    arities = {name: server.call(b"COMMAND", b"INFO", name.encode())[0][1] for name in here}
+    assert is_later or {name: ALL[name].arity for name in here} == arities
