@@ -66,6 +66,10 @@ class RefusedRequest(list[bytes]):
         self.error = error
 
 
+class ArgumentError(CommandError):
+    """A command's parser rejected its arguments, which Redis counts as a failed call."""
+
+
 class CommandSpec:
     """One command or subcommand. Argument counts and positions include the command name.
 
@@ -93,7 +97,8 @@ class CommandSpec:
         once_form: The `KV ONCE` variant that wraps this command, so that it is counted here.
         audited_form: The variant for a transaction that contains an audited command.
         calls: Executions, for INFO commandstats.
-        rejected: Requests rejected for their arguments, for INFO commandstats.
+        failed: Executions that ended with an error, for INFO commandstats.
+        rejected: Requests rejected for their arity, permissions or context, likewise.
     """
 
     __slots__ = (
@@ -102,6 +107,7 @@ class CommandSpec:
         "calls",
         "categories",
         "complexity",
+        "failed",
         "first_key",
         "flags",
         "group",
@@ -154,7 +160,7 @@ class CommandSpec:
         self.ordered = "ordered" in row.traits
         self.grows = "denyoom" in row.flags and row.traits.isdisjoint(_GROWING_PERHAPS)
         self.subcommands: dict[bytes, CommandSpec] = {}
-        self.calls = self.rejected = 0
+        self.calls = self.failed = self.rejected = 0
         self.parse_run: RunParser | None = None
         self.long_form: CommandSpec | None = None
         self.once_form: CommandSpec | None = None
@@ -334,6 +340,14 @@ class CommandTable:
             if spec is not None:
                 spec.calls += 1
 
+    def count_failure(self, args: list[bytes]) -> None:
+        """Count an execution that ended with an error, under the command that counts its calls."""
+        spec = self.find(args)
+        if spec is self._once and len(args) > ONCE_ARGS:
+            spec = self.find(args[ONCE_ARGS:]) or spec
+        if spec is not None:
+            spec.failed += 1
+
     def all(self) -> Iterator[CommandSpec]:
         """Yield each command, followed by its subcommands."""
         for spec in self.top:
@@ -343,7 +357,7 @@ class CommandTable:
     def reset_counters(self) -> None:
         """Set all counters to zero (CONFIG RESETSTAT)."""
         for spec in self.all():
-            spec.rejected = 0
+            spec.failed = spec.rejected = 0
             for one in (spec, spec.audited_form):
                 for form in () if one is None else (one, one.long_form, one.once_form):
                     if form is not None:

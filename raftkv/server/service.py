@@ -218,6 +218,7 @@ class Service(Generic[C]):
             redirected_clients=self.redirected_clients,
             publish=self.publications.publish_request,
             user_changes=UserChanges(self.accounts, self.logins, self.flush_queue),
+            slow_requests=self.slow_requests,
             command_context=self._command_context,
         )
 

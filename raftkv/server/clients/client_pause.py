@@ -18,11 +18,15 @@ from raftkv.server.command_table import CommandTable, Kind
 
 _WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
 # Other commands that a write pause must also hold.
-_LIKE_WRITES: Final = frozenset(("exec", "publish", "spublish"))
+_LIKE_WRITES: Final = frozenset(("publish", "spublish"))
 
 
 class PausableClient(Protocol):
     """The connection interface that a pause needs."""
+
+    def unsubmitted(self) -> list[Request]:
+        """Return the requests that passed the hooks and wait in the MULTI queue or the backlog."""
+        ...
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a request hook, or remove it if `stage` is None."""
@@ -89,15 +93,23 @@ class ClientPause:
         held = self._clients[client]
         position = 0
         if not held:
-            while position < len(requests) and not self._is_held(requests[position]):
+            while position < len(requests) and not self._is_held(client, requests[position]):
                 position += 1
         if position < len(requests):
             held += requests[position:]
             client.set_paused(True)
         return requests[:position]
 
-    def _is_held(self, args: Request) -> bool:
+    def _is_held(self, client: PausableClient, args: Request) -> bool:
+        if self._holds_all:
+            return True
+        if args[0].lower() == b"exec":
+            # Only a write from before the pause can be in the transaction; a later one is held.
+            return any(map(self._writes, client.unsubmitted()))
+        return self._writes(args)
+
+    def _writes(self, args: Request) -> bool:
         spec = self._table.find(args)
-        if self._holds_all or spec is None:
-            return self._holds_all
-        return spec.kind in _WRITES or spec.name in _LIKE_WRITES
+        if spec is None:
+            return False
+        return (spec.kind in _WRITES and "readonly" not in spec.flags) or spec.name in _LIKE_WRITES

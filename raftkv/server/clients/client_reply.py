@@ -1,7 +1,7 @@
 """CLIENT REPLY OFF and SKIP: reply queues that drop all replies, or the next one.
 
 They replace a pipeline's `ReplyQueue` while no request is pending, so other clients pay nothing for
-the feature. Push messages are still delivered, as in Redis.
+the feature. Push messages, including those that confirm a subscription, are still delivered.
 """
 
 from __future__ import annotations
@@ -46,6 +46,12 @@ class SkippedReply(ReplyQueue):
             self._left -= 1
         else:
             super().add(reply, slow=slow)
+
+    def add_confirmation(self, reply: bytes) -> None:
+        """Queue a reply of push messages; it counts as skipped, but is sent."""
+        if not self.queue:
+            self._left = 0
+        super().add_confirmation(reply)
 
     def take(self) -> list[bytes]:
         """Return the replies after the skipped one."""

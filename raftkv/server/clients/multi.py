@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
+from raftkv.kv.catalog.key_specs import transaction_parts
 from raftkv.resp.elements import join_array, split_array, split_values
 from raftkv.resp.encoder import OK_BYTES, encode, encode_error
 from raftkv.seams import NOT_LEADER
@@ -204,6 +205,12 @@ def request_of(
         request.append(b"%d" % len(args))
         request += args
     return request
+
+
+def commands_of(request: TransactionRequest) -> list[list[bytes]]:
+    """Return the queue from which a transaction's request was built."""
+    (commands,) = transaction_parts(b"KV|EXEC", request).branches
+    return [request[command] for command in commands]
 
 
 class WatchRun(Run):

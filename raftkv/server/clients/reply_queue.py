@@ -125,6 +125,10 @@ class ReplyQueue:
             self.ready.append(reply)
             self._ready_bytes += len(reply) + (_READY_BYTES_MAX if slow else _READY_REPLY_BYTES)
 
+    def add_confirmation(self, reply: bytes) -> None:
+        """Like `add`, for a reply that consists of push messages, which CLIENT REPLY keeps."""
+        ReplyQueue.add(self, reply)
+
     def expect(self, run: Run) -> None:
         """Reserve the next positions in the reply order for a run."""
         self.queue.append(run)
@@ -173,7 +177,7 @@ class ReplyQueue:
             else:
                 results = head.results
                 if results is not None:
-                    count = len(ready)
+                    count, before = len(ready), room
                     try:
                         done, room = encode_results(
                             results, head.protocol, ready, room, self._bytes_max
@@ -182,6 +186,9 @@ class ReplyQueue:
                         del ready[count:]
                         results = [self._encodable(head, result) for result in results]
                         done, room = encode_results(results, head.protocol, ready, room)
+                    if room != before:
+                        # Every error uses room; small strings and numbers do not.
+                        head.count_errors(results[:done])
                     if done < len(results):
                         head.results = results[done:]
                         head.first += done

@@ -36,6 +36,10 @@ class RunOwner(Protocol):
         """Called when a run has its results or has failed."""
         ...
 
+    def count_errors(self, requests: list[list[bytes]], results: Sequence[object]) -> None:
+        """Count the errors among the results of these requests."""
+        ...
+
     def refresh_permissions(self) -> None:
         """Update the client's permissions to the ACL state that this node has applied."""
         ...
@@ -100,6 +104,10 @@ class Run:
         """Complete the run with one result per request, in order."""
         self.results = results
         self.asker.run_finished(self)
+
+    def count_errors(self, results: Sequence[object]) -> None:
+        """Count the errors among the run's next results, for INFO commandstats."""
+        self.asker.count_errors(self.requests[self.first : self.first + len(results)], results)
 
     def relay(self, replies: list[bytes]) -> None:
         """Complete the run with another node's encoded replies."""

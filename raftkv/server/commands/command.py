@@ -21,7 +21,7 @@ HELP = """COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 COUNT
     Return the total number of commands in this server.
 LIST [FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]
-    Return a list of all commands in this server.
+    Return a list of all commands and subcommands in this server.
 INFO [<command-name> ...]
     Return details about multiple commands, or about all.
 DOCS [<command-name> ...]
@@ -170,14 +170,14 @@ def handle_getkeys(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]"""
-    specs = context.node.table.top
+    specs = context.node.table.all()
     if len(arguments) == 2:
         return [spec.name.encode() for spec in specs]
     if len(arguments) != 5 or arguments[2].lower() != b"filterby":
         raise CommandError("ERR syntax error")
     kind, value = arguments[3].lower(), arguments[4]
     if kind == b"pattern":
-        matches = compile_pattern(value)
+        matches = compile_pattern(value.lower())
         return [spec.name.encode() for spec in specs if matches(spec.name.encode())]
     if kind == b"aclcat":
         category = value.decode("utf-8", "surrogateescape").lower()

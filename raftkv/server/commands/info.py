@@ -191,7 +191,7 @@ def _commandstats(context: CommandContext) -> Fields:
     # Durations are 0: commands run in batches and are not timed individually.
     return {
         f"cmdstat_{spec.name}": f"calls={spec.total_calls},usec=0,usec_per_call=0.00,"
-        f"rejected_calls={spec.rejected},failed_calls=0"
+        f"rejected_calls={spec.rejected},failed_calls={spec.failed}"
         for spec in context.node.table.all()
         if spec.total_calls or spec.rejected
     }

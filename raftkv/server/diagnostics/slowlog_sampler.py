@@ -8,7 +8,8 @@ Runs that finish in the same turn were in the same batches and took about equall
 samples decide whether to inspect them all, and fast requests cost nothing.
 
 Not measured: waits that the client asks for (`BLPOP`), and requests that this node answers at once,
-such as `PING` and reads at the levels `lease`, `bounded` and `stale`.
+such as `PING` and reads at the levels `lease`, `bounded` and `stale`. A threshold of 0 logs
+these too, as taking no time, and gives each command of a run or transaction its own entry.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from raftkv.kv.catalog.request_keys import without_prefixes
 from raftkv.seams import NOT_LEADER, Clock
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.flush_queue import Flushable
+from raftkv.server.clients.multi import TransactionRequest, commands_of
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import ClientSession
 from raftkv.server.diagnostics.latency_monitor import LatencyMonitor
 from raftkv.server.diagnostics.slowlog import SlowLog
 
@@ -33,12 +34,14 @@ class SlowlogSampler:
         log: The SLOWLOG entries.
         latency: The LATENCY samples.
         slow_ms: The lowest enabled threshold; None if both are disabled.
+        logs_all: Whether the SLOWLOG threshold is 0.
     """
 
     def __init__(self, clock: Clock) -> None:
         self.log = SlowLog()
         self.latency = LatencyMonitor()
         self.slow_ms: int | None = None
+        self.logs_all = False
         self._clock = clock
         self._log_slower_than_us = _LOG_SLOWER_THAN_US
         self._latency_threshold_ms = 0
@@ -65,6 +68,7 @@ class SlowlogSampler:
         self._update_threshold()
 
     def _update_threshold(self) -> None:
+        self.logs_all = self._log_slower_than_us == 0
         thresholds = []
         if self._log_slower_than_us >= 0:
             thresholds.append(-(-self._log_slower_than_us // 1000))
@@ -78,7 +82,11 @@ class SlowlogSampler:
         now_ms = self._clock.now_ms()
         suspect_ms = now_ms - self.slow_ms // 2
         count = len(writers)
-        samples = (writers[0], writers[count >> 1], writers[-1]) if count > 3 else writers
+        samples = (
+            (writers[0], writers[count >> 1], writers[-1])
+            if count > 3 and self.slow_ms
+            else writers
+        )
         for writer in samples:
             queue = writer.replies.queue
             if not queue:
@@ -100,24 +108,38 @@ class SlowlogSampler:
                 continue
             if not run.finished:
                 break
-            if run.arrived_ms <= before_ms and not run.is_noted and _is_measured(run):
+            if run.arrived_ms <= before_ms and not run.is_noted and not _is_rerouted(run):
                 run.is_noted = True
-                self._note(run, session, writer.client.origin)
+                self._note(run, writer)
 
-    def _note(self, run: Run, session: ClientSession, address: str) -> None:
-        taken_ms = self._clock.now_ms() - run.arrived_ms
-        wall_seconds = self._clock.wall_ms() // 1000
-        if 0 <= self._log_slower_than_us <= taken_ms * 1000:
-            requests = run.requests[run.first : run.end]
-            if run.database:
-                requests = [without_prefixes(requests[0], run.database), *requests[1:]]
-            self.log.add(wall_seconds, taken_ms * 1000, requests, address, session.name)
+    def note_immediate(self, writer: Flushable, arguments: list[bytes]) -> None:
+        """Log a request that this node answered at once."""
+        if not writer.session.is_relayed:
+            self._add(writer, [arguments], writer.session.database, 0)
+
+    def _note(self, run: Run, writer: Flushable) -> None:
+        taken_ms = 0 if isinstance(run, BlockedRun) else self._clock.now_ms() - run.arrived_ms
+        requests = run.requests[run.first : run.end]
+        if self.logs_all:
+            for request in requests:
+                for arguments in (
+                    commands_of(request) if isinstance(request, TransactionRequest) else [request]
+                ):
+                    self._add(writer, [arguments], run.database, taken_ms)
+        elif 0 < self._log_slower_than_us <= taken_ms * 1000:
+            self._add(writer, requests, run.database, taken_ms)
         if 0 < self._latency_threshold_ms <= taken_ms:
-            self.latency.note("command", wall_seconds, taken_ms)
+            self.latency.note("command", self._clock.wall_ms() // 1000, taken_ms)
+
+    def _add(
+        self, writer: Flushable, requests: list[list[bytes]], database: int, taken_ms: int
+    ) -> None:
+        if database:
+            requests = [without_prefixes(requests[0], database), *requests[1:]]
+        wall_seconds, address = self._clock.wall_ms() // 1000, writer.client.origin
+        self.log.add(wall_seconds, taken_ms * 1000, requests, address, writer.session.name)
 
 
-def _is_measured(run: Run) -> bool:
-    """Whether a run gets its reply now (is not rerouted) and was not a blocking command."""
-    failure = run.failure
-    is_rerouted = failure is not None and failure.reason == NOT_LEADER.reason
-    return not is_rerouted and not isinstance(run, BlockedRun)
+def _is_rerouted(run: Run) -> bool:
+    """Whether a run is sent to another leader instead of getting its reply now."""
+    return run.failure is not None and run.failure.reason == NOT_LEADER.reason

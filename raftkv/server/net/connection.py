@@ -373,6 +373,10 @@ class ClientConnection(asyncio.Protocol):
         """Install a hook that sees requests before they are executed; None removes it."""
         self._parser = with_hook(self._parser, place, stage)
 
+    def unsubmitted(self) -> list[Request]:
+        """Return the requests that wait in the MULTI queue or the backlog."""
+        return [*(self.transaction.queue or ()), *self.stream.backlog]
+
     def set_paused(self, paused: bool) -> None:
         """Pause or resume reading for CLIENT PAUSE."""
         self.is_paused = paused

@@ -19,14 +19,15 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.catalog.key_specs import key_positions
-from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, InfoKind, Opcode
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, ErrorReply, InfoKind, Opcode
 from raftkv.kv.catalog.result_keys import client_result
 from raftkv.kv.commands.acl import UnpreparedError
 from raftkv.kv.lua.dry_run import as_user, has_script
-from raftkv.resp.encoder import encode, encode_error
+from raftkv.resp.encoder import Push, Series, encode, encode_error
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
 from raftkv.server.blocking.requests import blocking_pop, with_last_ids
+from raftkv.server.clients.flush_queue import Flushable
 from raftkv.server.clients.memory_budget import OVERLOADED
 from raftkv.server.clients.multi import (
     ABORTED,
@@ -42,7 +43,7 @@ from raftkv.server.clients.reply_queue import NO_LEADER_REPLY, NOT_LEADER_REPLY
 from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.runs import AclCheckedRun, DeferredResult, Run, SlicedRun
 from raftkv.server.cluster.topology import redis_address
-from raftkv.server.command_table import CommandSpec, Kind
+from raftkv.server.command_table import ArgumentError, CommandSpec, Kind
 from raftkv.server.pipeline.acl_check import AclCheck
 from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import AuditedRun, note_for
@@ -99,6 +100,14 @@ class Forwards(Protocol):
         ...
 
 
+class SlowRequests(Protocol):
+    """The slow log, which sees immediate replies only if `logs_all` is true."""
+
+    logs_all: bool
+
+    def note_immediate(self, writer: Flushable, arguments: list[bytes]) -> None: ...
+
+
 class RequestDispatcher:
     """The dispatcher that all pipelines of a node share; implements `Dispatcher`."""
 
@@ -111,6 +120,7 @@ class RequestDispatcher:
         redirected_clients: RedirectedClients,
         publish: Callable[[list[bytes]], int],
         user_changes: UserChanges,
+        slow_requests: SlowRequests,
         command_context: Callable[[ReplySink], object],
     ) -> None:
         """Connect the dispatcher to the components that it delegates to.
@@ -122,6 +132,7 @@ class RequestDispatcher:
             redirected_clients: Closes redirected clients after a leader change.
             publish: Executes a PUBLISH that was queued in a transaction.
             user_changes: Hashes the passwords in ACL SETUSER requests.
+            slow_requests: Feeds SLOWLOG.
             command_context: Returns the context that a command handler receives for a client.
         """
         self._context = context
@@ -134,6 +145,7 @@ class RequestDispatcher:
         self._redirected_clients = redirected_clients
         self._publish = publish
         self._user_changes = user_changes
+        self._slow_requests = slow_requests
         self._command_context = command_context
         self._acl_check = AclCheck(context)
         self._route_handlers: dict[int, Callable[[RequestPipeline, Single], int]] = {
@@ -201,7 +213,12 @@ class RequestDispatcher:
             )
         if spec.kind == _LOCAL:
             return spec, ()
-        command = spec.parse(arguments, self._limits)
+        try:
+            command = spec.parse(arguments, self._limits)
+        except UnpreparedError:
+            raise
+        except CommandError as error:
+            raise ArgumentError(error.message) from None
         acl_checker = session.acl_checker
         if acl_checker is None:
             return spec, command
@@ -229,6 +246,9 @@ class RequestDispatcher:
         except CommandError as error:
             if note is not None:
                 note(error)
+            spec.failed += 1
+            if self._slow_requests.logs_all:
+                self._slow_requests.note_immediate(pipeline, arguments)
             pipeline.reply_error(error)
             return int(not pipeline.quitting)
         pipeline.update_run_commands()
@@ -246,7 +266,13 @@ class RequestDispatcher:
             return 0
         if note is not None:
             note(value)
-        pipeline.replies.add(encode(value, pipeline.session.protocol))
+        if self._slow_requests.logs_all:
+            self._slow_requests.note_immediate(pipeline, arguments)
+        reply = encode(value, pipeline.session.protocol)
+        if isinstance(value, (Push, Series)) and spec.group == "pubsub":
+            pipeline.replies.add_confirmation(reply)
+        else:
+            pipeline.replies.add(reply)
         return int(not pipeline.quitting)
 
     def _propose(self, pipeline: RequestPipeline, single: Single) -> int:
@@ -297,6 +323,10 @@ class RequestDispatcher:
             value = replica.read_local(command, session.bound_ms, session.floor_index)
         else:
             value = replica.read_stale(command)
+        if value.__class__ is ErrorReply:
+            spec.failed += 1
+        if self._slow_requests.logs_all:
+            self._slow_requests.note_immediate(pipeline, requests[position])
         if session.database:
             value = client_result(requests[position], value, session.database)
         pipeline.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
@@ -514,6 +544,7 @@ class RequestDispatcher:
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
         if has_failed:
+            self._table.count_failure(requests[position])
             pipeline.reply_error(CommandError(ABORTED))
         elif not queue and not watched:
             pipeline.replies.add(_EMPTY_ARRAY)

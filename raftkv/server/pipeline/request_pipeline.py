@@ -18,22 +18,29 @@ Runs only on the state thread.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError, format_traceback
 from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.catalog.opcodes import Command, ErrorReply
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import NOT_LEADER, Completion, Observer
 from raftkv.server.blocking.blocked_clients import BlockedRun
-from raftkv.server.clients.multi import AuditedRequest, PendingPublishes, Transaction
+from raftkv.server.clients.multi import (
+    AuditedRequest,
+    PendingPublishes,
+    Transaction,
+    TransactionRequest,
+    commands_of,
+)
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.reply_sink import ClosedSink, ReplySink
 from raftkv.server.clients.runs import Run
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.command_table import INVALID_SPEC, CommandSpec, Kind
+from raftkv.server.command_table import INVALID_SPEC, ArgumentError, CommandSpec, Kind
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.ownership import on_behalf_of
 from raftkv.server.pipeline.reply_keys import remove_prefixes
@@ -355,7 +362,10 @@ class RequestPipeline:
             self.quit()
             return False
         spec = self.context.table.find(arguments)
-        if spec is not None:
+        if spec is not None and isinstance(error, ArgumentError):
+            spec.calls += 1
+            spec.failed += 1
+        elif spec is not None:
             spec.rejected += 1
         self.reply_error(error)
         if spec is not None and spec.name == "select" and self.session.selected is not None:
@@ -459,6 +469,21 @@ class RequestPipeline:
         if not self.dirty:
             self.dirty = True
             self.context.flush_queue.dirty.append(self)
+
+    def count_errors(self, requests: list[list[bytes]], results: Sequence[object]) -> None:
+        """Count the errors among the results of these requests, also inside a transaction."""
+        for arguments, result in zip(requests, results, strict=False):
+            if isinstance(result, (ErrorReply, CommandError)):
+                self.context.table.count_failure(arguments)
+            elif (
+                isinstance(arguments, TransactionRequest)
+                and isinstance(result, list)
+                and ErrorReply in map(type, result)
+            ):
+                commands = commands_of(arguments)
+                # Replies that this node inserted would shift the positions.
+                if len(commands) == len(result):
+                    self.count_errors(commands, result)
 
     def refresh_permissions(self) -> None:
         """Update the client's permissions to the ACL state that this node has applied."""

@@ -27,6 +27,9 @@ class FakeAsker:
     def run_finished(self, run: Run) -> None:
         self.finished += 1
 
+    def count_errors(self, requests, results):
+        """Keep no statistics."""
+
     def quit(self) -> None:
         self.quitting = True
 

@@ -150,7 +150,8 @@ class TestCommand:
         described = client.ask("COMMAND")
         assert client.ask("COMMAND COUNT") == len(described)
         assert all(len(entry) == 10 for entry in described)
-        assert sorted(client.ask("COMMAND LIST")) == sorted(entry[0] for entry in described)
+        names = [one[0] for entry in described for one in (entry, *entry[9])]
+        assert client.ask("COMMAND LIST") == names
         assert client.ask("COMMAND LIST FILTERBY PATTERN get?el") == [b"getdel"]
         assert b"set" in client.ask("COMMAND LIST FILTERBY ACLCAT write")
         assert client.ask("COMMAND LIST FILTERBY MODULE x") == []

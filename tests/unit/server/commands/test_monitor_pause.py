@@ -224,3 +224,29 @@ def test_kv_once_counts_as_the_wrapped_write() -> None:
     assert "cmdstat_kv|once" not in counted
     client.ask("CONFIG RESETSTAT")
     assert "cmdstat_incr" not in client.ask("INFO commandstats").decode()
+
+
+def test_a_write_pause_holds_only_transactions_that_write():
+    node = Node()
+    reader, writer = node.client(), node.client()
+    for line in ("MULTI", "SET a 1"):
+        writer.ask(line)
+    node.client().ask("CLIENT PAUSE 9000 WRITE")
+    writer.send("EXEC")
+    assert [reader.ask(line) for line in ("MULTI", "GET a", "EXEC")] == [b"OK", b"QUEUED", [None]]
+    assert reader.ask("XREAD STREAMS s 0") is None
+    assert writer.replies() == []
+    reader.ask("CLIENT UNPAUSE")
+    node.replica.turn()
+    assert writer.replies() == [[b"OK"]]
+
+
+def test_subscriptions_are_confirmed_while_replies_are_off():
+    for mode, expected in (("OFF", []), ("SKIP", [b"PONG"])):
+        client = Node().client()
+        client.send(pipeline(f"CLIENT REPLY {mode}", "SUBSCRIBE a b", "UNSUBSCRIBE a b", "PING"))
+        client.node.replica.turn()
+        assert client.replies() == [
+            [b"subscribe", b"a", 1], [b"subscribe", b"b", 2],
+            [b"unsubscribe", b"a", 1], [b"unsubscribe", b"b", 0], *expected,
+        ]  # fmt: skip

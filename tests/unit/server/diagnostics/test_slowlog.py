@@ -62,7 +62,7 @@ def test_the_settings_take_effect() -> None:
         ask_slowly(client, "GET a", 0)
     assert client.ask("SLOWLOG LEN") == 3
     client.ask("CONFIG SET slowlog-max-len 2")
-    assert [entry[0] for entry in client.ask("SLOWLOG GET")] == [4, 3]
+    assert [entry[0] for entry in client.ask("SLOWLOG GET")] == [7, 6]
     client.ask("CONFIG SET slowlog-log-slower-than -1")
     ask_slowly(client, "GET a", 1000)
     assert client.ask("SLOWLOG LEN") == 2
@@ -192,3 +192,20 @@ def test_a_client_that_takes_large_replies_slowly_is_no_trouble() -> None:
         client.transport.take_all()
         client.node.replica.turn()
     assert client.replies() == [b"x" * 2_000_000, b"PONG", None, b"PONG"]
+
+
+def test_a_threshold_of_zero_logs_every_command():
+    client = Node().client()
+    client.ask("SELECT 3")
+    lines = ["CONFIG SET slowlog-log-slower-than 0", "PING", "SET a 1", "RPUSH l x", "BLPOP l 0"]
+    client.ask(lines[0])
+    ask_slowly(client, pipeline(*lines[1:4]), 0)
+    ask_slowly(client, lines[4], 50)
+    ask_slowly(client, pipeline("MULTI", "INCR a", "GET a", "EXEC"), 0)
+    for line in ("AUTH secret", "READONLY", "GET a"):
+        client.ask(line)
+    entries = client.ask("SLOWLOG GET -1")[::-1]
+    assert [b" ".join(entry[3]).decode() for entry in entries] == [
+        *lines, "MULTI", "INCR a", "GET a", "AUTH (redacted)", "READONLY", "GET a",
+    ]  # fmt: skip
+    assert {entry[2] for entry in entries} == {0}

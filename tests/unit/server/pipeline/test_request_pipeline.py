@@ -70,7 +70,7 @@ class TestRuns:
             b"OK",
         ]
         spec = node.service.table.by_command[b"SET"]
-        assert (spec.calls, spec.rejected) == (5, 1)
+        assert (spec.calls, spec.failed) == (6, 1)
         assert node.shared.store.key_count == 5
 
     def test_a_run_of_plain_commands_is_no_longer_than_a_pipeline_may_be(self) -> None:
