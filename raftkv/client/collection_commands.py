@@ -8,11 +8,11 @@ Source: names, arguments and replies are documented at redis.io/commands.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from raftkv.client.calls import Call
-from raftkv.client.commands import Text, make_call
+from raftkv.client.commands import Text, make_call, unpacked
 from raftkv.client.protocol import Argument
 from raftkv.client.replies import (
     to_bool,
@@ -61,8 +61,16 @@ def _page_options(match: Text | None, count: int | None) -> list[Argument]:
 # ----------------------------------------------------------------- hashes
 
 
-def build_hset(key: Text, mapping: Mapping[Any, Argument]) -> Call[int]:
-    """Set fields of a hash; return how many are new."""
+def build_hset(
+    key: Text, mapping: Mapping[Any, Argument] | Argument, value: Argument | None = None
+) -> Call[int]:
+    """Set fields of a hash, given as a mapping or as one field and value; count the new ones."""
+    if isinstance(mapping, Argument):
+        if value is None:
+            raise TypeError("hset() needs a value: write hset(key, field, value)")
+        return make_call(to_integer, "HSET", key, mapping, value)
+    if value is not None:
+        raise TypeError("hset() takes either a mapping, or a field and a value")
     return make_call(to_integer, "HSET", key, *_flat("HSET", mapping))
 
 
@@ -76,9 +84,11 @@ def build_hget(key: Text, field: Argument) -> Call[bytes | None]:
     return make_call(to_optional, "HGET", key, field, holds_text=True)
 
 
-def build_hmget(key: Text, *fields: Argument) -> Call[list[bytes | None]]:
+def build_hmget(key: Text, *fields: Argument | Iterable[Argument]) -> Call[list[bytes | None]]:
     """Return the values of several fields, None for each missing one."""
-    return make_call(to_optional_list, "HMGET", key, *_non_empty("HMGET", fields), holds_text=True)
+    return make_call(
+        to_optional_list, "HMGET", key, *_non_empty("HMGET", unpacked(fields)), holds_text=True
+    )
 
 
 def build_hgetall(key: Text) -> Call[dict[bytes, bytes]]:
@@ -195,7 +205,7 @@ def _timeout_arg(timeout_s: float) -> str:
     return f"{timeout_s:.3f}" if timeout_s >= 0.001 else "0.001"
 
 
-def build_blpop(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes] | None]:
+def build_blpop(*keys: Text | Iterable[Text], timeout_s: float) -> Call[tuple[bytes, bytes] | None]:
     """Pop from the head of the first non-empty list, blocking while all are empty.
 
     Args:
@@ -205,13 +215,13 @@ def build_blpop(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes] | Non
     Returns:
         The key and the element, or None on timeout.
     """
-    args = (*_non_empty("BLPOP", keys), _timeout_arg(timeout_s))
+    args = (*_non_empty("BLPOP", unpacked(keys)), _timeout_arg(timeout_s))
     return make_call(to_popped, "BLPOP", *args, holds_text=True)
 
 
-def build_brpop(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes] | None]:
+def build_brpop(*keys: Text | Iterable[Text], timeout_s: float) -> Call[tuple[bytes, bytes] | None]:
     """Pop from the tail of the first non-empty list, blocking like `blpop`."""
-    args = (*_non_empty("BRPOP", keys), _timeout_arg(timeout_s))
+    args = (*_non_empty("BRPOP", unpacked(keys)), _timeout_arg(timeout_s))
     return make_call(to_popped, "BRPOP", *args, holds_text=True)
 
 
@@ -246,9 +256,9 @@ def build_sismember(key: Text, member: Argument) -> Call[bool]:
     return make_call(to_bool, "SISMEMBER", key, member)
 
 
-def build_smismember(key: Text, *members: Argument) -> Call[list[bool]]:
+def build_smismember(key: Text, *members: Argument | Iterable[Argument]) -> Call[list[bool]]:
     """Return, for each of `members`, whether it is in a set."""
-    return make_call(to_bools, "SMISMEMBER", key, *_non_empty("SMISMEMBER", members))
+    return make_call(to_bools, "SMISMEMBER", key, *_non_empty("SMISMEMBER", unpacked(members)))
 
 
 def build_smembers(key: Text) -> Call[set[bytes]]:
@@ -276,19 +286,19 @@ def build_smove(source: Text, target: Text, member: Argument) -> Call[bool]:
     return make_call(to_bool, "SMOVE", source, target, member)
 
 
-def build_sinter(*keys: Text) -> Call[set[bytes]]:
+def build_sinter(*keys: Text | Iterable[Text]) -> Call[set[bytes]]:
     """Return the intersection of the sets."""
-    return make_call(to_members, "SINTER", *_non_empty("SINTER", keys), holds_text=True)
+    return make_call(to_members, "SINTER", *_non_empty("SINTER", unpacked(keys)), holds_text=True)
 
 
-def build_sunion(*keys: Text) -> Call[set[bytes]]:
+def build_sunion(*keys: Text | Iterable[Text]) -> Call[set[bytes]]:
     """Return the union of the sets."""
-    return make_call(to_members, "SUNION", *_non_empty("SUNION", keys), holds_text=True)
+    return make_call(to_members, "SUNION", *_non_empty("SUNION", unpacked(keys)), holds_text=True)
 
 
-def build_sdiff(*keys: Text) -> Call[set[bytes]]:
+def build_sdiff(*keys: Text | Iterable[Text]) -> Call[set[bytes]]:
     """Return the members of the first set that are in none of the others."""
-    return make_call(to_members, "SDIFF", *_non_empty("SDIFF", keys), holds_text=True)
+    return make_call(to_members, "SDIFF", *_non_empty("SDIFF", unpacked(keys)), holds_text=True)
 
 
 def build_sscan(
@@ -342,9 +352,11 @@ def build_zscore(key: Text, member: Argument) -> Call[float | None]:
     return make_call(to_optional_decimal, "ZSCORE", key, member)
 
 
-def build_zmscore(key: Text, *members: Argument) -> Call[list[float | None]]:
+def build_zmscore(key: Text, *members: Argument | Iterable[Argument]) -> Call[list[float | None]]:
     """Return the scores of several members, None for each missing one."""
-    return make_call(to_optional_decimals, "ZMSCORE", key, *_non_empty("ZMSCORE", members))
+    return make_call(
+        to_optional_decimals, "ZMSCORE", key, *_non_empty("ZMSCORE", unpacked(members))
+    )
 
 
 def build_zcard(key: Text) -> Call[int]:
@@ -380,19 +392,23 @@ def build_zrange(
     return make_call(to_scores, "ZRANGE", *args, holds_text=True)
 
 
-def build_bzpopmin(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes, float] | None]:
+def build_bzpopmin(
+    *keys: Text | Iterable[Text], timeout_s: float
+) -> Call[tuple[bytes, bytes, float] | None]:
     """Pop the lowest-scored member of the first non-empty sorted set, blocking like `blpop`.
 
     Returns:
         The key, the member and its score, or None on timeout.
     """
-    args = (*_non_empty("BZPOPMIN", keys), _timeout_arg(timeout_s))
+    args = (*_non_empty("BZPOPMIN", unpacked(keys)), _timeout_arg(timeout_s))
     return make_call(to_popped_member, "BZPOPMIN", *args, holds_text=True)
 
 
-def build_bzpopmax(*keys: Text, timeout_s: float) -> Call[tuple[bytes, bytes, float] | None]:
+def build_bzpopmax(
+    *keys: Text | Iterable[Text], timeout_s: float
+) -> Call[tuple[bytes, bytes, float] | None]:
     """Pop the highest-scored member of the first non-empty sorted set; see `bzpopmin`."""
-    args = (*_non_empty("BZPOPMAX", keys), _timeout_arg(timeout_s))
+    args = (*_non_empty("BZPOPMAX", unpacked(keys)), _timeout_arg(timeout_s))
     return make_call(to_popped_member, "BZPOPMAX", *args, holds_text=True)
 
 

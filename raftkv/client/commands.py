@@ -11,11 +11,13 @@ Source: names, arguments and replies are documented at redis.io/commands.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 from raftkv.client.calls import Call, request_of
-from raftkv.client.protocol import Argument, encode_arguments
+from raftkv.client.protocol import Argument, encode_argument, encode_arguments
+from raftkv.client.redis_py import NO_SUBSCRIPTIONS
 from raftkv.client.replies import (
     to_bool,
     to_bytes,
@@ -32,9 +34,21 @@ from raftkv.client.replies import (
     to_seconds,
     to_was_set,
 )
+from raftkv.errors import DefiniteError
 
 T = TypeVar("T")
 Text = bytes | bytearray | memoryview | str
+Duration = int | timedelta
+Moment = int | datetime
+
+_SECOND = timedelta(seconds=1)
+_MILLISECOND = timedelta(milliseconds=1)
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_SINGLE = (bytes, str, int, float, bytearray, memoryview)
+# These are answered with push messages only, so a call would wait until its deadline.
+_SUBSCRIBING = frozenset(
+    kind + name for kind in (b"", b"P", b"S") for name in (b"SUBSCRIBE", b"UNSUBSCRIBE")
+)
 
 
 def make_call(
@@ -42,6 +56,20 @@ def make_call(
 ) -> Call[T]:
     """Build a `Call`, which documents `convert` and `holds_text`."""
     return Call(request_of(encode_arguments(arguments)), convert, holds_text)
+
+
+def unpacked(items: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return the items; as in redis-py, the first may be a list of them."""
+    if items and not isinstance(items[0], _SINGLE) and isinstance(items[0], Iterable):
+        return (*items[0], *items[1:])
+    return items
+
+
+def _count(time: Duration | Moment, unit: timedelta) -> int:
+    """Return a time as a number of units, rounded up so that no key expires early."""
+    if isinstance(time, datetime):
+        time = time.astimezone(UTC) - _EPOCH
+    return -(-time // unit) if isinstance(time, timedelta) else time
 
 
 def _keys(name: str, keys: tuple[Text, ...]) -> tuple[Argument, ...]:
@@ -63,26 +91,43 @@ def build_execute(*arguments: Argument) -> Call[Any]:
     Args:
         arguments: Command name and arguments. An unknown command is treated as a write and never
             sent twice.
+
+    Raises:
+        DefiniteError: The command gets no reply, as SUBSCRIBE does; it was not sent.
     """
     if not arguments:
         raise ValueError("a command name is required")
-    return make_call(_same, *arguments, holds_text=True)
+    call = make_call(_same, *arguments, holds_text=True)
+    words = call.request.arguments
+    name = words[0].upper()
+    if name in _SUBSCRIBING:
+        raise DefiniteError(f"{name.decode()} is not supported here; {NO_SUBSCRIPTIONS}")
+    if name == b"CLIENT" and b" ".join(words[1:]).upper() in (b"REPLY OFF", b"REPLY SKIP"):
+        raise DefiniteError("CLIENT REPLY is not supported here; this client needs every reply")
+    return call
+
+
+def build_execute_command(name: Text, *arguments: Argument) -> Call[Any]:
+    """Send any command like `execute`; as in redis-py, `name` may be several words."""
+    return build_execute(*encode_argument(name).split(), *arguments)
 
 
 # ---------------------------------------------------------------- strings
 
 
-def _expiry(ex: int | None, px: int | None, exat: int | None, pxat: int | None) -> list[Argument]:
+def _expiry(
+    ex: Duration | None, px: Duration | None, exat: Moment | None, pxat: Moment | None
+) -> list[Argument]:
     """Return the TTL options; the server rejects more than one."""
     options: list[Argument] = []
     for name, value in (("EX", ex), ("PX", px), ("EXAT", exat), ("PXAT", pxat)):
         if value is not None:
-            options += [name, value]
+            options += [name, _count(value, _MILLISECOND if name[0] == "P" else _SECOND)]
     return options
 
 
 def _set_options(
-    ex: int | None, px: int | None, exat: int | None, pxat: int | None,
+    ex: Duration | None, px: Duration | None, exat: Moment | None, pxat: Moment | None,
     nx: bool, xx: bool, keepttl: bool, ifeq: Argument | None, ifne: Argument | None,
 ) -> list[Argument]:  # fmt: skip
     flags = (("NX", nx), ("XX", xx), ("KEEPTTL", keepttl))
@@ -100,8 +145,8 @@ def _condition(ifeq: Argument | None, ifne: Argument | None) -> list[Argument]:
 
 def build_set(
     key: Text, value: Argument, *,
-    ex: int | None = None, px: int | None = None,
-    exat: int | None = None, pxat: int | None = None,
+    ex: Duration | None = None, px: Duration | None = None,
+    exat: Moment | None = None, pxat: Moment | None = None,
     nx: bool = False, xx: bool = False, keepttl: bool = False,
     ifeq: Argument | None = None, ifne: Argument | None = None, lease: int | None = None,
 ) -> Call[bool]:  # fmt: skip
@@ -110,10 +155,10 @@ def build_set(
     Args:
         key: Name of the key.
         value: Bytes, a string or a number.
-        ex: TTL in seconds.
-        px: TTL in milliseconds.
-        exat: Expiry as a Unix time in seconds.
-        pxat: Expiry as a Unix time in milliseconds.
+        ex: TTL in seconds, or a `timedelta`.
+        px: TTL in milliseconds, or a `timedelta`.
+        exat: Expiry as a Unix time in seconds, or a `datetime`.
+        pxat: Expiry as a Unix time in milliseconds, or a `datetime`.
         nx: Only if the key does not exist.
         xx: Only if the key exists.
         keepttl: Keep the key's current TTL.
@@ -132,8 +177,8 @@ def build_set(
 
 def build_set_get(
     key: Text, value: Argument, *,
-    ex: int | None = None, px: int | None = None,
-    exat: int | None = None, pxat: int | None = None,
+    ex: Duration | None = None, px: Duration | None = None,
+    exat: Moment | None = None, pxat: Moment | None = None,
     nx: bool = False, xx: bool = False, keepttl: bool = False,
     ifeq: Argument | None = None, ifne: Argument | None = None,
 ) -> Call[bytes | None]:  # fmt: skip
@@ -154,8 +199,8 @@ def build_getdel(key: Text) -> Call[bytes | None]:
 
 def build_getex(
     key: Text, *,
-    ex: int | None = None, px: int | None = None,
-    exat: int | None = None, pxat: int | None = None, persist: bool = False,
+    ex: Duration | None = None, px: Duration | None = None,
+    exat: Moment | None = None, pxat: Moment | None = None, persist: bool = False,
 ) -> Call[bytes | None]:  # fmt: skip
     """Return the value of a key and change its TTL; see `set` for the options."""
     options = _expiry(ex, px, exat, pxat) + (["PERSIST"] if persist else [])
@@ -172,19 +217,19 @@ def build_setnx(key: Text, value: Argument) -> Call[bool]:
     return make_call(to_bool, "SETNX", key, value)
 
 
-def build_setex(key: Text, seconds: int, value: Argument) -> Call[None]:
+def build_setex(key: Text, seconds: Duration, value: Argument) -> Call[None]:
     """Set a key with a TTL in seconds."""
-    return make_call(to_nothing, "SETEX", key, seconds, value)
+    return make_call(to_nothing, "SETEX", key, _count(seconds, _SECOND), value)
 
 
-def build_psetex(key: Text, milliseconds: int, value: Argument) -> Call[None]:
+def build_psetex(key: Text, milliseconds: Duration, value: Argument) -> Call[None]:
     """Set a key with a TTL in milliseconds."""
-    return make_call(to_nothing, "PSETEX", key, milliseconds, value)
+    return make_call(to_nothing, "PSETEX", key, _count(milliseconds, _MILLISECOND), value)
 
 
-def build_mget(*keys: Text) -> Call[list[bytes | None]]:
+def build_mget(*keys: Text | Iterable[Text]) -> Call[list[bytes | None]]:
     """Read several keys atomically and return their values, with None for missing keys."""
-    return make_call(to_optional_list, *_keys("MGET", keys), holds_text=True)
+    return make_call(to_optional_list, *_keys("MGET", unpacked(keys)), holds_text=True)
 
 
 def _pairs(name: str, mapping: Mapping[Any, Argument]) -> list[Argument]:
@@ -300,7 +345,7 @@ def _expire(
 
 
 def build_expire(
-    key: Text, seconds: int, *,
+    key: Text, seconds: Duration, *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
     """Set a key's TTL in seconds.
@@ -316,31 +361,31 @@ def build_expire(
     Returns:
         False if the key does not exist or the condition is not met.
     """
-    return _expire("EXPIRE", key, seconds, (nx, xx, gt, lt))
+    return _expire("EXPIRE", key, _count(seconds, _SECOND), (nx, xx, gt, lt))
 
 
 def build_pexpire(
-    key: Text, milliseconds: int, *,
+    key: Text, milliseconds: Duration, *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
     """Set a key's TTL in milliseconds; see `expire` for the conditions."""
-    return _expire("PEXPIRE", key, milliseconds, (nx, xx, gt, lt))
+    return _expire("PEXPIRE", key, _count(milliseconds, _MILLISECOND), (nx, xx, gt, lt))
 
 
 def build_expireat(
-    key: Text, unix_seconds: int, *,
+    key: Text, unix_seconds: Moment, *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
     """Make a key expire at a Unix time in seconds; see `expire` for the conditions."""
-    return _expire("EXPIREAT", key, unix_seconds, (nx, xx, gt, lt))
+    return _expire("EXPIREAT", key, _count(unix_seconds, _SECOND), (nx, xx, gt, lt))
 
 
 def build_pexpireat(
-    key: Text, unix_milliseconds: int, *,
+    key: Text, unix_milliseconds: Moment, *,
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
     """Make a key expire at a Unix time in milliseconds; see `expire` for the conditions."""
-    return _expire("PEXPIREAT", key, unix_milliseconds, (nx, xx, gt, lt))
+    return _expire("PEXPIREAT", key, _count(unix_milliseconds, _MILLISECOND), (nx, xx, gt, lt))
 
 
 def build_ttl(key: Text) -> Call[int]:

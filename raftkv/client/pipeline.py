@@ -12,11 +12,18 @@ import inspect
 from collections.abc import Callable
 from functools import cache
 from inspect import Parameter, Signature
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
-from raftkv.client import collection_commands, commands, lease_commands, revision_commands
+from raftkv.client import (
+    collection_commands,
+    commands,
+    lease_commands,
+    message_commands,
+    revision_commands,
+)
 from raftkv.client.calls import Call
 from raftkv.client.protocol import Argument
+from raftkv.client.redis_py import explain_arguments, missing_method
 from raftkv.errors import RaftKvError
 
 P = ParamSpec("P")
@@ -30,8 +37,6 @@ def method_of(build: Callable[..., Any], run: Callable[..., Any]) -> Any:
     run.__qualname__ = name
     run.__doc__ = build.__doc__
     run.__signature__ = _signature_of(build)  # type: ignore[attr-defined]
-    # Python shows this name in the TypeError for wrong arguments.
-    build.__qualname__ = name
     return run
 
 
@@ -50,7 +55,11 @@ def _queued(build: Callable[P, Call[Any]]) -> Callable[Concatenate[PipelineT, P]
     """Return a method that queues the call that `build` creates."""
 
     def run(self: PipelineT, *arguments: P.args, **options: P.kwargs) -> PipelineT:
-        self.calls.append(build(*arguments, **options))
+        try:
+            self.calls.append(build(*arguments, **options))
+        except TypeError:
+            explain_arguments(run.__name__, build, arguments, options)
+            raise
         return self
 
     method: Any = method_of(build, run)
@@ -87,6 +96,11 @@ class Commands:
     def __len__(self) -> int:
         return len(self.calls)
 
+    if not TYPE_CHECKING:  # Type checkers should still report unknown names.
+
+        def __getattr__(self, name: str) -> Any:
+            raise missing_method(self, name, sender="command")
+
     def take_calls(self) -> list[Call[Any]]:
         """Return the queued calls and clear the queue."""
         taken, self.calls = self.calls, []
@@ -97,6 +111,7 @@ class Commands:
         self.calls.append(commands.build_execute(*arguments))
         return self
 
+    execute_command = _queued(commands.build_execute_command)
     set = _queued(commands.build_set)
     set_get = _queued(commands.build_set_get)
     get = _queued(commands.build_get)
@@ -211,6 +226,17 @@ class Commands:
     setbit = _queued(collection_commands.build_setbit)
     getbit = _queued(collection_commands.build_getbit)
     bitcount = _queued(collection_commands.build_bitcount)
+    publish = _queued(message_commands.build_publish)
+    xadd = _queued(message_commands.build_xadd)
+    xlen = _queued(message_commands.build_xlen)
+    xrange = _queued(message_commands.build_xrange)
+    xread = _queued(message_commands.build_xread)
+    xgroup_create = _queued(message_commands.build_xgroup_create)
+    xreadgroup = _queued(message_commands.build_xreadgroup)
+    xack = _queued(message_commands.build_xack)
+    eval = _queued(message_commands.build_eval)
+    evalsha = _queued(message_commands.build_evalsha)
+    script_load = _queued(message_commands.build_script_load)
     lease_grant = _queued(lease_commands.build_lease_grant)
     lease_keepalive = _queued(lease_commands.build_lease_keepalive)
     lease_revoke = _queued(lease_commands.build_lease_revoke)

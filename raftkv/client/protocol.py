@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
-from urllib.parse import unquote
+from urllib.parse import parse_qsl, unquote
 
 import hiredis
 
@@ -31,6 +31,20 @@ Argument = bytes | bytearray | memoryview | str | int | float
 
 # Returned by `ReplyReader.next_reply` while a reply is incomplete.
 NOT_READY: Any = object()
+
+URL_PORT_DEFAULT = 6379
+# Maps redis-py's URL parameters to the parameters of `Tls`.
+TLS_PARAMETERS = {"ssl_ca_certs": "cacert", "ssl_certfile": "cert", "ssl_keyfile": "key"}
+LONE_WORD = (
+    "a lone word before @ in a URL is a user name, and its password is missing; "
+    "write redis://:PASSWORD@HOST or redis://USER:PASSWORD@HOST"
+)
+# Whether each URL scheme means TLS.
+_SCHEMES = {"redis": False, "rediss": True, "valkey": False, "valkeys": True}
+_MALFORMED = (
+    "a node URL must be redis://[USER:PASSWORD@]HOST[:PORT][/DB] with a port from 1 to 65535; "
+    "in a password, write , as %2C and ? as %3F"
+)
 
 
 def encode_text(text: str) -> bytes:
@@ -62,7 +76,10 @@ def encode_argument(value: Argument) -> bytes:
         return repr(value).encode()
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
-    raise TypeError(f"an argument must be bytes, str, int or float, not {type(value).__name__}")
+    raise TypeError(
+        f"an argument must be bytes, str, int or float, not {type(value).__name__}; "
+        "serialize it, or unpack several arguments with *"
+    )
 
 
 def encode_arguments(values: Iterable[Argument]) -> tuple[bytes, ...]:
@@ -164,6 +181,55 @@ class Login(NamedTuple):
     password: bytes
 
 
+class _Node(NamedTuple):
+    """The parts of `host:port` or of a URL; those that are not given are empty."""
+
+    address: str
+    scheme: str = ""
+    user: str = ""
+    password: str = ""
+    database: str = ""
+    parameters: tuple[tuple[str, str], ...] = ()
+
+
+def _parse_node(text: str) -> _Node:
+    """Split an address or URL. No error shows a part that may be a password."""
+    scheme, found, rest = text.partition("://")
+    if not found:
+        if "@" in text:
+            raise ValueError(_MALFORMED)
+        return _Node(text)
+    rest, _, query = rest.partition("?")
+    userinfo, _, place = rest.rpartition("@")
+    address, _, database = place.partition("/")
+    user, _, password = userinfo.partition(":")
+    if any("@" in one.partition("=")[0] for one in query.split("&")):
+        raise ValueError(_MALFORMED)
+    if scheme.lower() not in _SCHEMES:
+        shown = "" if "@" in query else address
+        raise ValueError(f"{scheme}://{shown} is neither host:port nor redis://host:port")
+    if address.endswith("]") or (address and ":" not in address):
+        address += f":{URL_PORT_DEFAULT}"
+    parameters = dict(parse_qsl(query, keep_blank_values=True, errors="surrogateescape"))
+    named = parameters.pop("db", "")
+    if named and database and named != database:
+        raise ValueError(f"the URL of {address} selects both /{database} and db={named}")
+    other_user, other_password = parameters.pop("username", ""), parameters.pop("password", "")
+    return _Node(
+        address,
+        scheme.lower(),
+        unquote(user.strip()) or other_user,
+        unquote(password) or other_password,
+        database or named,
+        tuple(parameters.items()),
+    )
+
+
+def _parse_nodes(nodes: str | Iterable[str]) -> list[_Node]:
+    listed = nodes.split(",") if isinstance(nodes, str) else nodes
+    return [_parse_node(part.strip()) for part in listed if part.strip()]
+
+
 def parse_login(
     nodes: str | Iterable[str], user: str | None = None, password: str | None = None
 ) -> Login | None:
@@ -177,69 +243,62 @@ def parse_login(
     Raises:
         ValueError: The URLs have different credentials, or a user has no password.
     """
-    listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
-    named = {_login_in(part) for part in listed if "://" in part} - {("", "")}
-    if len(named) > 1:
-        raise ValueError("all node URLs must use the same user and password")
-    own_user, own_password = named.pop() if named else ("", "")
-    user, password = user or own_user, password or own_password
-    if not user and not password:
-        return None
-    if not password:
+    own_user, own_password = credentials_in(nodes)
+    password = password or own_password
+    if not password and own_user:
+        raise ValueError(LONE_WORD)
+    if not password and user:
         raise ValueError(f"a password is required for user {user!r}")
-    return Login(encode_text(user or "default"), encode_text(password))
+    if not password:
+        return None
+    return Login(encode_text(user or own_user or "default"), encode_text(password))
 
 
-def _login_in(text: str) -> tuple[str, str]:
-    """Return the user and password of a URL, in which `@` and `,` must be percent-encoded."""
-    userinfo = text.partition("://")[2].partition("?")[0].rpartition("@")[0]
-    user, _, password = userinfo.partition(":")
-    return unquote(user.strip()), unquote(password)
-
-
-def _from_url(text: str, *, allows_database: bool) -> str:
-    """Return the `host:port` of a Redis URL; return other text unchanged.
+def credentials_in(nodes: str | Iterable[str]) -> tuple[str, str]:
+    """Return the user and password of the node URLs; either may be empty.
 
     Raises:
-        ValueError: The scheme is unknown, or the URL selects a database where none is allowed.
+        ValueError: The URLs have different credentials.
     """
-    scheme, found, rest = text.partition("://")
-    if not found:
-        return text
-    user, _, address = rest.partition("?")[0].rpartition("@")
-    address, _, database = address.partition("/")
-    for wrong, problem in (
-        (scheme.lower() not in ("redis", "rediss"), "is neither host:port nor redis://host:port"),
-        (not allows_database and database not in ("", "0"), f"must not select database {database}"),
-    ):
-        if wrong:
-            shown = f"{scheme}://{address}" if user else text
-            raise ValueError(f"{shown} {problem}")
-    return address
+    named = {(node.user, node.password) for node in _parse_nodes(nodes)} - {("", "")}
+    if len(named) > 1:
+        raise ValueError("all node URLs must use the same user and password")
+    return named.pop() if named else ("", "")
 
 
 def uses_tls_urls(nodes: str | Iterable[str]) -> bool:
-    """Whether the node URLs use `rediss://`.
+    """Whether the node URLs use `rediss://` or `valkeys://`.
 
     Raises:
-        ValueError: They mix `redis://` and `rediss://`.
+        ValueError: Only some of them do.
     """
-    listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
-    schemes = {part.strip().partition("://")[0].lower() for part in listed if "://" in part}
-    if {"redis", "rediss"} <= schemes:
+    kinds = {_SCHEMES[node.scheme] for node in _parse_nodes(nodes) if node.scheme}
+    if len(kinds) > 1:
         raise ValueError("node URLs must not mix rediss:// (TLS) and redis://")
-    return "rediss" in schemes
+    return True in kinds
+
+
+def parse_parameters(nodes: str | Iterable[str]) -> tuple[dict[str, str], list[str]]:
+    """Return the TLS files that the node URLs name, and a warning for each unknown parameter."""
+    files: dict[str, str] = {}
+    ignored: dict[str, None] = {}
+    for node in _parse_nodes(nodes):
+        for name, value in node.parameters:
+            if name in TLS_PARAMETERS and _SCHEMES[node.scheme]:
+                files[TLS_PARAMETERS[name]] = value
+            else:
+                ignored[name] = None
+    known = f"db, username, password and, with rediss://, {', '.join(TLS_PARAMETERS)}"
+    return files, [f"URL parameter {name!r} is ignored; known are {known}" for name in ignored]
 
 
 def parse_database(nodes: str | Iterable[str]) -> int:
-    """Return the database that the node URLs select; 0 by default.
+    """Return the database that the node URLs select with `/3` or `?db=3`; 0 by default.
 
     Raises:
         ValueError: They select different databases, or one that is not from 0 to 15.
     """
-    listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
-    rests = (part.partition("://")[2].partition("?")[0].rpartition("@")[2] for part in listed)
-    named = {rest.partition("/")[2] for rest in rests} - {""}
+    named = {node.database for node in _parse_nodes(nodes)} - {""}
     if len(named) > 1:
         raise ValueError("all node URLs must select the same database")
     text = named.pop() if named else "0"
@@ -254,23 +313,27 @@ def parse_addresses(
     """Return the distinct addresses in a list or a comma-separated string.
 
     Args:
-        nodes: Each is `host:port`, `redis://host:port` or `rediss://host:port`. Credentials are
-            left to `parse_login`.
+        nodes: Each is `host:port` or a URL. Credentials are left to `parse_login`.
         allows_database: Allow URLs to select a database; see `parse_database`.
 
     Raises:
         ValueError: An address is invalid, or there is none.
     """
-    listed = nodes.split(",") if isinstance(nodes, str) else list(nodes)
-    named = (part.strip() for part in listed if part.strip())
-    addresses = tuple(
-        dict.fromkeys(_from_url(part, allows_database=allows_database) for part in named)
-    )
-    for address in addresses:
-        split_address(address)
-    if not addresses:
+    parsed = _parse_nodes(nodes)
+    for node in parsed:
+        try:
+            split_address(node.address)
+        except ValueError:
+            # An unescaped character may have cut the URL within its password.
+            if node.scheme and ":" in node.address:
+                raise ValueError(_MALFORMED) from None
+            raise
+        if not allows_database and node.database not in ("", "0"):
+            shown = f"{node.scheme}://{node.address}"
+            raise ValueError(f"{shown} must not select database {node.database}")
+    if not parsed:
         raise ValueError("at least one node address (host:port) is required")
-    return addresses
+    return tuple(dict.fromkeys(node.address for node in parsed))
 
 
 def unreachable(address: str, error: Exception) -> str:

@@ -160,6 +160,17 @@ def to_scores_page(reply: Any) -> tuple[int, list[tuple[bytes, float]]]:
     return cursor, to_scores(items)
 
 
+def to_entries(reply: Any) -> list[tuple[bytes, dict[bytes, bytes]]]:
+    """Convert stream entries; a pending entry that was deleted has no fields."""
+    return [(to_bytes(name), to_fields(fields or [])) for name, fields in _items(reply)]
+
+
+def to_streams(reply: Any) -> list[list[Any]]:
+    """Convert the entries of several streams, given as a RESP3 map, RESP2 pairs or nil."""
+    pairs = reply.items() if isinstance(reply, dict) else _items(reply or [])
+    return [[to_bytes(key), to_entries(entries)] for key, entries in pairs]
+
+
 def to_seconds(reply: Any) -> float:
     """Convert the seconds and microseconds of a TIME reply."""
     seconds, microseconds = to_list(reply)

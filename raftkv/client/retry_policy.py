@@ -64,7 +64,10 @@ PROBE_S_MAX = 1.0
 # Error texts for calls in progress when the client is closed, and for later calls.
 CLOSED_DURING_CALL = "the client was closed"
 CLOSED = "the client is closed"
-WRONG_LOOP = "the client belongs to the event loop in which it was first used"
+WRONG_LOOP = (
+    "the client belongs to another event loop, which is still open; create one AsyncClient in "
+    "each loop, or use Client"
+)
 # Retrying within one request's deadline does not help against these errors.
 AFTER_UNKNOWN = "earlier command unknown"
 _FINAL_REASONS = ("disk full", AFTER_UNKNOWN, FENCED, RESULT_TOO_LARGE, TOO_MANY_SESSIONS)
@@ -306,6 +309,9 @@ def _converse(
     tried = False
     pauses = 0
     free_tries = FREE_TRIES_AT_FIRST
+    waits_s = 0.0
+    for request in requests:
+        waits_s += request.waits_s
     reached_s = clock()
     while True:
         now_s = clock()
@@ -319,12 +325,14 @@ def _converse(
         )
         if gives_up and (yield from _is_without_leader(address, remaining_s)):
             return _without_leader(results, first, route, clock())
-        resendable = all(request.repeatable for request in rest)
+        reply_s_max = remaining_s
+        if all(request.repeatable for request in rest):
+            reply_s_max = min(remaining_s, READ_REPLY_S_MAX + waits_s)
         exchanged = yield Exchange(
             address,
             b"".join([encode_request(request.arguments) for request in rest]),
             len(rest),
-            min(remaining_s, READ_REPLY_S_MAX) if resendable else remaining_s,
+            reply_s_max,
             not any(request.stateful for request in rest),
         )
         waited_s = clock() - now_s

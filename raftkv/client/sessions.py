@@ -84,6 +84,7 @@ class NumberedRequest:
     reads: Final = False
     stateful: Final = False
     repeatable: Final = True
+    waits_s: Final = 0.0
 
     def __init__(self, session: ClientSession, number: int, args: tuple[bytes, ...]) -> None:
         self.session = session

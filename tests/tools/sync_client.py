@@ -34,6 +34,7 @@ PHRASES = {
     "The asyncio client": "The blocking client",
     "an asyncio client": "a blocking client",
     "                It may be asynchronous.\n": "",
+    "    aclose = close\n\n": "",
     "an `Async": "a `",
     "An `Async": "A `",
 }

@@ -9,11 +9,18 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from raftkv.client import collection_commands, commands, lease_commands, revision_commands
+from raftkv.client import (
+    collection_commands,
+    commands,
+    lease_commands,
+    message_commands,
+    revision_commands,
+)
 from raftkv.client.calls import Call
 from raftkv.client.pipeline import method_of
+from raftkv.client.redis_py import explain_arguments, missing_method
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -26,7 +33,12 @@ def _method(
     """Return a method that sends the call that `build` creates."""
 
     async def run(self: AsyncMethods[Any], *arguments: P.args, **options: P.kwargs) -> T:
-        return await self.run(build(*arguments, **options))
+        try:
+            call = build(*arguments, **options)
+        except TypeError:
+            explain_arguments(run.__name__, build, arguments, options)
+            raise
+        return await self.run(call)
 
     method: Callable[Concatenate[AsyncMethods[Any], P], Coroutine[Any, Any, T]] = method_of(
         build, run
@@ -163,6 +175,12 @@ class AsyncMethods(Generic[V]):
     async def run(self, call: Call[T]) -> T:
         """Send a call and return its result."""
 
+    if not TYPE_CHECKING:  # Type checkers should still report unknown names.
+
+        def __getattr__(self, name: str) -> Any:
+            raise missing_method(self, name, sender="execute")
+
+    execute_command = _method(commands.build_execute_command)
     set = _method(commands.build_set)
     set_get = _value(commands.build_set_get)
     get = _value(commands.build_get)
@@ -277,6 +295,17 @@ class AsyncMethods(Generic[V]):
     setbit = _method(collection_commands.build_setbit)
     getbit = _method(collection_commands.build_getbit)
     bitcount = _method(collection_commands.build_bitcount)
+    publish = _method(message_commands.build_publish)
+    xadd = _value(message_commands.build_xadd)
+    xlen = _method(message_commands.build_xlen)
+    xrange = _method(message_commands.build_xrange)
+    xread = _method(message_commands.build_xread)
+    xgroup_create = _method(message_commands.build_xgroup_create)
+    xreadgroup = _method(message_commands.build_xreadgroup)
+    xack = _method(message_commands.build_xack)
+    eval = _method(message_commands.build_eval)
+    evalsha = _method(message_commands.build_evalsha)
+    script_load = _method(message_commands.build_script_load)
     lease_grant = _method(lease_commands.build_lease_grant)
     lease_keepalive = _method(lease_commands.build_lease_keepalive)
     lease_revoke = _method(lease_commands.build_lease_revoke)

@@ -10,13 +10,21 @@ to read.
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
 from raftkv.client import retry_policy
 from raftkv.client._async.connection import AsyncConnection, end_all, open_connection
-from raftkv.client._async.waiting import Wakeup, current_loop, reset_after_fork, sleep
+from raftkv.client._async.waiting import (
+    Wakeup,
+    at_loop_end,
+    current_loop,
+    has_ended,
+    reset_after_fork,
+    sleep,
+)
 from raftkv.client.pool import IdleConnections, Permits, WeakRegistry
 from raftkv.client.protocol import unreachable
 from raftkv.client.retry_policy import Conversation, Exchange, ExchangeResult, ExchangeStatus, Pause
@@ -45,28 +53,36 @@ class AsyncPool:
         self.tls = tls
         self._connections_max = connections_max
         self._keep_state = keep_state
+        self._loop: object = None
+        self._moving = threading.Lock()
+        self._cancel_loop_end: Callable[[], object] = lambda: None
         self.begin()
         reset_after_fork(self)
 
     def begin(self) -> None:
         """Start with no connections; a forked child must not use its parent's."""
-        self._loop: object = None
         self._permits: Permits[Wakeup] = Permits(self._connections_max)
         self._idle: IdleConnections[AsyncConnection] = IdleConnections()
         self._open: WeakRegistry[AsyncConnection] = WeakRegistry()
         self._watches: WeakRegistry[_Closable] = WeakRegistry()
 
-    def check_loop(self) -> None:
-        """Check that the pool is not used from a second event loop.
+    def enter_loop(self) -> bool:
+        """Bind the pool to the caller's event loop; return True if it was not bound to it yet.
 
         Raises:
-            ConnectFailedError: It belongs to another loop; nothing was sent.
+            RuntimeError: It belongs to another loop that is still open; nothing was sent.
         """
         here = current_loop()
-        if self._loop is None:
+        if self._loop is here:
+            return False
+        with self._moving:
+            if self._loop is not None and not has_ended(self._loop):
+                raise RuntimeError(retry_policy.WRONG_LOOP)
+            self._cancel_loop_end()
+            self.begin()
+            self._cancel_loop_end = at_loop_end(self._disconnect)
             self._loop = here
-        if self._loop is not here:
-            raise ConnectFailedError(retry_policy.WRONG_LOOP)
+        return True
 
     async def keep(self, watch: _Closable) -> None:
         """Register a watch to be closed with the pool.
@@ -84,6 +100,10 @@ class AsyncPool:
         self.is_closed = True
         for watch in self._watches.all():
             await watch.close()
+        await self._disconnect()
+        self._cancel_loop_end()
+
+    async def _disconnect(self) -> None:
         self._idle.close()
         await end_all(self._open.all())
 

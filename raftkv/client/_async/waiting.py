@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+import weakref
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -29,6 +30,40 @@ def caller() -> object:
 def current_loop() -> object:
     """Return the scope in which new connections are usable: the running loop."""
     return asyncio.get_running_loop()
+
+
+def has_ended(loop: object) -> bool:
+    """Whether a result of `current_loop` can no longer be used."""
+    return isinstance(loop, asyncio.AbstractEventLoop) and loop.is_closed()
+
+
+def at_loop_end(method: Callable[[], Awaitable[None]]) -> Callable[[], object]:
+    """Await a method when the running loop shuts down; return a function that cancels this.
+
+    A loop offers no such hook, but `asyncio.run` closes unfinished asynchronous generators. The
+    method's object is not kept alive.
+    """
+    reference = weakref.WeakMethod(method)
+    is_wanted = True
+
+    async def wait() -> AsyncGenerator[None, None]:
+        try:
+            yield
+        finally:
+            if is_wanted and (found := reference()) is not None:
+                await found()
+
+    def cancel() -> None:
+        nonlocal is_wanted
+        is_wanted = False
+        # RuntimeError: the loop is closing the generator right now.
+        with contextlib.suppress(StopIteration, RuntimeError):
+            generator.aclose().send(None)
+
+    generator = wait()
+    with contextlib.suppress(StopIteration):
+        generator.asend(None).send(None)
+    return weakref.finalize(method.__self__, cancel)  # type: ignore[attr-defined]
 
 
 async def for_each(function: Callable[[S], Awaitable[T]], items: Iterable[S]) -> list[T]:
@@ -55,6 +90,10 @@ class Wakeup:
 
     def __init__(self) -> None:
         self.is_stopping = False
+        self._event = asyncio.Event()
+
+    def reset(self) -> None:
+        """Forget the waiter, whose event loop has closed."""
         self._event = asyncio.Event()
 
     def notify(self) -> None:

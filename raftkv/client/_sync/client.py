@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 import random
 import time
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from types import TracebackType
@@ -34,9 +35,11 @@ from raftkv.client.protocol import (
     parse_addresses,
     parse_database,
     parse_login,
+    parse_parameters,
     uses_tls_urls,
 )
 from raftkv.client.read_levels import Level, ReadOptions, ReadSession
+from raftkv.client.redis_py import client_options, explained
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.revision_commands import build_history
 from raftkv.client.session_keepalive import BACKGROUND_REQUEST_S_MAX, close_request
@@ -54,20 +57,33 @@ V = TypeVar("V")
 class Pipeline(Commands, Generic[V]):
     """Commands to send in one round trip; created by `Client.pipeline`."""
 
-    def __init__(self, client: Client[V]) -> None:
+    def __init__(self, client: Client[V], *, transaction: bool = False) -> None:
         super().__init__()
         self._client = client
+        self._is_atomic = transaction
 
-    def execute(self, *, raise_first: bool = True) -> list[Any]:
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.calls.clear()
+
+    def execute(self, *, raise_first: bool = True, raise_on_error: bool = True) -> list[Any]:
         """Send the queued commands and return their results, in order.
 
         Args:
             raise_first: False to return errors in the result list instead of raising.
+            raise_on_error: The name of `raise_first` in redis-py.
 
         Raises:
             RequestError: The first error. Commands before and after it may have been executed.
         """
         calls = self.take_calls()
+        raise_first = raise_first and raise_on_error
+        if self._is_atomic and calls:
+            return self._client.transaction(
+                lambda transaction: transaction.calls.extend(calls), raise_first=raise_first
+            )
         replies = self._client.converse([call.request for call in calls]) if calls else []
         return results_of(calls, replies, decode=self._client.decode, raise_first=raise_first)
 
@@ -77,7 +93,8 @@ class Client(Methods[V], Recipes[V]):
 
     Args:
         nodes: `host:port` of one or more nodes, as a list or a comma-separated string. The client
-            discovers the other nodes. `redis://host:port/3` selects database 3.
+            discovers the other nodes. Each may be a URL, such as `redis://host:port/3` for
+            database 3.
         deadline_s: Timeout of each call in seconds, including retries.
         reach_s_max: Seconds to keep trying while no node is reachable, or too few to elect a
             leader. Defaults to `deadline_s`.
@@ -116,6 +133,7 @@ class Client(Methods[V], Recipes[V]):
         tls: bool = ..., cacert: str | None = ..., cert: str | None = ..., key: str | None = ...,
         user: str | None = ..., password: str | None = ...,
     ) -> None: ...  # fmt: skip
+    @explained("Client")
     def __init__(
         self, nodes: str | Iterable[str], *, deadline_s: float = retry_policy.DEADLINE_S_DEFAULT,
         reach_s_max: float | None = None, decode: bool = False,
@@ -133,12 +151,17 @@ class Client(Methods[V], Recipes[V]):
             database=parse_database(nodes),
             login=parse_login(nodes, user, password),
         )
+        files, ignored = parse_parameters(nodes)
+        for warning in ignored:
+            warnings.warn(warning, stacklevel=3)
         trusted = None
         if tls or cacert or cert or key or uses_tls_urls(nodes):
             # Imported lazily: ssl is slow to load.
             from raftkv.client.tls import Tls
 
-            trusted = Tls(cacert, cert, key)
+            trusted = Tls(
+                cacert or files.get("cacert"), cert or files.get("cert"), key or files.get("key")
+            )
         self._pool = Pool(connections_max, keep_state=keep_state, tls=trusted)
         self._in_background = False
         self._reading: ReadOptions | None = None
@@ -154,6 +177,11 @@ class Client(Methods[V], Recipes[V]):
             helper._sessions = None
             self._keeper = Keeper(helper.converse, self._sessions)
 
+    @classmethod
+    def from_url(cls, url: str, **options: Any) -> Client[Any]:
+        """Return a client of `url`; options may also have their names in redis-py."""
+        return cls(url, **client_options(options))
+
     def __enter__(self) -> Self:
         return self
 
@@ -167,11 +195,15 @@ class Client(Methods[V], Recipes[V]):
 
     def close(self) -> None:
         """Close the connections, watches and session; later calls fail."""
-        self._pool.check_loop()
+        self._enter_loop()
         if self._keeper is not None:
             self._keeper.stop()
         self._close_session()
         self._pool.close()
+
+    def _enter_loop(self) -> None:
+        if self._pool.enter_loop() and self._keeper is not None:
+            self._keeper.forget_worker()
 
     def _close_session(self) -> None:
         """Send KV SESSION CLOSE without waiting; if it is lost, the session expires."""
@@ -243,9 +275,9 @@ class Client(Methods[V], Recipes[V]):
         """
         return self._view(reading=ReadOptions("stale", session=ReadSession()))
 
-    def pipeline(self) -> Pipeline[V]:
-        """Return an empty pipeline."""
-        return Pipeline(self)
+    def pipeline(self, transaction: bool = False) -> Pipeline[V]:
+        """Return an empty pipeline, which is atomic only with `transaction=True`."""
+        return Pipeline(self, transaction=transaction)
 
     def transaction(
         self,
@@ -311,7 +343,7 @@ class Client(Methods[V], Recipes[V]):
             NoLeaderError: `from_revision` is None, and no leader can report the latest one.
             ValueError: Both or neither of `key` and `prefix` are given, or the revision is below 1.
         """
-        self._pool.check_loop()
+        self._enter_loop()
         if self._pool.is_closed:
             raise ConnectFailedError(retry_policy.CLOSED)
         watching: WatchState[V] = WatchState(
@@ -412,7 +444,7 @@ class Client(Methods[V], Recipes[V]):
 
     def converse(self, requests: list[Request]) -> list[object]:
         """Send requests under the retry policy; return a reply or an error for each."""
-        self._pool.check_loop()
+        self._enter_loop()
         end_s = time.monotonic() + self._deadline_s + sum(one.waits_s for one in requests)
         me = caller()
 

@@ -44,6 +44,11 @@ class Keeper:
         self._sessions.wake = self._wakeup.notify
         weakref.finalize(self, self._wakeup.stop)
 
+    def forget_worker(self) -> None:
+        """Forget a worker that ended with its event loop; the session is kept."""
+        self._worker = None
+        self._wakeup.reset()
+
     def start_if_needed(self) -> None:
         """Start the worker if there is a session and no worker is running."""
         if self._sessions.current is None or self._wakeup.is_stopping:

@@ -27,6 +27,7 @@ from raftkv.client.protocol import Argument, encode_arguments
 from raftkv.client.recipes.barriers import until_gone, until_holder_changes
 from raftkv.client.recipes.locks import Claim, Holding, read_holding, unmarked
 from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
+from raftkv.client.redis_py import explained
 from raftkv.client.replies import decoded
 from raftkv.errors import LeaseLostError, LockTimeoutError, RaftKvError, RequestError
 
@@ -492,6 +493,7 @@ class Recipes(Generic[V]):
         """
         return Lease.granted(self, ttl_s, on_lost)
 
+    @explained("lock")
     def lock(
         self: CallRunner, name: Text, *, ttl_s: float = 10.0, reentrant: bool = False,
         wait_s: float | None = None, lease: Lease | None = None, on_lost: OnLost | None = None,

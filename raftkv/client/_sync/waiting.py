@@ -40,6 +40,16 @@ def current_loop() -> object:
     return None
 
 
+def has_ended(loop: object) -> bool:
+    """Return False: threads share their connections."""
+    return False
+
+
+def at_loop_end(method: Callable[[], None]) -> Callable[[], object]:
+    """Do nothing: there is no loop."""
+    return lambda: None
+
+
 def for_each(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
     """Apply `function` to all items concurrently and return the results."""
     asked = list(items)
@@ -110,6 +120,9 @@ class Wakeup:
     def __init__(self) -> None:
         self.is_stopping = False
         self._signals: SimpleQueue[None] = SimpleQueue()
+
+    def reset(self) -> None:
+        """Do nothing: any thread may wait."""
 
     def notify(self) -> None:
         """Wake the waiter."""

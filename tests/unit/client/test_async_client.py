@@ -89,6 +89,6 @@ async def test_another_loop_is_refused_before_anything_is_sent(
             lambda: client.watch("n", from_revision=1),
             client.close,
         ):
-            with pytest.raises(ConnectFailedError, match="belongs to the event loop"):
+            with pytest.raises(RuntimeError, match="create one AsyncClient in each loop"):
                 await asyncio.to_thread(asyncio.run, use(call))
         assert await client.incr("n") == 2

@@ -8,14 +8,58 @@ from typing import Any
 import pytest
 
 from raftkv import AsyncClient, AsyncPipeline, Client, Pipeline
-from raftkv.client import collection_commands, commands, lease_commands, revision_commands
+from raftkv.client import (
+    collection_commands,
+    commands,
+    lease_commands,
+    message_commands,
+    revision_commands,
+)
 from raftkv.client.calls import Call
 from raftkv.errors import CommandError, ProtocolError
 
 b, c, d, r = commands, collection_commands, lease_commands, revision_commands
+m = message_commands
+ENTRY = [b"1-0", [b"f", b"v"]]
+ENTRIES = [(b"1-0", {b"f": b"v"})]
 # Builder, what is sent, a reply, the result.
 TABLE: list[tuple[Call[Any], str, Any, Any]] = [
     (b.build_execute("LCS", b"a", 1), "LCS a 1", b"x", b"x"),
+    (b.build_execute_command("LCS a", 1), "LCS a 1", b"x", b"x"),
+    (m.build_publish("c", 1), "PUBLISH c 1", 2, 2),
+    (m.build_xadd("s", {"f": 1}), "XADD s * f 1", b"1-0", b"1-0"),
+    (
+        m.build_xadd("s", {"f": 1}, "5-0", maxlen=0, nomkstream=True, limit=9),
+        "XADD s NOMKSTREAM MAXLEN ~ 0 LIMIT 9 5-0 f 1",
+        None,
+        None,
+    ),
+    (
+        m.build_xadd("s", {"f": 1}, minid="3", approximate=False),
+        "XADD s MINID = 3 * f 1",
+        None,
+        None,
+    ),
+    (m.build_xlen("s"), "XLEN s", 1, 1),
+    (m.build_xrange("s", count=1), "XRANGE s - + COUNT 1", [ENTRY], ENTRIES),
+    (
+        m.build_xread({"s": 0, "t": "$"}),
+        "XREAD STREAMS s t 0 $",
+        {b"s": [ENTRY]},
+        [[b"s", ENTRIES]],
+    ),
+    (m.build_xread({"s": 0}, 1, 2), "XREAD COUNT 1 BLOCK 2 STREAMS s 0", None, []),
+    (m.build_xgroup_create("s", "g", mkstream=True), "XGROUP CREATE s g $ MKSTREAM", b"OK", None),
+    (
+        m.build_xreadgroup("g", "c", {"s": 0}, noack=True),
+        "XREADGROUP GROUP g c NOACK STREAMS s 0",
+        [[b"s", [[b"1-0", None]]]],
+        [[b"s", [(b"1-0", {})]]],
+    ),
+    (m.build_xack("s", "g", "1-0"), "XACK s g 1-0", 1, 1),
+    (m.build_eval("return 1", 1, "k", 2), "EVAL return 1 1 k 2", 1, 1),
+    (m.build_evalsha("ab", 0), "EVALSHA ab 0", [b"x"], [b"x"]),
+    (m.build_script_load("return 1"), "SCRIPT LOAD return 1", b"ab", "ab"),
     (c.build_hset("k", {"f": 1, b"g": b"2"}), "HSET k f 1 g 2", 2, 2),
     (c.build_hsetnx("k", "f", 1), "HSETNX k f 1", 0, False),
     (c.build_hget("k", "f"), "HGET k f", None, None),
@@ -209,7 +253,13 @@ TABLE: list[tuple[Call[Any], str, Any, Any]] = [
 ]
 ALL_BUILDERS = {
     name.removeprefix("build_"): build
-    for module in (commands, collection_commands, lease_commands, revision_commands)
+    for module in (
+        commands,
+        collection_commands,
+        lease_commands,
+        message_commands,
+        revision_commands,
+    )
     for name, build in vars(module).items()
     if name.startswith("build_")
 }
@@ -234,6 +284,7 @@ def test_every_builder_is_in_the_table() -> None:
         sent.add("_".join(words[1:3]) if words[:2] == ["kv", "lease"] else words[0])
     # Also an option of SET, and what recipes decide by.
     renamed = {"delete": "del", "set_get": "set", "execute": "lcs", "staleness": "raft"}
+    renamed |= {"execute_command": "lcs", "xgroup_create": "xgroup", "script_load": "script"}
     renamed |= dict.fromkeys(("get_revision", "range_page", "range_count", "history"), "kv")
     assert {renamed.get(name, name) for name in BUILDERS} == sent
 
@@ -350,5 +401,5 @@ def test_a_method_tells_its_own_name_and_parameters(kind: type) -> None:
 
 def test_a_wrong_call_names_the_method() -> None:
     pipeline = Pipeline(lambda *_, **__: [])  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match=r"^hset\(\) missing 1 required positional argument"):
+    with pytest.raises(TypeError, match=r"^hset\(\): missing a required argument"):
         pipeline.hset("a")  # type: ignore[call-arg]

@@ -10,6 +10,7 @@ The other side is the real front-end and the real store, in a process without co
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -45,6 +46,9 @@ def row(name: str, *arguments: Any, gives: Any, part: Any = lambda it: it, **opt
 
 
 FAR_S = 4_000_000_000
+ENTRIES = [(b"1-0", {b"f": b"v"})]
+SCRIPT = "return ARGV[1]"
+DIGEST = hashlib.sha1(SCRIPT.encode()).hexdigest()
 
 COMMANDS = [
     row("flushall", gives=None),
@@ -165,6 +169,19 @@ COMMANDS = [
     row("bzpopmax", "z", timeout_s=1, gives=(b"z", b"c", 3.0)),
     row("zremrangebyscore", "z", 0, 9, gives=1),
     row("zrem", "z", "a", gives=0),
+    # Messages, streams and scripts.
+    row("publish", "c", "m", gives=0),
+    row("xadd", "log", {"f": "v"}, "1-0", gives=b"1-0"),
+    row("xlen", "log", gives=1),
+    row("xrange", "log", gives=ENTRIES),
+    row("xread", {"log": 0}, gives=[[b"log", ENTRIES]]),
+    row("xgroup_create", "log", "g", 0, gives=None),
+    row("xreadgroup", "g", "c", {"log": ">"}, gives=[[b"log", ENTRIES]]),
+    row("xack", "log", "g", "1-0", gives=1),
+    row("eval", "return redis.call('xlen', KEYS[1])", 1, "log", gives=1),
+    row("script_load", SCRIPT, gives=DIGEST),
+    row("evalsha", DIGEST, 0, "é", gives="é".encode()),
+    row("execute_command", "SCRIPT EXISTS", DIGEST, gives=[1]),
     # Leases.
     row("lease_grant", 60_000, lease_id=5, gives=5),
     row("lease_keepalive", 5, gives=int),
@@ -208,6 +225,7 @@ def outcome(world: SimpleNamespace) -> Any:
 # Method -> a call of it, and what it gives. `w` holds the client and what it has made.
 OBJECTS: dict[str, tuple[Callable[[Any], Any], Any]] = {
     "Client.addresses": (lambda w: len(w.client.addresses), 1),
+    "Client.from_url": (lambda w: w.client.from_url("redis://a:1").addresses, tuple),
     "Client.leader": (lambda w: w.client.leader, str),
     "Client.deadline_s": (lambda w: w.client.deadline_s, 10.0),
     "Client.execute": (lambda w: w.client.execute("SET", "e", "v"), b"OK"),
@@ -296,6 +314,8 @@ OBJECTS: dict[str, tuple[Callable[[Any], Any], Any]] = {
 }  # fmt: skip
 # Made by the methods of other rows.
 MADE = {"Lease.granted"}
+# Tested in test_event_loops.py.
+ALIASES = {"Client.aclose"}
 
 
 @pytest.fixture(scope="module")
@@ -378,7 +398,7 @@ def public_methods(kind: str) -> set[str]:
 @pytest.mark.parametrize("prefix", ["", "Async"])
 def test_no_method_is_left_out(prefix: str) -> None:
     commands = {one.name for one in COMMANDS}
-    listed = set(OBJECTS) | MADE
+    listed = set(OBJECTS) | MADE | ALIASES
     listed |= {f"{kind}.{name}" for kind in ("Client", "Pipeline") for name in commands}
     kinds = {name.split(".")[0] for name in listed}
     assert {f"Async{kind}" for kind in kinds} == {one for one in raftkv.__all__ if "Async" in one}

@@ -158,6 +158,23 @@ def test_who_logs_in() -> None:
         assert "pw" not in str(raised.value)
 
 
+def test_urls_as_redis_py_reads_them() -> None:
+    assert protocol.parse_addresses("valkey://a, redis://[::1]/") == ("a:6379", "[::1]:6379")
+    assert protocol.parse_login("redis://a?username=ann&password=p%26@") == (b"ann", b"p&@")
+    assert protocol.uses_tls_urls("valkeys://a,rediss://b")
+    assert protocol.parse_parameters("rediss://a?ssl_ca_certs=/ca&db=1") == ({"cacert": "/ca"}, [])
+    files, (warning,) = protocol.parse_parameters("redis://a?ssl_ca_certs=/ca")
+    assert not files
+    assert "'ssl_ca_certs' is ignored" in warning
+
+
+def test_a_lone_word_in_a_url_is_a_user() -> None:
+    assert protocol.parse_login("redis://ann@a:1", password="pw") == (b"ann", b"pw")
+    with pytest.raises(ValueError, match="is a user name") as raised:
+        protocol.parse_login("redis://secret@a:1")
+    assert "secret" not in str(raised.value)
+
+
 @pytest.mark.parametrize("bad", ["", "a", "a:", ":1", "a:0", "a:65536", "a:x", "a:1,b"])
 def test_addresses_that_are_none(bad: str) -> None:
     with pytest.raises(ValueError):
@@ -168,9 +185,14 @@ def test_addresses_that_are_none(bad: str) -> None:
     ("url", "problem"),
     [
         ("redis://:secret@a:1/3", "redis://a:1 must not select database 3"),
-        ("redis://a:1/3", "redis://a:1/3 must not select database 3"),
+        ("redis://a:1/3", "redis://a:1 must not select database 3"),
+        ("redis://a:1?db=3", "must not select database 3"),
+        ("redis://a:1/0?db=3", "selects both /0 and db=3"),
         ("http://a:1", "http://a:1 is neither host:port nor redis://host:port"),
-        ("redis://a", "'a' is not host:port"),
+        ("redis://:secret,x@a:1", "write , as %2C"),
+        ("redis://:secret?x=y@a:1", "write , as %2C"),
+        ("redis://ann:1?secret@a:1", "write , as %2C"),
+        ("ann:secret@a:1", "must be redis://"),
     ],
 )
 def test_a_url_that_asks_for_more_than_there_is(url: str, problem: str) -> None:

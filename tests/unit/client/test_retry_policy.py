@@ -182,6 +182,11 @@ def test_a_write_that_was_sent_is_never_sent_again(fate: ExchangeStatus) -> None
     assert Talk(GET, route=talk.route).exchange.address == B
 
 
+def test_a_blocking_read_is_given_its_time_before_it_is_asked_elsewhere() -> None:
+    talk = Talk((b"XREAD", b"BLOCK", b"3000", b"STREAMS", b"s", b"$"))
+    assert talk.exchange.reply_s_max == retry_policy.READ_REPLY_S_MAX + 3
+
+
 @pytest.mark.parametrize("fate", [ExchangeStatus.LOST, ExchangeStatus.TIMED_OUT])
 def test_a_read_is_asked_elsewhere(fate: ExchangeStatus) -> None:
     talk = Talk(GET)
