@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
+from raftkv.config.units import parse_quantity
 from raftkv.config.value_types import GIB, KIB, MIB, Number, UserOverrides
 
 # The default of `request_arguments_max` up to release 0.2.0.
@@ -44,9 +45,13 @@ def parse_user_overrides(text: str) -> dict[str, dict[str, int]]:
             if name not in QuotaLimits._fields:
                 known = ", ".join(QuotaLimits._fields)
                 raise ValueError(f"unknown limit {item!r} for user {user!r}; limits are {known}")
-            if not (number.isascii() and number.isdigit() and int(number) <= 1 << 50):
+            try:
+                value = parse_quantity(number, "bytes" if "bytes" in name else "")
+            except ValueError:
+                value = -1
+            if not 0 <= value <= 1 << 50:
                 raise ValueError(f"the value in {item!r} must be an integer from 0 to {1 << 50}")
-            found[user][name] = int(number)
+            found[user][name] = value
     return found
 
 

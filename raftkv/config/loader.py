@@ -41,6 +41,7 @@ from raftkv.config.schema import (
     WritesConfig,
     is_wildcard,
 )
+from raftkv.config.units import parse_quantity
 from raftkv.config.validation import (
     MEMBERS,
     check_relations,
@@ -205,7 +206,8 @@ def parse_config(
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError([one_line(f"{source}: is not valid TOML: {error}")]) from None
+        problem = f"{source}: is not valid TOML: {error}{_quoting_advice(text, error)}"
+        raise ConfigError([one_line(problem)]) from None
     reader = _Reader()
     reader.read_file(document, source)
     reader.read_environment(environment or {})
@@ -240,6 +242,8 @@ class _Reader:
         for section, table in document.items():
             if section == MEMBERS:
                 self._set(MEMBERS, table, origin)
+            elif section not in SECTIONS and not isinstance(table, dict | list):
+                self.problems.append(f"{section}: is outside any section{_suggest_key(section)}")
             elif section not in SECTIONS:
                 advice = did_you_mean(section, [*SECTIONS, MEMBERS])
                 self.problems.append(f"{section}: unknown section{advice}")
@@ -342,7 +346,12 @@ class _Reader:
         if setting is None:
             self._reject(key, origin, f"unknown setting{_suggest_key(key)}")
             return
-        problem = check_value(setting.kind, value)
+        try:
+            value = _with_numbers(setting.kind, value)
+        except ValueError as error:
+            problem = str(error)
+        else:
+            problem = check_value(setting.kind, value)
         if problem:
             self._reject(key, origin, f"{problem}; allowed: {setting.kind.allowed}")
             return
@@ -370,14 +379,36 @@ class _Reader:
 
 
 def _value_of_text(kind: SettingKind, text: str) -> object:
-    """Parse numbers where `kind` expects them; leave other text for validation to check."""
-    if isinstance(kind, Number) and re.fullmatch(r"-?\d[\d_]*", text):
-        return int(text)
-    if isinstance(kind, NumberPair):
-        parts = [part.strip() for part in text.strip("[]").split(",")]
-        if all(re.fullmatch(r"-?\d[\d_]*", part) for part in parts):
-            return [int(part) for part in parts]
+    """Split a pair; leave other text for `_with_numbers` and validation."""
+    if isinstance(kind, NumberPair) and "," in text:
+        return [part.strip(" \"'") for part in text.strip("[]").split(",")]
     return text
+
+
+def _with_numbers(kind: SettingKind, value: object) -> object:
+    """Convert the strings of a numeric setting, such as `100mb`, to numbers.
+
+    Raises:
+        ValueError: A string is no number in the setting's unit.
+    """
+
+    def number(one: object) -> object:
+        try:
+            return parse_quantity(one, kind.unit) if isinstance(one, str) else one
+        except ValueError as error:
+            raise ValueError(f"{one!r:.80} {error}") from None
+
+    if isinstance(kind, NumberPair) and isinstance(value, list):
+        return [number(one) for one in value]
+    return number(value) if isinstance(kind, Number) else value
+
+
+def _quoting_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
+    """Return advice if the line of a syntax error has a number with a unit."""
+    place = re.search(r"at line (\d+)", str(error))
+    line = text.split("\n")[int(place[1]) - 1] if place else ""
+    found = re.search(r"[=\[,] *([0-9][0-9_.]* ?[A-Za-z]+)", line)
+    return f'; write "{found[1]}" in quotes' if found else ""
 
 
 def _read_members(value: object) -> tuple[Member, ...] | list[str]:
