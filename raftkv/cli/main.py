@@ -96,7 +96,10 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
         "Shell",
         "Print the completion script for a shell.",
     ),
+    "help": ("commands.help:help_", "Shell", "Explain a command of raftkv or of Redis."),
 }
+# Redis commands that are too harmful to send for a bare word; they need `raftkv exec`.
+_ONLY_BY_EXEC = ("FLUSHALL", "FLUSHDB", "SHUTDOWN", "SWAPDB")
 
 
 class LazyGroup(click.Group):
@@ -120,16 +123,24 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, context: click.Context, arguments: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the subcommand, or suggest a similar name."""
-        try:
+        """Find the subcommand, pass a Redis command to `exec`, or suggest a similar name."""
+        name = arguments[0]
+        if name in _COMMANDS or name.startswith("-") or context.resilient_parsing:
             return super().resolve_command(context, arguments)
-        except click.UsageError as error:
-            import difflib  # imported only on this error path
+        # Imported only here, for a faster start.
+        import difflib
 
-            near = difflib.get_close_matches(arguments[0], _COMMANDS, n=1)
-            advice = f" Did you mean {near[0]!r}?" if near else ""
-            advice += " `raftkv exec` sends any Redis command."
-            raise click.UsageError(f"No such command {arguments[0]!r}.{advice}", context) from error
+        from raftkv.kv.catalog.table import ROWS
+
+        of_redis = [row.name.lower() for row in ROWS if "|" not in row.name]
+        if name.upper() in _ONLY_BY_EXEC:
+            raise click.UsageError(f"To send {name.upper()}, write `raftkv exec {name}`.", context)
+        if name.lower() in of_redis:
+            return super().resolve_command(context, ["exec", *arguments])
+        near = difflib.get_close_matches(name.lower(), _COMMANDS, n=1, cutoff=0.75)
+        near = near or difflib.get_close_matches(name.lower(), of_redis, n=1, cutoff=0.75)
+        advice = f"Did you mean {near[0]!r}?" if near else "`raftkv help` lists the commands."
+        raise click.UsageError(f"No such command {name!r}. {advice}", context)
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of subcommands without importing them."""
@@ -147,6 +158,8 @@ class LazyGroup(click.Group):
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.option("--nodes", "-n", metavar="HOST:PORT,...", help="Nodes to contact (RAFTKV_NODES).")
+@click.option("--host", metavar="HOST", help="One node to contact, instead of --nodes.")
+@click.option("--port", "-p", metavar="PORT", help="Port of that node.")
 @click.option("--json", is_flag=True, help="Write JSON, one value per line.")
 @click.option("--deadline", metavar="SECONDS", help="Give up after this time.")
 @click.option("--tls", is_flag=True, help="Connect over TLS; implied by rediss:// URLs.")
@@ -161,7 +174,8 @@ def command(context: click.Context, /, **shared: Any) -> None:
     """A Raft-replicated key-value store that speaks the Redis protocol.
 
     Start a cluster on this machine with `raftkv up`, then try `raftkv set greeting hello`. Commands
-    that talk to a cluster accept these options before or after the command name.
+    that talk to a cluster accept these options before or after the command name. Other Redis
+    commands work too: `raftkv hset user:7 name ada`.
     """
     given = {name.replace("_", "-"): value for name, value in shared.items() if value}
     if given and context.invoked_subcommand is not None:

@@ -21,7 +21,15 @@ import click
 
 from raftkv import Client
 from raftkv.cli import terminal
-from raftkv.client.protocol import Login, decode_text, parse_addresses, parse_login, uses_tls_urls
+from raftkv.client.protocol import (
+    LONE_WORD,
+    Login,
+    credentials_in,
+    parse_addresses,
+    parse_login,
+    parse_parameters,
+    uses_tls_urls,
+)
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
 from raftkv.errors import IndefiniteError, RaftKvError
 
@@ -29,11 +37,11 @@ if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
 NODES_DEFAULT = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
+_HOST_DEFAULT, _PORT_DEFAULT = "127.0.0.1", 7001
 # Fail fast when the cluster is unreachable.
 REACH_S_MAX = 2.0
-# Context keys under which `_read_nodes` stores the TLS flag and credentials of the node URLs.
-_WITH_TLS = "raftkv.with_tls"
-_WITH_LOGIN = "raftkv.with_login"
+# Context key under which `_read_nodes` stores the nodes as they were given, with their URLs.
+_URLS = "raftkv.urls"
 _PASSWORD = "RAFTKV_PASSWORD"
 _NEGATIVE = re.compile(r"-(\d|\.\d|inf)", re.IGNORECASE)
 
@@ -127,16 +135,37 @@ class Target:
 
 def _read_nodes(context: click.Context, parameter: click.Parameter, value: str) -> tuple[str, ...]:
     try:
-        context.meta[_WITH_TLS] = uses_tls_urls(value)
-        context.meta[_WITH_LOGIN] = parse_login(value)
+        uses_tls_urls(value)
+        credentials_in(value)
+        context.meta[_URLS] = value
         return parse_addresses(value)
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
 
 
+def _addresses(nodes: tuple[str, ...], host: str | None, port: int | None) -> tuple[str, ...]:
+    """Return the addresses from --host and --port if one is given, or else from --nodes."""
+    host, port = _with_global_option("host", host), _with_global_option("port", port)
+    if host is None and port is None:
+        addresses: tuple[str, ...] = _with_global_option("nodes", nodes)
+        return addresses
+    context = click.get_current_context()
+    is_given = context.get_parameter_source("nodes") is click.core.ParameterSource.COMMANDLINE
+    if is_given or "nodes" in (context.find_root().obj or {}):
+        raise click.UsageError("Give either --nodes, or --host and --port.")
+    host = (host or _HOST_DEFAULT).strip("[]")
+    if host.count(":") == 1 or any(char in host for char in "/@,") or not host.strip():
+        raise click.UsageError("--host takes one name or IP address; use --nodes for HOST:PORT.")
+    address = f"[{host}]" if ":" in host else host
+    context.meta[_URLS] = address = f"{address}:{port or _PORT_DEFAULT}"
+    return (address,)
+
+
 def _login(target: Target, user: str | None, path: str | None) -> tuple[str | None, str | None]:
     """Return the user and password from the file, the environment, the URLs or a prompt."""
-    named = click.get_current_context().meta[_WITH_LOGIN]
+    url_user, url_password = credentials_in(click.get_current_context().meta[_URLS])
+    if not url_password:
+        user = user or url_user or None
     if path:
         from raftkv.cli.password_file import choose_password
 
@@ -147,10 +176,12 @@ def _login(target: Target, user: str | None, path: str | None) -> tuple[str | No
         return user, choose_password(path, log_in)
     if password := os.environ.get(_PASSWORD):
         return user, password
-    if named is not None:
-        return user or decode_text(named.user), decode_text(named.password)
+    if url_password:
+        return user or url_user or "default", url_password
     if user is None:
         return None, None
+    if url_user:
+        raise click.UsageError(LONE_WORD)
     if not sys.stdin.isatty():
         raise click.UsageError(f"--user needs --password-file FILE, or {_PASSWORD}.")
     return user, click.prompt(f"Password for {user}", hide_input=True, err=True)
@@ -174,6 +205,14 @@ def target_options(function: Function) -> Function:
         "--nodes", "-n", envvar="RAFTKV_NODES", default=NODES_DEFAULT, callback=_read_nodes,
         metavar="HOST:PORT,...", show_default="the local cluster: 7001, 7002, 7003",
         help="One or more nodes of the cluster (RAFTKV_NODES).",
+    )  # fmt: skip
+    @click.option(
+        "--host", metavar="HOST", show_default=_HOST_DEFAULT,
+        help="One node to contact, instead of --nodes.",
+    )  # fmt: skip
+    @click.option(
+        "--port", type=click.IntRange(1, 65535), metavar="PORT", show_default=str(_PORT_DEFAULT),
+        help="Port of that node.",
     )  # fmt: skip
     @click.option("--json", "json_output", is_flag=True, help="Write JSON, one value per line.")
     @click.option(
@@ -203,21 +242,25 @@ def target_options(function: Function) -> Function:
     )  # fmt: skip
     @functools.wraps(function)
     def run(
-        *arguments: Any, nodes: tuple[str, ...], json_output: bool, deadline: float,
+        *arguments: Any, nodes: tuple[str, ...], host: str | None, port: int | None,
+        json_output: bool, deadline: float,
         tls: bool, cacert: str | None, cert: str | None, key_file: str | None,
         user: str | None, password_file: str | None, **options: Any,
     ) -> Any:  # fmt: skip
-        addresses = _with_global_option("nodes", nodes)
-        wants_tls = click.get_current_context().meta[_WITH_TLS]
+        addresses = _addresses(nodes, host, port)
+        urls = click.get_current_context().meta[_URLS]
+        files, ignored = parse_parameters(urls)
+        for warning in ignored:
+            terminal.echo_warning(warning)
         target = Target(
             addresses=addresses,
             json=_with_global_option("json", json_output),
             deadline_s=_with_global_option("deadline", deadline),
             access=Access(
-                tls=_with_global_option("tls", tls) or wants_tls,
-                cacert=_with_global_option("cacert", cacert),
-                cert=_with_global_option("cert", cert),
-                key=_with_global_option("key", key_file),
+                tls=_with_global_option("tls", tls) or uses_tls_urls(urls),
+                cacert=_with_global_option("cacert", cacert) or files.get("cacert"),
+                cert=_with_global_option("cert", cert) or files.get("cert"),
+                key=_with_global_option("key", key_file) or files.get("key"),
             ),
         )
         user = _with_global_option("user", user)

@@ -226,7 +226,19 @@ def incrbyfloat(key: str, amount: str, target: Target) -> None:
         target.show(client.execute("INCRBYFLOAT", key, amount))
 
 
-@click.command("exec", context_settings={"ignore_unknown_options": True})
+class _AnyCommand(click.Command):
+    """A command whose arguments may be `-inf`, in which Click would find the option `-n`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        # No real argument contains NUL.
+        rest = super().parse_args(
+            ctx, [f"\0{one}" if one.lower() == "-inf" else one for one in args]
+        )
+        ctx.params["words"] = tuple(one.removeprefix("\0") for one in ctx.params["words"] or ())
+        return rest
+
+
+@click.command("exec", cls=_AnyCommand, context_settings={"ignore_unknown_options": True})
 @click.argument("words", nargs=-1, required=True, metavar="COMMAND [ARGUMENT]...")
 @target_options
 def exec_(words: tuple[str, ...], target: Target) -> None:

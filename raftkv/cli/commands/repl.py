@@ -7,13 +7,15 @@ ROUTING apply to later commands.
 from __future__ import annotations
 
 import sys
+from io import BufferedIOBase
+from typing import cast
 
 import click
 
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.shell.evaluator import Shell
-from raftkv.client.protocol import decode_text
+from raftkv.cli.shell.script_lines import read_lines
 
 
 @click.command()
@@ -42,6 +44,5 @@ def cli(lines: tuple[str, ...], typed: bool, target: Target) -> None:
             prompt_loop(shell, client)
             return  # Exit with 0: the user has already seen any errors.
         else:
-            source = sys.stdin.buffer
-            shell.run_lines(decode_text(line) for line in source)
+            shell.run_lines(read_lines(cast("BufferedIOBase", sys.stdin.buffer)))
     raise SystemExit(shell.exit_code)

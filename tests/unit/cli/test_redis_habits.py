@@ -1,0 +1,98 @@
+"""What a user of redis-cli types or pipes in works."""
+
+from __future__ import annotations
+
+import io
+
+import pytest
+
+from raftkv.cli.shell.script_lines import read_lines
+from tests.support.cli.runner import Run, run_command
+from tests.support.client.fake_cluster import FakeCluster
+
+SCRIPT = "# ada's keys\nSET k 'é 😀'\n\nGET k"
+
+
+class Trickle(io.BytesIO):
+    def read1(self, size: int = -1) -> bytes:
+        return super().read1(1)
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_lines_as_editors_save_them(encoding: str, line_end: str) -> None:
+    data = SCRIPT.replace("\n", line_end).encode(encoding)
+    for stream in (io.BytesIO(data), Trickle(data)):
+        assert [line.strip() for line in read_lines(stream) if line.strip()] == [
+            line for line in SCRIPT.split("\n") if line
+        ]
+
+
+def test_a_script_from_windows_or_an_old_mac_runs(run: Run) -> None:
+    result = run("cli", stdin=SCRIPT.replace("\n", "\r").encode("utf-16"))
+    assert (result.exit_code, result.stdout) == (0, "OK\né 😀\n")
+
+
+def test_binary_values_and_quoted_carriage_returns_are_kept(run: Run) -> None:
+    result = run("cli", stdin=b'SET k "a\rb\xff"\nAPPEND k "\r"\nGET k\n')
+    assert result.stdout_bytes.startswith(b"OK\n5\na\rb\xff")
+
+
+def test_a_line_is_yielded_before_the_next_is_read() -> None:
+    stream = Trickle(b"PING\nPING\n")
+    assert (next(read_lines(stream)), stream.tell()) == ("PING", 5)
+
+
+def test_a_line_cut_within_a_character_is_not_run(run: Run) -> None:
+    result = run("cli", stdin="SET a 1\nSET a 23".encode("utf-16")[:-1])
+    assert (result.exit_code, result.stdout) == (1, "OK\n")
+    assert "not valid UTF-16" in result.stderr
+
+
+def test_any_redis_command_is_a_subcommand(run: Run) -> None:
+    assert run("SET", "k", "-inf").stdout == "OK\n"
+    assert run("--json", "GET", "k").stdout == '"-inf"\n'
+    assert run("delex", "k", "IFNE", "-1").stdout == "1\n"
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("hgetal h", "Did you mean 'hgetall'?"),
+        ("frobnicate", "`raftkv help` lists the commands"),
+        ("FLUSHALL", "write `raftkv exec FLUSHALL`"),
+        ("subscribe c", "subscribe with redis-py or redis-cli"),
+        ("help nonsense", "No such command 'nonsense'"),
+        ("get k --port 1 --nodes 127.0.0.1:2", "either --nodes, or --host and --port"),
+        ("get k --host 127.0.0.1:1", "use --nodes for HOST:PORT"),
+        ("get k -n redis://secret@127.0.0.1:1", "a lone word before @"),
+        ("get k -n valkey://:secret@127.0.0.1:1?db=3", "must not select database 3"),
+    ],
+)
+def test_a_mistake_gets_advice(run: Run, words: str, advice: str) -> None:
+    result = run(*words.split())
+    assert result.exit_code in (1, 2)
+    assert advice in result.stderr
+    assert "secret" not in result.stderr
+
+
+def test_host_and_port_override_the_environment(cluster: FakeCluster) -> None:
+    host, port = cluster.addresses[0].split(":")
+    for words in (
+        f"-p {port} set k v",
+        f"set k v --port {port}",
+        f"--host {host} -p {port} SET k v",
+    ):
+        assert run_command(words.split(), env={"RAFTKV_NODES": "127.0.0.1:1"}).stdout == "OK\n"
+
+
+def test_an_unknown_parameter_of_a_url_gets_a_warning(run: Run, cluster: FakeCluster) -> None:
+    result = run("set", "k", "v", "-n", f"valkey://{cluster.addresses[0]}?protocol=3")
+    assert result.stdout == "OK\n"
+    assert "'protocol' is ignored" in result.stderr
+
+
+def test_help(run: Run) -> None:
+    assert run("help").stdout == run("--help").stdout
+    assert run("help", "member", "add").stdout == run("member", "add", "--help").stdout
+    assert run("help", "hset").stdout.startswith("HSET key field value")
