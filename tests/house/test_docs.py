@@ -15,6 +15,7 @@ import raftkv
 from raftkv.cli.main import command
 from raftkv.config.loader import SETTINGS
 from raftkv.engine import syncobj_library
+from raftkv.kv.catalog.table import ROWS
 from raftkv.server.clients.fd_limit import RESERVED
 from tests.support.repo import PACKAGE, ROOT, project, tracked_files
 from tests.tools.reference_pages import PAGES
@@ -233,6 +234,6 @@ def used_subcommands() -> dict[str, set[str]]:
 def test_every_command_that_a_page_shows_exists() -> None:
     shown = used_subcommands()
     assert {"up", "start", "init", "status", "get", "set", "config"} <= set(shown)
-    known = command.list_commands(click.Context(command))
+    known = [*command.list_commands(click.Context(command)), *(row.name.lower() for row in ROWS)]
     unknown = {name: pages for name, pages in shown.items() if name not in known}
     assert not unknown

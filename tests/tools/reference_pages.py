@@ -35,9 +35,9 @@ order of precedence:
 3. the file;
 4. the default.
 
-Sizes and times may have a unit, in quotes in a file: `maxmemory = "100mb"`, `heartbeat_ms = "0.1s"`.
-As in Redis, `kb`, `mb` and `gb` are powers of 1024, and `k`, `m` and `g` of 1000; `KiB` and `Mi` work
-too. Times take `ms`, `s`, `min` and `h`.
+Sizes and times may have a unit, in quotes in a file: `maxmemory = "100mb"`. As in Redis, `kb`, `mb`
+and `gb` are powers of 1024, and `k`, `m` and `g` of 1000; `KiB` and `Mi` work too. Times take `ms`,
+`s`, `min` and `h`.
 
 In flags and variables, write a pair as `300,600`, and numbers and members as in TOML:
 `RAFTKV_MEMBERS='[{id = "n1", client = "host:7001", peer = "host:7101"}]'`. An unknown variable

@@ -50,7 +50,7 @@ def test_a_quantity(text: str, unit: str, count: int) -> None:
     ],
 )  # fmt: skip
 def test_what_is_no_quantity_of_the_unit(text: str, unit: str) -> None:
-    with pytest.raises(ValueError, match="not an? "):
+    with pytest.raises(ValueError, match=r"not an? "):
         parse_quantity(text, unit)
 
 
