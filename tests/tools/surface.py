@@ -169,7 +169,7 @@ def _lost_options(before: dict[str, list[str]], after: dict[str, list[str]]) -> 
     for name, facts in before.items():
         if name not in after:
             yield f"{name} is gone"
-        elif facts != after[name]:
+        elif after[name] not in (facts, [*facts[:2], ""]):  # It may become optional.
             yield f"{name} was {' '.join(facts)}, is {' '.join(after[name])}"
     for name, facts in after.items():
         if name not in before and "required" in facts:
