@@ -25,6 +25,9 @@ from raftkv.gateway.routing import STRANDED_S, Report, choose_node, find_leader
 # The time between probes, normally and while connections are waiting.
 _IDLE_S: Final = 0.5
 _URGENT_S: Final = 0.05
+# A node counts as silent after this time, but its answer is still awaited: if every node is slow,
+# a late one is better than none.
+_SILENT_S: Final = 2.0
 
 _log = logging.getLogger("raftkv.gateway")
 
@@ -136,17 +139,26 @@ class Discovery:
         with contextlib.closing(Probe(address, self._login, self._tls)) as probe:
             while address in self._configured or address in self._members or node.clients:
                 node.wake.clear()
+                silence = asyncio.create_task(self._record_silence(node))
                 try:
                     report = await probe.ask()
                 except (OSError, ProtocolError, UnicodeError) as error:
                     self._record(node, None, unreachable(address, error))
                 else:
                     self._record(node, report, report.refusal and f"{address}: {report.refusal}")
+                finally:
+                    silence.cancel()
                 is_urgent = time.monotonic() < self._urgent_until_s
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(_URGENT_S if is_urgent else _IDLE_S):
                         await node.wake.wait()
         del self._nodes[address]
+
+    async def _record_silence(self, node: WatchedNode) -> None:
+        await asyncio.sleep(_SILENT_S)
+        while True:
+            self._record(node, None, f"{node.address}: no answer in time")
+            await asyncio.sleep(_IDLE_S)
 
     def _record(self, node: WatchedNode, report: Report | None, problem: str) -> None:
         self._log_changes(node, report, problem)
@@ -187,7 +199,10 @@ class Discovery:
             if node.report is not None or not node.problem:
                 _log.warning("cannot reach %s", problem)
             return
-        if problem and problem != node.problem:
+        if problem and report.is_leaderless:
+            if problem != node.problem:
+                _log.warning("cannot log in to %s", problem)
+        elif problem and problem != node.problem:
             _log.warning(
                 "cannot find the leader or the members through %s (the gateway needs a login that "
                 "may run RAFT STATUS, RAFT MEMBERS and RAFT ROUTING: see --user, --password-file)",

@@ -23,11 +23,11 @@ from raftkv.client.protocol import (
 )
 from raftkv.client.status import members_from_reply, status_from_reply
 from raftkv.client.tls import Tls, explained, server_name
-from raftkv.errors import ProtocolError
+from raftkv.errors import NoLeaderError, ProtocolError
 from raftkv.gateway.routing import Report
 
 CONNECT_S: Final = 1.0
-REPLY_S: Final = 2.0
+REPLY_S: Final = 10.0
 # Nodes slow down an address whose logins fail, and the clients share the gateway's address.
 LOGIN_RETRY_S: Final = 30.0
 _REPLY_BYTES_MAX: Final = 1024 * 1024
@@ -78,21 +78,25 @@ class Probe:
     async def _connect(self) -> None:
         host, port = split_address(self._address)
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        options: dict[str, Any] = {}
-        if self._tls is not None:
-            options = {"ssl": self._tls.context(), "server_hostname": server_name(self._address)}
         failure: OSError = ConnectionError("the host name resolves to no address")
         for *_, target in found:
             self._endpoint = (str(target[0]), port)
             try:
-                async with asyncio.timeout(REPLY_S if options else CONNECT_S):
-                    self._streams = await asyncio.open_connection(*self._endpoint, **options)
+                async with asyncio.timeout(CONNECT_S):
+                    self._streams = await asyncio.open_connection(*self._endpoint)
+                if self._tls is not None:
+                    await self._streams[1].start_tls(
+                        self._tls.context(),
+                        server_hostname=server_name(self._address),
+                        ssl_handshake_timeout=REPLY_S,
+                    )
                 return
             except ssl.SSLError as error:
                 failure = explained(error)
             except OSError as error:
                 # asyncio's message gives the address instead of the reason.
                 failure = OSError(error.errno, os.strerror(error.errno)) if error.errno else error
+            self.close()
         raise failure
 
     async def _log_in(self) -> None:
@@ -100,7 +104,7 @@ class Probe:
             return
         (reply,) = await self._exchange([(b"AUTH", *self._login)])
         self._needs_login = isinstance(reply, Exception)
-        self._login_error = str(reply) if self._needs_login else ""
+        self._login_error = _text(reply) if self._needs_login else ""
         if self._login_error.startswith("WRONGPASS"):
             self._login_due_s = time.monotonic() + LOGIN_RETRY_S
 
@@ -117,7 +121,7 @@ class Probe:
             endpoint=self._endpoint,
             asked_s=asked_s,
             status=status,
-            refusal="" if refusal is None else self._login_error or str(refusal),
+            refusal="" if refusal is None else self._login_error or _text(refusal),
             members=() if refusal else _client_addresses(members),
             redirects=routing == b"redirect",
             is_open=self._is_open,
@@ -142,6 +146,11 @@ class Probe:
                     raise ProtocolError(f"the reply exceeds {_REPLY_BYTES_MAX} bytes")
                 parser.feed(data)
         return replies
+
+
+def _text(error: object) -> str:
+    """Return an error reply with its code, which the parser removes from some."""
+    return f"CLUSTERDOWN {error}" if isinstance(error, NoLeaderError) else str(error)
 
 
 def _client_addresses(reply: object) -> tuple[str, ...]:

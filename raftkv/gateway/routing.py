@@ -44,7 +44,9 @@ class Report:
     @property
     def is_leaderless(self) -> bool:
         """Whether the node said that it knows no leader."""
-        return self.status is not None and not self.status.leader_id
+        if self.status is None:
+            return self.refusal.startswith("CLUSTERDOWN")
+        return not self.status.leader_id
 
 
 def find_leader(reports: Sequence[Report]) -> Report | None:

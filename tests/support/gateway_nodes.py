@@ -60,6 +60,8 @@ class FakeNode:
         cluster = self.cluster
         if request[0] == b"AUTH":
             self.logins.append(request[-1])
+            if self.is_cut_off:
+                return b"-CLUSTERDOWN logins are disabled\r\n"
             if request[-1] != cluster.password:
                 return b"-WRONGPASS invalid username-password pair\r\n"
             session.add("logged in")

@@ -8,7 +8,7 @@ import pytest
 import uvloop
 
 from raftkv.client.protocol import Login
-from raftkv.gateway import discovery, probe, routing
+from raftkv.gateway import discovery, routing
 from raftkv.gateway.server import Gateway
 from tests.support.gateway_nodes import FakeCluster, until
 
@@ -107,13 +107,31 @@ async def test_clients_of_a_stranded_node_are_disconnected(runner, cluster, faul
         client = await cluster.connect(gateway.address)
         assert await client.call(b"WHO") == b"n2"
         monkeypatch.setattr(discovery, "STRANDED_S", 0.01)
-        monkeypatch.setattr(probe, "REPLY_S", 0.03)
+        monkeypatch.setattr(discovery, "_SILENT_S", 0.03)
         cluster.leader = "n1"
         if fault == "paused":
             cluster.nodes[1].running.clear()
         else:
             cluster.nodes[1].is_cut_off = True
         assert await client.reply() is None
+
+
+@on_the_loop
+async def test_a_slow_node_is_used_once_it_answers(runner, cluster, monkeypatch, caplog):
+    monkeypatch.setattr(discovery, "_SILENT_S", 0)
+    async with Gateway(cluster.addresses[1:2]) as gateway:
+        await until(lambda: "no answer in time" in caplog.text)
+        assert await who(cluster, gateway) == b"n2"
+
+
+@on_the_loop
+async def test_a_node_that_cannot_check_logins_is_tried_last(runner, cluster, monkeypatch, caplog):
+    monkeypatch.setattr(routing, "ELECTION_S", 0)
+    cluster.password, cluster.nodes[0].is_cut_off = b"secret", True
+    async with Gateway(cluster.addresses[::2], login=Login(b"default", b"outdated")) as gateway:
+        await until(lambda: "WRONGPASS" in caplog.text and "CLUSTERDOWN logins" in caplog.text)
+        client = await cluster.connect(gateway.address)
+        assert await client.call(b"AUTH", b"secret") == b"OK"
 
 
 @on_the_loop
