@@ -76,6 +76,8 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "peer_log_regressed": logging.ERROR,
     "peer_protocol_error": logging.WARNING,
     "removed": logging.CRITICAL,
+    "script_debug": logging.DEBUG,
+    "script_warning": logging.WARNING,
     "secret_file_warning": logging.WARNING,
     "reply_failed": logging.ERROR,
     "snapshot_postponed": logging.WARNING,

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.lua.host import ScriptHost
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
@@ -75,6 +76,10 @@ class ReplicaRequests(ReplicaViews):
     def follow(self, asker: object, on_stage: Callable[[str, str], None] | None) -> None:
         """Trace a client's requests: `on_stage` gets each stage and a detail. None stops it."""
         self._tracer.follow(asker, on_stage)
+
+    def host_scripts(self, host: ScriptHost) -> None:
+        """Give the scripts that run on this node access to `host`."""
+        self._scripts.set_host(host)
 
     def expect_large(self) -> None:
         """Check the size of each write for a while, because a large request is arriving."""

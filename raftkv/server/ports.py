@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from raftkv.kv.acl.checker import Refusal
 from raftkv.kv.acl.users import Users
+from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.state.history import History
 from raftkv.seams import Completion, Network
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
@@ -207,6 +208,10 @@ class Replica(ReplicaControl, Protocol):
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Report each step of `asker`'s requests to the callback; None stops tracing."""
+        ...
+
+    def host_scripts(self, host: ScriptHost) -> None:
+        """Give the scripts that run on this node access to `host`."""
         ...
 
     def expect_large(self) -> None:

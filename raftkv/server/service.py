@@ -44,6 +44,7 @@ from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters, ParameterOwners
 from raftkv.server.commands.context import CommandContext, NodeContext
+from raftkv.server.commands.script_host import NodeScriptHost
 from raftkv.server.diagnostics.node_info import ClientGauges, NodeInfo
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.pipeline.acl_reset import PasswordResets
@@ -161,6 +162,9 @@ class Service(Generic[C]):
         self._build_push()
         self._build_pipelines(network)
         self._build_commands()
+        replica.host_scripts(
+            NodeScriptHost(self._node_context, observer, self.monitors, self.tracking)
+        )
         self._warn_if_open()
 
     def _build_push(self) -> None:

@@ -31,7 +31,8 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands.sort import sort_for_script
-from raftkv.kv.lua.replies import error_table, format_number, to_lua
+from raftkv.kv.lua.host import NODE_COMMANDS, CallListener, ScriptHost
+from raftkv.kv.lua.replies import VerbatimText, error_table, format_number, to_lua
 from raftkv.kv.lua.runtime import ScriptError
 from raftkv.kv.scripts.eval import Budget
 from raftkv.kv.scripts.shebang import REDIS_VERSION
@@ -115,6 +116,8 @@ class Calls:
 
     Attributes:
         cluster_version: The cluster version at which the effects will be logged.
+        host: The node, if the store belongs to one.
+        listener: Sees each command of the running script.
         messages: The PUBLISH and SPUBLISH requests of scripts, and their audited commands.
         asker: Identifies the client that awaits the script's reply.
         effects: The commands that replay the script's changes.
@@ -144,6 +147,8 @@ class Calls:
         self._checker: AclChecker | None = None
         self._user = b""
         self.cluster_version = cluster_version.NEWEST
+        self.host: ScriptHost | None = None
+        self.listener: CallListener | None = None
         self.messages: list[list[bytes]] = []
         self.asker: object = None
         self.effects: list[Command] = []
@@ -240,7 +245,7 @@ class Calls:
             "seed": self._seed,
             "sha1hex": digest_of,
             "clock": lambda: self._now_ms() / 1000,
-            "log": lambda _level, _text: None,
+            "log": self._log,
             "set_protocol": self._set_protocol,
             "may_call": self._may_call,
             "version": REDIS_VERSION.encode(),
@@ -319,6 +324,8 @@ class Calls:
         spec = _find(args)
         keyspace = self._keyspace
         assert keyspace is not None
+        if self.listener is not None:
+            self.listener(self.database, args)
         if not self.database:
             if _MARK_START in (joined := b"".join(args)) and MARK in joined:
                 request_keys.check_unprefixed(args)
@@ -338,6 +345,8 @@ class Calls:
             raise CommandError(_DENIED[refusal.reason])
         if spec.name in _LOCAL:
             return self._execute_locally(keyspace, spec.name, args)
+        if spec.name in NODE_COMMANDS:
+            return self._ask_host(keyspace, spec.name, args)
         command = self._parse(spec, stored)
         shown = None if checker is None else checker.shown_keys(spec.name)
         try:
@@ -349,6 +358,18 @@ class Calls:
             raise CommandError(reply.message) from None
         self._audit(spec, args)
         return result_keys.client_result(stored, result, database) if database else result
+
+    def _ask_host(self, keyspace: Keyspace, name: bytes, args: list[bytes]) -> object:
+        """Execute a command that describes the node."""
+        if self.host is None:
+            raise CommandError(_NOT_ALLOWED)
+        # INFO reads the store, which resets this count.
+        copied = keyspace.batch.copied_bytes
+        try:
+            result: Any = self.host.execute(args)
+        finally:
+            keyspace.batch.copied_bytes = copied
+        return VerbatimText(result) if name == b"INFO" else result
 
     def _audit(self, spec: _CommandSpec, args: list[bytes]) -> None:
         """Queue an audit record, to be written once the script has taken effect."""
@@ -466,7 +487,11 @@ class Calls:
             request_keys.qualify(args, self.database) if self.database else args
         ):
             return False
-        return spec.parse is not None or spec.name in _LOCAL
+        return spec.parse is not None or spec.name in _LOCAL or spec.name in NODE_COMMANDS
+
+    def _log(self, level: int, text: bytes) -> None:
+        if self.host is not None:
+            self.host.log(level, text)
 
     def _set_protocol(self, version: int) -> None:
         self.protocol = version

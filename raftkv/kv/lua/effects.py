@@ -21,6 +21,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.apply.exactly_once import RESULT_TOO_LARGE
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.scripts.eval import Budget, UndoneError
 from raftkv.kv.state.entry_memory import AbortError
 from raftkv.kv.state.keyspace import Keyspace
@@ -80,6 +81,7 @@ class Scripting:
     """Runs the scripts of one store.
 
     Attributes:
+        host: The node, if the store belongs to one.
         done: The outcomes of the scripts since `expect`, in order.
         messages: The PUBLISH and SPUBLISH requests and audited commands of scripts since `begin`.
         asker: Identifies the client that awaits the next script's reply.
@@ -95,6 +97,7 @@ class Scripting:
         self._result_bytes_max = self._entry_room = 0
         self._begun_ms: int | None = None
         self.reply_bytes = 0
+        self.host: ScriptHost | None = None
         self.done: list[ScriptOutcome] = []
         self.messages: list[list[bytes]] = []
         self.asker: object = None
@@ -235,5 +238,5 @@ class Scripting:
                 "ERR scripts need the Python package lupa, which this node cannot import: "
                 f"{self._import_error}; install it and restart the node"
             )
-        self._lua.calls.cluster_version = self._version
+        self._lua.calls.cluster_version, self._lua.calls.host = self._version, self.host
         return self._lua

@@ -32,6 +32,12 @@ _UNPACKED_MAX: Final = 200
 _MAPS: Final = (Pairs, Table)
 
 
+class VerbatimText(bytes):
+    """Plain text, which is a verbatim string in RESP3."""
+
+    __slots__ = ()
+
+
 def format_number(number: float) -> bytes:
     """Format a Lua number as a command argument."""
     if type(number) is int and abs(number) < 10**17:
@@ -56,6 +62,11 @@ def to_lua(value: Any, table_from: Callable[[Any], Any], protocol: int) -> Any:
         return value if protocol == 3 else int(value)
     if kind is float:
         return table_from({b"double": value}) if protocol == 3 else b"%.17g" % value
+    if kind is VerbatimText:
+        if protocol != 3:
+            return bytes(value)
+        text = table_from({b"format": b"txt", b"string": bytes(value)})
+        return table_from({b"verbatim_string": text})
     if isinstance(value, ErrorReply):
         return error_table(value.message, table_from)
     return _list_to_lua(value, table_from, protocol)

@@ -90,6 +90,7 @@ class Runner:
         calls, runtime = self.calls, self._runtime or self._start()
         self.reply_bytes = 0
         calls.begin(keyspace, runtime.table_from, database, budget, may_write=may_write)
+        calls.listener = None if calls.host is None else calls.host.listener_for(command)
         if user is not None:
             calls.limit_to(user)
         try:

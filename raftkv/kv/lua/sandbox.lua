@@ -274,6 +274,7 @@ local redis = {
 }
 
 local WRONG = 'ERR wrong number or type of arguments'
+local LOGGED_BYTES_MAX = 1000
 local LINE_ENDS = {[10] = true, [13] = true}
 
 function redis.error_reply(text)
@@ -301,13 +302,18 @@ end
 
 function redis.log(level, ...)
   if select('#', ...) == 0 then error('redis.log() requires two arguments or more.', 0) end
-  if type(level) ~= 'number' then
-    error('First argument must be a number (log level).', 0)
-  end
+  level = (type(level) == 'number' or type(level) == 'string') and int_of(level)
+  if not level then error('First argument must be a number (log level).', 0) end
   if level < 0 or level > 3 then error('Invalid log level.', 0) end
-  local words = {...}
-  for position = 1, #words do words[position] = tostring(words[position]) end
-  log(level, table.concat(words, ' '))
+  local given, words, size = {...}, {}, 0
+  for position = 1, select('#', ...) do
+    local word = given[position]
+    if size <= LOGGED_BYTES_MAX and (type(word) == 'string' or type(word) == 'number') then
+      words[#words + 1] = string.sub(word, 1, LOGGED_BYTES_MAX)
+      size = size + #words[#words] + 1
+    end
+  end
+  log(level, string.sub(table.concat(words, ' '), 1, LOGGED_BYTES_MAX))
 end
 
 function redis.setresp(...)

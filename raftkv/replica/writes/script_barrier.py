@@ -13,6 +13,7 @@ from raftkv.engine.ready import Proposal
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.lua.effects import ScriptClock, Scripting
+from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.writes.proposals import Batches
@@ -52,6 +53,10 @@ class ScriptBarrier:
     def serve(self, store: KvStore) -> None:
         """Enable read-only scripts on a store."""
         store.run_scripts_with(self._scripting)
+
+    def set_host(self, host: ScriptHost) -> None:
+        """Give scripts access to their node."""
+        self._scripting.host = host
 
     def may_run(self, store: KvStore) -> bool:
         """Whether the store has applied every entry that will precede the next one."""

@@ -45,6 +45,11 @@ class SelectedDatabase:
     def __init__(self, database: int) -> None:
         self._database = database
 
+    @property
+    def database(self) -> int:
+        """The database of the next request that is read."""
+        return self._database
+
     def rename(self, requests: list[Request]) -> list[Request]:
         """Return the requests with stored key names; invalid ones become `RefusedRequest`."""
         renamed: list[Request] = []

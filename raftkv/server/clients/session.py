@@ -30,6 +30,7 @@ class ClientSession:
         is_subscribed: The client has subscriptions or watches, so push messages may arrive.
         database: The database chosen by SELECT.
         selected: Translates key names; None until a request may need it.
+        is_tracking: CLIENT TRACKING is on.
         is_relayed: The requests were forwarded by another node.
         user: The user's name.
         user_number: Distinguishes the user from a later one with the same name.
@@ -50,6 +51,7 @@ class ClientSession:
         "is_relayed",
         "is_subscribed",
         "is_tls",
+        "is_tracking",
         "lease_reads",
         "library_name",
         "library_version",
@@ -68,6 +70,7 @@ class ClientSession:
         self._config = config
         self.library_name = self.library_version = b""
         self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
+        self.is_tracking = False
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()

@@ -378,10 +378,12 @@ class RequestDispatcher:
                 spec, command = self._parse(pipeline, arguments)
             except CommandError:
                 break
-            if spec.kind != _READ:
+            if spec.kind != _READ and commands:
                 break
             spec.calls += 1
             commands.append(command)
+            if spec.kind == _ALONE:
+                break
         run = AclCheckedRun(pipeline, requests, position, position + len(commands))
         run.forwarded = True
         self._replica.read_by_index(commands, pipeline.begin(run))

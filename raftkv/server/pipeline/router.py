@@ -19,6 +19,7 @@ _READ = int(Kind.READ)
 # Commands whose result may be as stale as the client allows.
 _READS = (_READ, int(Kind.ALONE), int(Kind.SLICED))
 _WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
+_READ_ONLY_SCRIPTS = frozenset(("eval_ro", "evalsha_ro", "fcall_ro", "kv|eval_ro"))
 
 
 class Route(enum.IntEnum):
@@ -118,7 +119,7 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
     if (session.stale_reads or session.readonly) and looks(spec, pipeline, leads=leads):
         return Route.WAIT if pipeline.awaits_answers else Route.LOOK
     if not leads:
-        return _route_to_leader(kind, pipeline, node)
+        return _route_to_leader(spec, pipeline, node)
     if spec.grows and node.is_full and not pipeline.awaits_writes:
         return Route.REFUSE_GROWTH
     if pipeline.awaits_answers:
@@ -136,7 +137,7 @@ def looks(spec: CommandSpec, pipeline: PipelineState, *, leads: bool) -> bool:
     )
 
 
-def _route_to_leader(kind: int, pipeline: PipelineState, node: NodeState) -> Route:
+def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
     """Route a request that needs the leader, on a node that is not the leader."""
     session = pipeline.session
     if session.is_relayed:
@@ -152,4 +153,6 @@ def _route_to_leader(kind: int, pipeline: PipelineState, node: NodeState) -> Rou
     if pipeline.awaits_answers:
         # One at a time, so that earlier requests have taken effect.
         return Route.WAIT
-    return Route.READ_BY_INDEX if kind == _READ and node.can_read_by_index else Route.FORWARD
+    # Only the node that runs a script learns which keys it reads.
+    may_run_here = spec.kind == _READ or (session.is_tracking and spec.name in _READ_ONLY_SCRIPTS)
+    return Route.READ_BY_INDEX if may_run_here and node.can_read_by_index else Route.FORWARD

@@ -6,6 +6,7 @@ little:
 
 * A key is registered when its read arrives, before it executes. It stays registered until it is
   invalidated while the client has no pending request.
+* The keys that a script reads are registered while it runs (`script_reads`).
 * All keys are invalidated when changes may have been missed: once after a gap in the history, and
   repeatedly while this node has no leader or is staler than an election may take.
 * When the registered keys use too much memory, the oldest are invalidated.
@@ -20,7 +21,9 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.databases import client_name
+from raftkv.kv.catalog.databases import client_name, prefix_of
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.lua.host import CallListener
 from raftkv.kv.state.history import Change
 from raftkv.resp.encoder import Push, encode
 from raftkv.seams import Completion
@@ -29,7 +32,8 @@ from raftkv.server.command_table import CommandTable
 from raftkv.server.ports import Replica
 from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
 from raftkv.server.push.monitor import Line
-from raftkv.server.push.tracked_client import Modes, TrackedClient, TrackedConnection
+from raftkv.server.push.script_reads import ScriptReads
+from raftkv.server.push.tracked_client import Modes, TrackedClient, TrackedConnection, keys_read
 from raftkv.server.push.watch_index import Watch, WatchIndex
 
 # Limit: memory for registered keys, estimated with the next two constants.
@@ -84,9 +88,10 @@ class Tracking:
         self._broadcasts: dict[Watch, TrackedClient] = {}
         self._starting: list[tuple[TrackedClient, Completion]] = []
         self._due: dict[TrackedClient, None] = {}
-        # Clients that may be reading an evicted key. All their keys are invalidated repeatedly,
-        # until that happens while they have no pending request.
+        # Clients that may be reading an unregistered key. All their keys are invalidated
+        # repeatedly, until that happens while they have no pending request.
         self._unsure: dict[TrackedClient, None] = {}
+        self._scripts: ScriptReads[TrackedClient] = ScriptReads(self._unsure.setdefault)
         # Redirected invalidations that wait until the replies before their marker are written.
         self._late: list[tuple[QueuedInvalidation, TrackedClient]] = []
 
@@ -108,7 +113,8 @@ class Tracking:
         """
         client = self.clients.get(connection)
         if client is None:
-            client = TrackedClient(connection, self._table, self._register)
+            client = TrackedClient(connection, self._table, self._register, self._scripts)
+            connection.session.is_tracking = True
             self.clients[connection] = client
             connection.set_hook(HookOrder.TRACKING, client.see)
             self._used()
@@ -129,6 +135,7 @@ class Tracking:
         if client is None:
             return
         client.leave()
+        connection.session.is_tracking = False
         connection.set_hook(HookOrder.TRACKING, None)
         self._used()
         for watch in [watch for watch, other in self._broadcasts.items() if other is client]:
@@ -145,6 +152,19 @@ class Tracking:
         if client not in readers:
             readers[client] = None
             self._bytes += _READER_BYTES
+
+    def listener_for(self, script: Command) -> CallListener | None:
+        """Return a listener that registers the keys which a script reads, if anyone tracks them."""
+        clients = self._scripts.start(script)
+        if not clients:
+            return None
+
+        def register(database: int, args: list[bytes]) -> None:
+            for key in keys_read(self._table, args):
+                for client in clients:
+                    self._register(prefix_of(database) + key, client)
+
+        return register
 
     def make_room(self) -> None:
         """Evict the oldest keys while over the memory limit; called after replies are written."""
@@ -249,6 +269,7 @@ class Tracking:
         """Invalidate all keys for clients that may have missed a change, or may yet miss one."""
         if self.clients and self._is_behind():
             self.changes_missed()
+        self._scripts.tick()
         for client in list(self._unsure):
             if client.has_ended or not client.has_read:
                 del self._unsure[client]

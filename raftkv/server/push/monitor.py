@@ -3,6 +3,7 @@
 Requests are shown on arrival, so those of a transaction appear between MULTI and EXEC. As in Redis,
 unknown commands, requests with the wrong arity and admin commands are omitted, and passwords are
 redacted. `visibility` decides who may see a request. Without monitors, nothing here is called.
+The commands of a script are shown by the node that runs it.
 
 A monitor that reads too slowly is disconnected like a subscriber (`mailbox`).
 """
@@ -17,9 +18,11 @@ from raftkv.resp.parser import Request
 from raftkv.seams import Clock
 from raftkv.server.clients.redaction import cut, inside, without_secrets
 from raftkv.server.clients.request_hooks import HookOrder, RequestHook
+from raftkv.server.clients.select_db import database_chosen_by
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.clients.visibility import may_see
 from raftkv.server.command_table import CommandTable
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 
 # Limits on what is shown of a request; formatting megabytes would stall all clients.
@@ -44,11 +47,13 @@ class Monitored(Protocol):
         client_address: Shown with the client's requests.
         mailbox: Receives the output if the client is itself a monitor.
         session: Determines what it may see as a monitor.
+        stream: Holds requests that were read but have not started.
     """
 
     client_address: str
     mailbox: Mailbox
     session: ClientSession
+    stream: RequestPipeline
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a request hook, or remove it if `stage` is None."""
@@ -100,23 +105,42 @@ class Monitors:
         """Start monitoring a client's requests."""
         client.set_hook(HookOrder.MONITOR, partial(self._report, client))
 
+    def report_call(self, database: int, args: list[bytes]) -> None:
+        """Show a command that a script calls."""
+        self._show(_database_after(args, database), b"lua", args)
+
     def _report(self, client: Monitored, requests: list[Request]) -> list[Request]:
-        wall_ms = self._clock.wall_ms()
-        head = b"+%d.%06d [0 %b]" % (
-            wall_ms // 1000,
-            wall_ms % 1000 * 1000,
-            client.client_address.encode(),
-        )
+        database, address = _next_database(client), client.client_address.encode()
         for request in requests:
-            args = inside(request)
-            spec = self._table.find(args)
-            if spec is None or "admin" in spec.flags or not spec.low <= len(args) <= spec.high:
-                continue
-            line = Line(b"%b %b\r\n" % (head, _quoted(args)))
-            for reader in list(self._readers):
-                if may_see(reader.session.acl_checker, args):
-                    reader.mailbox.push(line)
+            database = _database_after(request, database)
+            self._show(database, address, inside(request))
         return requests
+
+    def _show(self, database: int, origin: bytes, args: list[bytes]) -> None:
+        spec = self._table.find(args)
+        if spec is None or "admin" in spec.flags or not spec.low <= len(args) <= spec.high:
+            return
+        seconds, milliseconds = divmod(self._clock.wall_ms(), 1000)
+        fields = (seconds, milliseconds, database, origin, _quoted(args))
+        line = Line(b"+%d.%03d000 [%d %b] %b\r\n" % fields)
+        for reader in list(self._readers):
+            if may_see(reader.session.acl_checker, args):
+                reader.mailbox.push(line)
+
+
+def _next_database(client: Monitored) -> int:
+    """Return the database of a client's next request; an earlier SELECT may still be waiting."""
+    if client.session.selected is not None:
+        return client.session.selected.database
+    database = client.session.database
+    for request in client.stream.backlog:
+        database = _database_after(request, database)
+    return database
+
+
+def _database_after(args: list[bytes], database: int) -> int:
+    chosen = database_chosen_by(args)
+    return database if chosen is None else chosen
 
 
 def _quoted(args: list[bytes]) -> bytes:

@@ -13,6 +13,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import client_name, parse_database, prefix_in, prefix_of
 from raftkv.kv.catalog.key_specs import CONDITION_ARGS, key_positions, name_of, transaction_parts
 from raftkv.kv.catalog.request_keys import SCRIPTS_IN_DATABASE
+from raftkv.kv.scripts.eval import SCRIPT_COMMANDS
 from raftkv.resp.parser import Request
 from raftkv.server.clients.client_reply import MutedReplies
 from raftkv.server.clients.multi import Transaction
@@ -23,7 +24,9 @@ from raftkv.server.command_table import CommandTable
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
 from raftkv.server.push.mailbox import Mailbox
+from raftkv.server.push.script_reads import ScriptReads
 
+_SCRIPTS: Final = SCRIPT_COMMANDS | SCRIPTS_IN_DATABASE
 _IN_MULTI: Final = {b"multi": True, b"exec": False, b"discard": False, b"reset": False}
 
 
@@ -81,6 +84,7 @@ class TrackedClient:
         connection: TrackedConnection,
         table: CommandTable,
         register: Callable[[bytes, TrackedClient], None],
+        scripts: ScriptReads[TrackedClient],
     ) -> None:
         """Start tracking in the default mode.
 
@@ -88,6 +92,7 @@ class TrackedClient:
             connection: The client's connection.
             table: Identifies the keys in a request.
             register: Called with each key that is about to be read.
+            scripts: Notes the scripts that are about to run.
         """
         self.connection = connection
         self.modes = Modes()
@@ -98,6 +103,7 @@ class TrackedClient:
         self.is_redirect_broken = self.has_ended = False
         self._table = table
         self._register = register
+        self._scripts = scripts
         self._in_multi = False
         self._due = Invalidation()
 
@@ -106,6 +112,7 @@ class TrackedClient:
     def see(self, requests: list[Request]) -> list[Request]:
         """Inspect requests that are about to be executed."""
         self.has_read = True
+        self._scripts.settle(self)
         for args in requests:
             if not self.modes.broadcasts:
                 self._see(args)
@@ -128,10 +135,26 @@ class TrackedClient:
         modes = self.modes
         counts = self.caching if modes.opts_in else not (modes.opts_out and self.caching)
         if counts:
-            for key in _keys_read(self._table, args):
-                self._register(key, self)
+            for inner in _commands_in(args):
+                for key in keys_read(self._table, inner):
+                    self._register(key, self)
+                if name_of(inner) in _SCRIPTS:
+                    self._expect_script(inner)
         if not self._in_multi:
             self.caching = False
+
+    def _expect_script(self, args: Request) -> None:
+        limits = self.connection.stream.context.config.limits
+        try:
+            script = self._table.resolve(args).parse(args, limits)
+        except CommandError:
+            return  # It will not run.
+        self._scripts.expect(self, script)
+
+    @property
+    def was_forwarded(self) -> bool:
+        """Whether another node has executed any of the client's requests."""
+        return self.connection.stream.was_forwarded
 
     @property
     def is_settled(self) -> bool:
@@ -190,17 +213,17 @@ class TrackedClient:
         return mark
 
 
-def _keys_read(table: CommandTable, args: Request) -> list[bytes]:
-    """Return the stored names of the keys whose values a client may cache after a request."""
+def _commands_in(args: Request) -> list[Request]:
+    """Return the commands of a KV EXEC or KV TXN, or else the request itself."""
     name = name_of(args)
     if name not in CONDITION_ARGS:
-        return _keys_of_command(table, args)
+        return [args]
     branches = transaction_parts(name, args).branches
-    commands = (args[command] for branch in branches for command in branch)
-    return [key for inner in commands for key in _keys_of_command(table, inner)]
+    return [args[command] for branch in branches for command in branch]
 
 
-def _keys_of_command(table: CommandTable, args: Request) -> list[bytes]:
+def keys_read(table: CommandTable, args: Request) -> list[bytes]:
+    """Return the keys of a command whose values a client may cache afterwards."""
     spec = table.find(args)
     if spec is None or len(args) < spec.low:
         return []

@@ -182,6 +182,7 @@ class FakeReplica:
         self.is_raising_cluster_version = False
         self.asked: list[tuple[str, list[Command]]] = []
         self._scheduled = False
+        self._script_host = None
         self.leased = False
         self.can_read_by_index = False
         self.indexed: list[tuple[list[Command], Completion]] = []
@@ -215,13 +216,20 @@ class FakeReplica:
         return self.shared.store.history
 
     def read_stale(self, command: Command) -> object:
-        return self.shared.store.execute(command)
+        return self._execute(command)
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Report each step of a client's completions, with a detail; None stops tracing."""
         self.followed[asker] = tell
         if tell is None:
             del self.followed[asker]
+
+    def host_scripts(self, host):
+        self._script_host = host
+
+    def _execute(self, command):
+        self.shared.scripting.host = self._script_host
+        return self.shared.store.execute(command)
 
     def expect_large(self) -> None:
         """Do nothing: here every command is a single entry."""
@@ -231,7 +239,7 @@ class FakeReplica:
             self.read(commands, slot)
             return
         self.asked.append(("leased", list(commands)))
-        slot.resolve([self.shared.store.execute(command) for command in commands])
+        slot.resolve([self._execute(command) for command in commands])
 
     def read_by_index(self, commands: Sequence[Command], slot: Completion) -> None:
         self.asked.append(("indexed", list(commands)))
@@ -239,7 +247,7 @@ class FakeReplica:
 
     def read_local(self, command: Command, bound_ms: int | None, floor_index: Index) -> object:
         refusal = self.local_refusal(bound_ms, floor_index)
-        return self.shared.store.execute(command) if refusal is None else refusal
+        return self._execute(command) if refusal is None else refusal
 
     def local_refusal(self, bound_ms: int | None, floor_index: Index) -> ErrorReply | None:
         if self.shared.store.applied_index < floor_index:
@@ -358,7 +366,7 @@ class FakeReplica:
         self.answer_reading()
         sliced, self.sliced = self.sliced, []
         for command, slot, _ in sliced:
-            slot.resolve([self.shared.store.execute(command)])
+            slot.resolve([self._execute(command)])
         snapshots, self.snapshots = self.snapshots, []
         for slot in snapshots:
             slot.resolve([self.shared.store.applied_index])
@@ -368,6 +376,7 @@ class FakeReplica:
         proposed, self.proposed = self.proposed, []
         if not proposed:
             return
+        self.shared.scripting.host = self._script_host
         results = self.shared.apply([command for run, _ in proposed for command in run])
         for other in self.shared.replicas:
             if other is not self and other.listener is not None:
@@ -383,13 +392,13 @@ class FakeReplica:
     def answer_reading(self) -> None:
         reading, self.reading = self.reading, []
         for run, slot in reading:
-            slot.resolve([self.shared.store.execute(command) for command in run])
+            slot.resolve([self._execute(command) for command in run])
 
     def answer_indexed(self) -> None:
         """Act as if the leader had sent its read index and this node had applied up to it."""
         indexed, self.indexed = self.indexed, []
         for run, slot in indexed:
-            slot.resolve([self.shared.store.execute(command) for command in run])
+            slot.resolve([self._execute(command) for command in run])
         if indexed:
             self.end_turn()
 

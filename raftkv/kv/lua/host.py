@@ -1,0 +1,33 @@
+"""What a script needs from its node besides the store; the server implements it.
+
+Only a script's effects are logged, so it may depend on state that differs between nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from raftkv.kv.catalog.opcodes import Command
+
+# The commands that `ScriptHost.execute` takes.
+NODE_COMMANDS: Final = frozenset((b"INFO", b"PUBSUB", b"WAIT", b"WAITAOF"))
+
+# Takes the selected database and the arguments of a command that a script is about to execute.
+CallListener = Callable[[int, list[bytes]], None]
+
+
+class ScriptHost(Protocol):
+    """The node that runs a script. No method may change the store."""
+
+    def execute(self, args: list[bytes]) -> object:
+        """Return the result of one of `NODE_COMMANDS`, or raise `CommandError`."""
+        ...
+
+    def log(self, level: int, text: bytes) -> None:
+        """Log a message of `redis.log`; levels range from 0 (debug) to 3 (warning)."""
+        ...
+
+    def listener_for(self, script: Command) -> CallListener | None:
+        """Return a listener for the commands of a script that starts; None if nobody needs them."""
+        ...

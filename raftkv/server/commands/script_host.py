@@ -1,0 +1,57 @@
+"""Gives scripts access to their node: its commands, its log, MONITOR and client-side caching."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple, cast
+
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.lua.host import CallListener
+from raftkv.seams import Observer
+from raftkv.server.client_control import ClientHandle
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.commands.context import CommandContext, NodeContext
+from raftkv.server.push.client_tracking import Tracking
+from raftkv.server.push.monitor import Monitors
+
+# The event for each level of `redis.log`: debug, verbose, notice and warning.
+_EVENTS: Final = ("script_debug", "script_debug", "script_notice", "script_warning")
+
+
+class _ScriptClient(NamedTuple):
+    """Stands in for the caller of a command that needs no more of it than default settings."""
+
+    session: ClientSession
+
+
+class NodeScriptHost:
+    """Implements `kv.lua.host.ScriptHost`."""
+
+    def __init__(
+        self, node: NodeContext, observer: Observer, monitors: Monitors, tracking: Tracking
+    ) -> None:
+        client = cast(ClientHandle, _ScriptClient(ClientSession(node.config)))
+        self._context = CommandContext(client, node)
+        self._observer = observer
+        self._monitors = monitors
+        self._tracking = tracking
+
+    def execute(self, args: list[bytes]) -> object:
+        """Run the handler of a command that describes the node."""
+        return self._context.node.table.resolve(args).handle(self._context, args)
+
+    def log(self, level: int, text: bytes) -> None:
+        """Write a message of `redis.log` to the node's log."""
+        self._observer.event(_EVENTS[level], message=text.decode("utf-8", "backslashreplace"))
+
+    def listener_for(self, script: Command) -> CallListener | None:
+        """Return a listener for MONITOR and tracking, whichever are in use."""
+        track = self._tracking.listener_for(script)
+        if not self._monitors:
+            return track
+
+        def listen(database: int, args: list[bytes]) -> None:
+            self._monitors.report_call(database, args)
+            if track is not None:
+                track(database, args)
+
+        return listen
