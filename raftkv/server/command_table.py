@@ -206,7 +206,7 @@ def check_allowed_in_transaction(spec: CommandSpec) -> None:
     """Reject a command that is not allowed in a transaction.
 
     Local commands do not go through the log, and commands that scan many keys would stall every
-    node.
+    node. Those with the trait `inside` have a form of their own for transactions.
 
     Raises:
         CommandError: With Redis' text for such a command.

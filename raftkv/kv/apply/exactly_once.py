@@ -41,6 +41,7 @@ from raftkv.kv.catalog.result_keys import (
     streams_read,
 )
 from raftkv.kv.catalog.utf8 import utf8_result
+from raftkv.kv.commands.exec_reads import LISTING_OPCODES, rename_listed
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
@@ -142,6 +143,8 @@ def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:
         return prefix_of(command[2]) + result if to_stored else client_name(result)
     if not isinstance(result, list) or not result:
         return result
+    if opcode in LISTING_OPCODES:
+        return rename_listed(command, result, to_stored=to_stored)
     if opcode in _POPS or opcode in _STREAM_READS:
         # Keys come last in these commands, so they override a consumer group of the same name.
         stored = {client_name(field): field for field in command if type(field) is bytes}

@@ -14,6 +14,7 @@ from raftkv.kv.commands import (
     acl,
     bitmaps,
     counters,
+    exec_reads,
     expire,
     generic,
     geo,
@@ -62,7 +63,7 @@ _DATA: Final = (
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
     stream_commands, stream_groups, dump_restore, scripts, functions, acl,
 )  # fmt: skip
-_ALL: Final = (*_DATA, mvcc_reads, leases)
+_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases)
 
 # Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {

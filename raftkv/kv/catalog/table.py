@@ -25,7 +25,7 @@ A row has three lines:
   * `alone`: a read that can take milliseconds; runs one at a time per connection.
   * `watch`: the connection stores the result.
   * `ordered`: handled by the server, after all earlier requests of the connection.
-  * `inside`: allowed in a transaction, although the server handles it.
+  * `inside`: allowed in a transaction, although the server handles it or it reads many keys.
   * `outside`: not allowed in a transaction.
   * `may_grow`: grows the dataset only with some options.
   * `audited`: the node logs the user and the outcome.
@@ -112,6 +112,9 @@ class Opcode(enum.IntEnum):
     CHECKPOINT = 106  # proposed by the leader: compare the nodes' snapshots at this entry
     LIMIT_DATASET = 107  # proposed by the leader: its `limits.maxmemory`
     SET_LEVEL = 108  # proposed by the leader: raise the cluster version
+    EXEC_TIME = 115  # this and the next two: only inside EXEC and TXN
+    EXEC_KEYS = 116
+    EXEC_SCAN = 117
 
     # Hashes: 120 to 149.
     HSET = 120
@@ -430,10 +433,10 @@ TYPE key
     generic 1.0.0 O(1); readonly fast; keys RO
 KEYS pattern
     Return all keys that match a pattern
-    generic 1.0.0 O(N); readonly; access keyspace dangerous; own sliced
+    generic 1.0.0 O(N); readonly; access keyspace dangerous; own sliced inside
 SCAN cursor [MATCH pattern] [COUNT count] [TYPE kind]
     List the keys one page at a time, using a cursor
-    generic 2.8.0 O(1); readonly; own alone
+    generic 2.8.0 O(1); readonly; own alone inside
 RANDOMKEY
     Return a key chosen at random
     generic 1.0.0 O(1); readonly
@@ -1248,7 +1251,7 @@ LOLWUT [VERSION version]
     server 5.0.0 O(1); readonly fast; arity -1; own harmless
 TIME
     Return the wall-clock time of this node
-    server 2.6.0 O(1); loading stale fast; own harmless
+    server 2.6.0 O(1); loading stale fast; own inside harmless
 COMMAND [subcommand] [argument ...]
     Describe all commands
     server 2.8.13 O(N); loading stale; access connection; own harmless

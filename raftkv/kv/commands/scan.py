@@ -69,6 +69,11 @@ _OTHER_DATABASES: Final = tuple(map(prefix_of, range(1, DATABASES)))
 
 def parse_scan(arguments: list[bytes], _limits: Limits) -> Command:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"""
+    return (int(Opcode.SCAN), *scan_operands(arguments))
+
+
+def scan_operands(arguments: list[bytes]) -> Command:
+    """Parse a SCAN request into its operands."""
     cursor = parse_cursor(arguments[1])
     pattern: bytes | None = None
     wanted_type: bytes | None = None
@@ -88,14 +93,14 @@ def parse_scan(arguments: list[bytes], _limits: Limits) -> Command:
             raise CommandError(SYNTAX_ERROR)
     if len(options) % 2:
         raise CommandError(SYNTAX_ERROR)
-    return (int(Opcode.SCAN), cursor, pattern, limit, wanted_type)
+    return (cursor, pattern, limit, wanted_type)
 
 
-def scan(keyspace: Keyspace, command: Command) -> object:
+def scan(keyspace: Keyspace, command: Command, *, is_logged: bool = False) -> object:
     """Operands: cursor, pattern or nil, count, type name or nil.
 
     If the client may not see all keys, the server appends a filter function. Such a command never
-    enters the log.
+    enters the log. With `is_logged`, the size of the page does not depend on this node's cache.
 
     Returns:
         [next cursor as decimal text, keys]; the cursor is 0 at the end.
@@ -112,7 +117,7 @@ def scan(keyspace: Keyspace, command: Command) -> object:
     while number < BUCKET_COUNT and room > 0 and hashed < SCAN_HASHED_KEYS_MAX:
         bucket = keyspace.bucket(number)
         if bucket:
-            if not keyspace.has_scan_order(number):
+            if is_logged or not keyspace.has_scan_order(number):
                 hashed += len(bucket)
             hashes, keys = keyspace.scan_order(number)
             first = bisect_left(hashes, first_hash)

@@ -54,12 +54,13 @@ class EntryUsage:
             `WRITTEN_BYTES_FREE`.
         written_before_flush: Value of `written` at the last flush. A transaction keeps flushed keys
             in memory until it ends.
+        examined: Keys that its KEYS and SCAN commands have examined.
     """
 
-    __slots__ = ("returned", "written", "written_before_flush")
+    __slots__ = ("examined", "returned", "written", "written_before_flush")
 
     def __init__(self) -> None:
-        self.written = self.returned = self.written_before_flush = 0
+        self.written = self.returned = self.written_before_flush = self.examined = 0
 
     def save(self) -> SavedUsage:
         return SavedUsage(self.written, self.returned, self.written_before_flush)

@@ -283,7 +283,7 @@ class Keyspace:
         batch, local = self.batch, self.local
         batch.random_state = seed
         batch.copied_bytes = 0
-        if batch.usage.written:
+        if batch.usage.written or batch.usage.examined:
             batch.usage = EntryUsage()
         local.at_checkpoint = False
         if local.forward_markers:

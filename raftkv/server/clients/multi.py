@@ -10,9 +10,10 @@ and under every leader; they are compared when EXEC is applied. While keys are w
 connection's reads are linearizable regardless of its read level, because a stale read could be
 older than the WATCH.
 
-PUBLISH may be queued too, because libraries put it after the writes that it announces. It is not
-logged: once the transaction is known to have executed, this node publishes the message and inserts
-the result at its position in the reply.
+PUBLISH may be queued too, because libraries put it after the writes that it announces, and so may
+INFO, CONFIG GET and PUBSUB, whose results differ between nodes. These local commands are not
+logged: once the transaction is known to have executed, this node executes them and inserts each
+result at its position in the reply.
 
 Invariant: the queued commands and watched keys of a client always fit in one request, and those of
 all clients fit in one shared memory budget.
@@ -21,11 +22,13 @@ all clients fit in one shared memory budget.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.key_specs import transaction_parts
+from raftkv.kv.catalog.key_specs import name_of, transaction_parts
+from raftkv.kv.catalog.table import ROWS
 from raftkv.resp.elements import join_array, split_array, split_values
 from raftkv.resp.encoder import OK_BYTES, encode, encode_error
 from raftkv.seams import NOT_LEADER
@@ -37,7 +40,14 @@ from raftkv.types import NullArray
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
 # Queued, but executed by this node after the transaction.
 _PUBLISHING: Final = frozenset(("publish", "spublish"))
-_Messages = list[tuple[int, list[bytes]]]
+_REPORTING: Final = frozenset(
+    ("info", "config|get", *(row.name.lower() for row in ROWS if row.name.startswith("PUBSUB|")))
+)
+_LOCAL: Final = frozenset(name.upper().encode() for name in _PUBLISHING | _REPORTING)
+# Limit: reporting commands per transaction. Their results may be large, and are all held at once.
+REPORTS_MAX: Final = 100
+# The position of each local command in a transaction, and a function that returns its result.
+_Insertions = list[tuple[int, Callable[[], object]]]
 # Memory overhead per queued argument.
 _ARGUMENT_OVERHEAD_BYTES: Final = 64
 # Number and maximum total size of the fixed arguments of KV EXEC.
@@ -72,6 +82,7 @@ class Transaction:
     __slots__ = (
         "_limits",
         "_memory_budget",
+        "_reports",
         "_request_arguments",
         "_request_bytes",
         "has_failed",
@@ -87,7 +98,7 @@ class Transaction:
         self.watched: dict[bytes, int] = {}
         self.queued_bytes = 0
         self.has_failed = False
-        self._request_arguments = self._request_bytes = 0
+        self._request_arguments = self._request_bytes = self._reports = 0
 
     def begin(self) -> None:
         """Start queuing commands until EXEC or DISCARD.
@@ -104,7 +115,7 @@ class Transaction:
         self.queue = None
         self.watched = {}
         self.has_failed = False
-        self._request_arguments = self._request_bytes = 0
+        self._request_arguments = self._request_bytes = self._reports = 0
         self._memory_budget.used_bytes -= self.queued_bytes
         self.queued_bytes = 0
 
@@ -120,7 +131,14 @@ class Transaction:
         Raises:
             CommandError: It is not allowed in a transaction, or the queue is full.
         """
-        if spec.name not in _PUBLISHING:
+        if spec.name in _REPORTING:
+            self._reports += 1
+            if self._reports > REPORTS_MAX:
+                raise CommandError(
+                    f"ERR a transaction may hold at most {REPORTS_MAX} INFO, CONFIG GET and "
+                    "PUBSUB commands"
+                )
+        elif spec.name not in _PUBLISHING:
             check_allowed_in_transaction(spec)
         limit = self._limits.transaction_commands_max
         if self.queue is not None and len(self.queue) >= limit:
@@ -252,64 +270,74 @@ class WatchRun(Run):
         return "OK"
 
 
-class PendingPublishes:
-    """The PUBLISH commands of one pipeline's in-flight transactions."""
+class LocalCommands:
+    """The local commands of one pipeline's in-flight transactions."""
 
-    def __init__(self, publish: Callable[[list[bytes]], int]) -> None:
-        """Keep `publish`, which executes a PUBLISH request."""
-        self._publish = publish
-        # Maps id(request) to the request and the position and arguments of each PUBLISH.
-        self._messages: dict[int, tuple[list[bytes], _Messages]] = {}
+    def __init__(self) -> None:
+        # By id(request); the request is kept so that its id is not reused.
+        self._pending: dict[int, tuple[list[bytes], _Insertions]] = {}
 
     def separate(
-        self, queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
+        self,
+        queue: list[list[bytes]],
+        watched: dict[bytes, int],
+        noted: list[list[bytes]],
+        execute: Callable[[list[bytes]], object],
     ) -> list[bytes]:
-        """Build a transaction's request without its PUBLISH commands, and save those for later."""
-        messages = [(position, args) for position, args in enumerate(queue) if publishes(args)]
-        request = request_of([args for args in queue if not publishes(args)], watched, noted)
-        if messages:
-            self._messages[id(request)] = (request, messages)
+        """Build a transaction's request without its local commands, and save those for later."""
+        request = request_of([args for args in queue if not is_local(args)], watched, noted)
+        self._pending[id(request)] = (
+            request,
+            [(at, partial(execute, args)) for at, args in enumerate(queue) if is_local(args)],
+        )
         return request
 
     def run_finished(self, run: Run) -> None:
-        """Publish the messages of each transaction in `run` that was executed."""
+        """Execute the local commands of each transaction in `run` that was executed."""
         failure = run.failure
-        if not self._messages or (
+        if not self._pending or (
             # The run will be rerouted to another leader, so it is not finished.
             failure is not None and failure.reason == NOT_LEADER.reason
         ):
             return
         for number, request in enumerate(run.requests[run.first : run.end]):
-            _, messages = self._messages.pop(id(request), (None, None))
-            if messages is None or failure is not None:
+            _, insertions = self._pending.pop(id(request), (None, None))
+            if insertions is None or failure is not None:
                 continue
             if run.results is not None:
                 results = list(run.results)
-                results[number] = self._completed(results[number], messages)
+                results[number] = _completed(results[number], insertions)
                 run.results = results
             elif run.replies is not None:
                 replies = split_values(b"".join(run.replies))
-                replies[number] = self._completed_encoded(replies[number], messages, run.protocol)
+                replies[number] = _completed_encoded(replies[number], insertions, run.protocol)
                 run.replies = replies
 
-    def _completed(self, result: object, messages: _Messages) -> object:
-        """Publish the messages and insert their results, if the transaction was executed."""
-        if not isinstance(result, list) or isinstance(result, NullArray):
-            return result
-        # Copy the list: the original may be cached for a retry.
-        replies = list(result)
-        for position, args in messages:
-            replies.insert(position, self._publish(args))
-        return replies
 
-    def _completed_encoded(self, reply: bytes, messages: _Messages, protocol: int) -> bytes:
-        """Like `_completed`, for another node's encoded reply: an array, an error or a null."""
-        if not reply.startswith(b"*") or reply.startswith(b"*-"):
-            return reply
-        replies = split_array(reply)
-        for position, args in messages:
-            replies.insert(position, encode(self._publish(args), protocol))
-        return join_array(replies)
+def _completed(result: object, insertions: _Insertions) -> object:
+    """Execute the local commands and insert their results, if the transaction was executed."""
+    if not isinstance(result, list) or isinstance(result, NullArray):
+        return result
+    # Copy the list: the original may be cached for a retry.
+    replies = list(result)
+    for position, execute in insertions:
+        replies.insert(position, execute())
+    return replies
+
+
+def _completed_encoded(reply: bytes, insertions: _Insertions, protocol: int) -> bytes:
+    """Like `_completed`, for another node's encoded reply: an array, an error or a null."""
+    if not reply.startswith(b"*") or reply.startswith(b"*-"):
+        return reply
+    replies = split_array(reply)
+    for position, execute in insertions:
+        replies.insert(position, encode(execute(), protocol))
+    return join_array(replies)
+
+
+def is_local(args: list[bytes]) -> bool:
+    """Whether a queued command is executed by this node instead of in the log entry."""
+    return name_of(args) in _LOCAL
 
 
 def publishes(args: list[bytes]) -> bool:

@@ -3,7 +3,7 @@
 `KV TXN` is etcd's if/then/else. `KV EXEC` is a whole MULTI in one request; the server converts EXEC
 to it, so a transaction is proposed, held, redirected and forwarded as a single command. Both prefix
 their lists with counts, so any client can send them. They may contain store commands that do not
-scan all keys, and commands with the trait `inside`.
+scan all keys, and commands with the trait `inside`, which are parsed here.
 
 The parsers are pure, and `kv.apply.transactions` defines the command layouts. Leases are in
 `kv_lease`, and sessions in `kv_session`.
@@ -16,7 +16,7 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.algorithms.numbers import INT64_MAX, parse_integer
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, check_key
@@ -29,6 +29,7 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
     RangeReadFlag,
 )
+from raftkv.kv.commands.scan import scan_operands
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS, SCRIPT_KIND_BITS
 from raftkv.server.command_table import CommandTable, check_allowed_in_transaction, printable
 from raftkv.server.commands.context import CommandContext
@@ -120,6 +121,20 @@ def _answer_unwatch(args: list[bytes]) -> Command:
     return _answer(AnswerKind.TEXT, b"OK")
 
 
+def _parse_time(_args: list[bytes]) -> Command:
+    return (int(Opcode.EXEC_TIME),)
+
+
+def _parse_keys(args: list[bytes]) -> Command:
+    return (int(Opcode.EXEC_KEYS), args[1])
+
+
+def _parse_scan(args: list[bytes]) -> Command:
+    cursor, *options = scan_operands(args)
+    # A larger cursor is past the end too, and would not fit into the log.
+    return (int(Opcode.EXEC_SCAN), min(cursor, INT64_MAX), *options)
+
+
 def _answer(kind: AnswerKind, text: bytes) -> Command:
     return (int(Opcode.ANSWER), int(kind), text)
 
@@ -130,6 +145,9 @@ _ANSWERS: Final[dict[str, Callable[[list[bytes]], Command]]] = {
     "echo": _answer_echo,
     "select": _answer_select,
     "unwatch": _answer_unwatch,
+    "time": _parse_time,
+    "keys": _parse_keys,
+    "scan": _parse_scan,
 }
 
 

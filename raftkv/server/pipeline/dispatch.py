@@ -32,9 +32,10 @@ from raftkv.server.clients.memory_budget import OVERLOADED
 from raftkv.server.clients.multi import (
     ABORTED,
     AuditedRequest,
-    PendingPublishes,
+    LocalCommands,
     Transaction,
     WatchRun,
+    is_local,
     publishes,
     request_of,
 )
@@ -66,7 +67,6 @@ _NEVER_APPENDED = (_LOCAL, *_FORWARDED_ALONE)
 SHUTTING_DOWN_REPLY = encode_error("NOTAPPLIED shutting down")
 OVERLOADED_REPLY = encode_error(OVERLOADED)
 _QUEUED: Final = b"+QUEUED\r\n"
-_EMPTY_ARRAY: Final = b"*0\r\n"
 _SELECT_INSIDE: Final = "ERR SELECT inside MULTI must name the current database"
 # Executed immediately inside MULTI instead of being queued.
 _NOT_QUEUED: Final = frozenset(("multi", "discard", "watch", "quit", "reset"))
@@ -545,24 +545,29 @@ class RequestDispatcher:
         queue, watched, has_failed = transaction.take()
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
+        local = [] if has_failed else [*filter(is_local, queue)]
+        for args in local:
+            # The other commands are checked again as part of the combined request.
+            self._acl_check.check(pipeline.session, args)
         if has_failed:
             self._table.count_failure(requests[position])
             pipeline.reply_error(CommandError(ABORTED))
-        elif not queue and not watched:
-            pipeline.replies.add(_EMPTY_ARRAY)
+        elif len(local) == len(queue) and not watched and not any(map(publishes, local)):
+            # Nothing needs the leader, or has to follow the client's earlier writes.
+            self._table.count(queue)
+            results = [*map(self._executor_for(pipeline), queue)]
+            pipeline.replies.add(encode(results, pipeline.session.protocol))
         elif (leader := self._redirects_to(pipeline)) is not None:
             first = queue[0] if queue else [b"WATCH", *watched]
             self._reply_moved(pipeline, first, leader)
         else:
             self._table.count(queue)
             noted = [args for args in queue if self._table.resolve(args).is_audited]
-            for args in filter(publishes, queue):
-                # The other commands are checked again as part of the combined request.
-                self._acl_check.check(pipeline.session, args)
-            if any(map(publishes, queue)):
-                if pipeline.pending_publishes is None:
-                    pipeline.pending_publishes = PendingPublishes(self._publish)
-                request = pipeline.pending_publishes.separate(queue, watched, noted)
+            if local:
+                if pipeline.local_commands is None:
+                    pipeline.local_commands = LocalCommands()
+                execute = self._executor_for(pipeline)
+                request = pipeline.local_commands.separate(queue, watched, noted, execute)
             else:
                 request = request_of(queue, watched, noted)
             pipeline.take([request])
@@ -570,6 +575,20 @@ class RequestDispatcher:
                 pipeline.wait_last(requests[position + 1 :])
                 return 0
         return 1
+
+    def _executor_for(self, pipeline: RequestPipeline) -> Callable[[list[bytes]], object]:
+        """Return a function that executes a transaction's local commands, even after a close."""
+        context = self._command_context(pipeline.client)
+
+        def execute(args: list[bytes]) -> object:
+            if publishes(args):
+                return self._publish(args)
+            try:
+                return self._table.resolve(args).handle(context, args)
+            except CommandError as error:
+                return ErrorReply(error.message)
+
+        return execute
 
     def _redirects_to(self, pipeline: RequestPipeline) -> Member | None:
         """Return the leader that a request would be redirected to, if any."""

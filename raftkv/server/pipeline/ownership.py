@@ -1,8 +1,9 @@
 """Adds the user to commands whose permission depends on the state at their log position.
 
 A session belongs to the user who opened it, and revoking a lease requires write permission on the
-keys attached to it at that moment. From cluster version 4 on, the store checks both; the leader
-only names the user. The layouts are in `kv.apply.exactly_once` and `kv.commands.leases`.
+keys attached to it at that moment. KEYS and SCAN in a transaction list only the keys that the user
+may read. From cluster version 4 on, the store checks all this; the leader only names the user. The
+layouts are in `kv.apply.exactly_once`, `kv.commands.leases` and `kv.commands.exec_reads`.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Final
 
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, session_of_user
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands.exec_reads import LISTING_OPCODES
 from raftkv.server.clients.session import ClientSession
 
 _ONCE: Final = int(Opcode.ONCE)
@@ -18,7 +20,7 @@ _OUTCOME: Final = int(Opcode.OUTCOME)
 _OPEN: Final = int(Opcode.SESSION_OPEN)
 _INFO: Final = int(Opcode.SESSION_INFO)
 _LIST: Final = int(Opcode.SESSION_LIST)
-_REVOKE: Final = int(Opcode.LEASE_REVOKE)
+_WITH_USER_NAME: Final = LISTING_OPCODES | {int(Opcode.LEASE_REVOKE)}
 _FOR_THE_OWNER: Final = frozenset(
     map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_KEEPALIVE, Opcode.SESSION_CLOSE))
 )
@@ -43,16 +45,16 @@ def on_behalf_of(session: ClientSession, command: Command) -> Command:
     if opcode == _LIST:
         return (opcode, user)
     if opcode == _ONCE:
-        return command[:ONCE_HEAD] + _with_revoker(command[ONCE_HEAD:], session.user)
-    return _with_revoker(command, session.user)
+        return command[:ONCE_HEAD] + _with_user_name(command[ONCE_HEAD:], session.user)
+    return _with_user_name(command, session.user)
 
 
-def _with_revoker(command: Command, user: bytes) -> Command:
-    """Add a user's name to a LEASE_REVOKE, or to each one in a transaction."""
-    if command[0] == _REVOKE:
+def _with_user_name(command: Command, user: bytes) -> Command:
+    """Add a user's name to a command that takes one, or to each such command in a transaction."""
+    if command[0] in _WITH_USER_NAME:
         return (*command, user)
     width = _CONDITION_FIELDS.get(command[0])
-    if width is None or _REVOKE not in command:
+    if width is None or not any(opcode in command for opcode in _WITH_USER_NAME):
         return command
     position = 2 + width * command[1]
     fields = list(command[:position])
@@ -61,7 +63,7 @@ def _with_revoker(command: Command, user: bytes) -> Command:
         position += 1
         for _ in range(count):
             end = position + 1 + command[position]
-            inner = _with_revoker(command[position + 1 : end], user)
+            inner = _with_user_name(command[position + 1 : end], user)
             fields += (len(inner), *inner)
             position = end
     return tuple(fields)

@@ -31,7 +31,7 @@ from raftkv.seams import NOT_LEADER, Completion, Observer
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.multi import (
     AuditedRequest,
-    PendingPublishes,
+    LocalCommands,
     Transaction,
     TransactionRequest,
     commands_of,
@@ -97,7 +97,7 @@ class RequestPipeline:
             there are none.
         blocked: The blocking command that all later requests wait for.
         was_forwarded: Some request of this pipeline was forwarded to another node.
-        pending_publishes: PUBLISH commands of in-flight transactions; None until there are any.
+        local_commands: What this node executes of in-flight transactions; None until needed.
         dirty: The pipeline is in the flush queue.
         propose: Proposes commands to the log.
         rechecked_request: A denied request that is being rechecked; a second denial is final.
@@ -123,7 +123,7 @@ class RequestPipeline:
         "is_held",
         "is_patient",
         "is_stopped",
-        "pending_publishes",
+        "local_commands",
         "propose",
         "quitting",
         "rechecked_request",
@@ -154,7 +154,7 @@ class RequestPipeline:
         self.waiting_since_ms = 0
         self.blocked: BlockedRun | None = None
         self.was_forwarded = False
-        self.pending_publishes: PendingPublishes | None = None
+        self.local_commands: LocalCommands | None = None
         self.dirty = False
         self.rechecked_request: list[bytes] | None = None
         self._dispatcher = dispatcher
@@ -452,8 +452,8 @@ class RequestPipeline:
         """Record that a run has its results or has failed; `flush` writes the replies."""
         if run.database:
             remove_prefixes(run, self._replica.store.cluster_version)
-        if self.pending_publishes is not None:
-            self.pending_publishes.run_finished(run)
+        if self.local_commands is not None:
+            self.local_commands.run_finished(run)
         replies = self.replies
         if run.logged:
             replies.writes_pending -= 1

@@ -127,7 +127,7 @@ ACCEPTED = (
     Difference("a transaction takes no command that a node answers by itself", ANY,
                _NOT_IN_MULTI, None, _is_answered_locally),
     Difference("a transaction takes nothing that could stall every node, and no change of users",
-               "KEYS|SCAN|LCS|EVAL_RO|EVALSHA_RO|FCALL_RO|ACL .*|KV .*", _NOT_IN_MULTI, None),
+               "LCS|EVAL_RO|EVALSHA_RO|FCALL_RO|ACL .*|KV .*", _NOT_IN_MULTI, None),
     Difference("a transaction stays in one database", "SELECT", "ERR SELECT inside MULTI", None),
     Difference("a script calls no command that a node answers by itself", ANY,
                _NOT_IN_SCRIPT, None, _is_answered_locally),

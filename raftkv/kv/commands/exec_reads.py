@@ -1,0 +1,103 @@
+"""TIME, KEYS and SCAN as they run inside a transaction, from cluster version 4.
+
+Their results are hashed, so they depend on replicated state only: on log time and the user's rules,
+but neither on the order in which a node stores keys nor on what it has cached. Unlike KEYS outside
+a transaction, they cannot run in slices, so the work of one entry is bounded.
+
+The operands in the handlers' docstrings are part of the log format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.acl.checker import AclChecker
+from raftkv.kv.algorithms.interruptible import in_order
+from raftkv.kv.catalog.databases import client_name, prefix_in
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.commands import scan
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.buckets import BUCKET_COUNT
+from raftkv.kv.state.keyspace import Keyspace
+
+# The commands that list keys. They end with the name of a user who may not see all keys.
+LISTING_OPCODES: Final = frozenset(map(int, (Opcode.EXEC_KEYS, Opcode.EXEC_SCAN)))
+# Limit: keys that one log entry examines, unless its first command alone needs more.
+EXAMINED_KEYS_MAX: Final = 1_000_000
+TOO_MANY_EXAMINED: Final = (
+    f"ERR KEYS and SCAN in concurrent transactions may examine {EXAMINED_KEYS_MAX} keys in all; "
+    "send them outside MULTI"
+)
+
+
+def time(keyspace: Keyspace, _command: Command) -> object:
+    """Operands: none."""
+    seconds, milliseconds = divmod(keyspace.log_time_ms, 1000)
+    return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
+
+
+def keys(keyspace: Keyspace, command: Command) -> object:
+    """Operands: pattern, then optionally a user name."""
+    _charge(keyspace, keyspace.key_count())
+    steps = scan.keys(keyspace, (*command[:2], *_filters(keyspace, b"KEYS", command[2:])))
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            return in_order(stop.value)
+
+
+def scan_page(keyspace: Keyspace, command: Command) -> object:
+    """Operands: those of SCAN, then optionally a user name."""
+    # A page ends in the bucket in which it reaches this many keys.
+    _charge(keyspace, scan.SCAN_HASHED_KEYS_MAX + keyspace.key_count() // BUCKET_COUNT)
+    filters = _filters(keyspace, b"SCAN", command[5:])
+    return scan.scan(keyspace, (*command[:5], *filters), is_logged=True)
+
+
+def _charge(keyspace: Keyspace, key_count: int) -> None:
+    """Count the keys and buckets that a command examines.
+
+    Raises:
+        CommandError: The entry has examined too many.
+    """
+    usage, cost = keyspace.batch.usage, key_count + BUCKET_COUNT
+    if usage.examined and usage.examined + cost > EXAMINED_KEYS_MAX:
+        raise CommandError(TOO_MANY_EXAMINED)
+    usage.examined += cost
+
+
+def _filters(keyspace: Keyspace, name: bytes, users: Command) -> list[Callable[[bytes], bool]]:
+    """Return the filter for the keys that a user may see, unless that is all of them."""
+    if not users:
+        return []
+    user = keyspace.system.users.by_name.get(users[0])
+    if user is None:
+        raise CommandError("NOAUTH Authentication required.")
+    shown = AclChecker(user).shown_keys(name)
+    return [] if shown is None else [shown]
+
+
+def rename_listed(command: Command, result: list[Any], *, to_stored: bool) -> list[Any]:
+    """Convert the keys that one of `LISTING_OPCODES` returned to client names, or back."""
+    is_page = command[0] == Opcode.EXEC_SCAN
+    prefix = prefix_in(command[2 if is_page else 1] or b"")
+
+    def renamed(found: Any) -> Any:
+        # A retry may get the result of another command, so this may have any shape.
+        if not isinstance(found, list) or not all(type(key) is bytes for key in found):
+            return found
+        return [prefix + key if to_stored else client_name(key) for key in found]
+
+    if not prefix:
+        return result
+    return [*result[:-1], renamed(result[-1])] if is_page else list(renamed(result))
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.EXEC_TIME: time,
+    Opcode.EXEC_KEYS: keys,
+    Opcode.EXEC_SCAN: scan_page,
+}

@@ -1,0 +1,108 @@
+"""TIME, KEYS, SCAN, INFO, CONFIG GET and PUBSUB inside MULTI."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.commands import exec_reads
+from raftkv.kv.store import KvStore
+from raftkv.server.clients.multi import ABORTED, REPORTS_MAX
+from tests.support.kv.driver import apply, reload
+from tests.support.server.databases import Session, cluster_at
+from tests.support.server.harness import Node, pipeline
+
+PAGE = (int(Opcode.EXEC_SCAN), 0, None, 10_000, None)
+ALL_KEYS = (int(Opcode.EXEC_KEYS), b"*")
+
+
+def executed(client, *lines):
+    return client.all("MULTI", *lines, "EXEC")[-1]
+
+
+def transaction(*commands):
+    fields = [field for one in commands for field in (len(one), *one)]
+    return (int(Opcode.EXEC), 0, len(commands), *fields)
+
+
+def store_with(count):
+    store = KvStore()
+    apply(store, [(int(Opcode.SET_LEVEL), cluster_version.VERSION_4)])
+    apply(store, [(int(Opcode.SET), b"k%d" % number, b"") for number in range(count)])
+    return store
+
+
+@pytest.mark.parametrize(("node", "database"), [("n1", 0), ("n2", 3)])
+def test_results_are_in_the_order_of_the_queue(node, database):
+    cluster = cluster_at()
+    Session(cluster, "SELECT 1", "SET other 1")
+    client = Session(cluster, f"SELECT {database}", node=node)
+    lines = ("TIME", "MSET b 1 a 1", "INFO replication", "KEYS *", "CONFIG GET databases")
+    lines += ("DEL b", "SCAN 0 COUNT 99", "PUBSUB NUMSUB c", "SCAN x", "PUBSUB CHANNELS a b")
+    time, _, info, *others = executed(client, *lines)
+    assert time == [b"%d" % (cluster["n1"].clock.wall_ms() // 1000), b"0"]
+    assert (b"role:master" in info) == (node == "n1")
+    assert others == [
+        *([b"a", b"b"], [b"databases", b"16"], 1, [b"0", [b"a"]], [b"c", 0]),
+        "ERR invalid cursor",
+        "ERR wrong number of arguments for 'pubsub|channels' command",
+    ]
+    assert executed(client, "SCAN -1") == [[b"0", []]]
+
+
+def test_a_user_sees_only_readable_keys_also_in_a_session():
+    cluster = cluster_at()
+    Session(cluster, "SELECT 3", "MSET a:1 1 b:1 1", "ACL SETUSER default resetkeys ~a:* -info")
+    for node in ("n1", "n2"):
+        client = Session(cluster, "SELECT 3", node=node)
+        seen = [[b"a:1"], [b"0", [b"a:1"]]]
+        assert executed(client, "KEYS *", "SCAN 0") == seen
+        assert client.ask("KV TXN 0 2 2 KEYS * 2 SCAN 0 0")[1] == seen
+        session = client.ask("KV SESSION OPEN")
+        once = f"KV ONCE {session} 1 1 KV EXEC 0 2 2 KEYS * 2 SCAN 0"
+        assert client.all(once, once, f"KV OUTCOME {session} 1") == [seen, seen, [b"applied", seen]]
+        assert executed(client, "INFO") == ABORTED
+
+
+def test_reports_alone_need_no_leader_and_are_limited():
+    client = Node("n2", leader=None).client()
+    client.send(pipeline("HELLO 3", "MULTI", "CONFIG GET databases", "INFO cluster", "EXEC"))
+    settings, info = client.replies()[-1]
+    assert (settings, info[:9]) == ({b"databases": b"16"}, b"# Cluster")
+    client.send(pipeline("MULTI", *["PUBSUB NUMPAT"] * (REPORTS_MAX + 1), "EXEC"))
+    *_, refusal, reply = client.replies()
+    assert (f"at most {REPORTS_MAX} INFO" in refusal, reply) == (True, ABORTED)
+
+
+def test_a_client_may_leave_before_its_reports_are_filled_in():
+    node = Node()
+    client = node.client()
+    client.send(pipeline("MULTI", "SET a 1", "INFO all", "EXEC"))
+    client.lose()
+    assert node.client().ask("INCR a") == 2
+    assert not [name for name, _ in node.observer.events if name.endswith("failed")]
+
+
+def test_logged_results_depend_neither_on_a_cache_nor_on_the_order_of_insertion():
+    store = store_with(1500)
+    restarted = reload(store)
+    for _ in range(3):
+        store.execute((int(Opcode.SCAN), *PAGE[1:]))
+    ours, theirs = (apply(one, [transaction(PAGE, ALL_KEYS)]) for one in (store, restarted))
+    assert ours == theirs
+    assert len(ours[0][1]) == 1500
+    assert store.state_hash == restarted.state_hash
+
+
+def test_the_keys_that_one_entry_examines_are_limited(monkeypatch):
+    monkeypatch.setattr(exec_reads, "EXAMINED_KEYS_MAX", 1000)
+    store, refusal = store_with(1), ErrorReply(exec_reads.TOO_MANY_EXAMINED)
+    for _ in range(2):
+        results = apply(store, [transaction(ALL_KEYS, ALL_KEYS), transaction(PAGE)])
+        assert results == [[[b"k0"], refusal], [refusal]]
+
+
+def test_they_need_cluster_version_4():
+    for opcode in exec_reads.HANDLERS:
+        assert cluster_version.INTRODUCED_IN[opcode] == cluster_version.VERSION_4
