@@ -2,6 +2,8 @@
 
 Exports the public API, documented in docs/reference/python-api.md. Names are imported on first use,
 so that `raftkv --help` does not load the client and the client does not load the server.
+
+PYTEST_DONT_REWRITE: pytest would otherwise warn if this package was imported before it started.
 """
 
 from __future__ import annotations

@@ -6,13 +6,31 @@ pytest until a fixture is used, and adds no options, markers or autouse fixtures
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from typing import TYPE_CHECKING
 
 import pytest
 
 if TYPE_CHECKING:
     from raftkv.testing import LocalCluster
+
+
+class _PlainImporter:
+    """Keeps pytest from rewriting the `assert` statements of raftkv's own modules.
+
+    pytest does that to the whole package of a plugin. Where bytecode cannot be cached, it would add
+    about a second to every run that imports raftkv.
+    """
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: object = None
+    ) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, path) if name.startswith("raftkv.") else None
+
+
+sys.meta_path.insert(0, _PlainImporter())
 
 
 @pytest.fixture(scope="session")

@@ -57,6 +57,22 @@ def test_each_test_gets_an_empty_node_under_xdist(tmp_path):
     assert "9 passed" in run_pytest(tmp_path, "-p", "xdist.plugin", "-n", "2")
 
 
+NOT_REWRITTEN = """
+import importlib.machinery, pytest
+
+def test_loader():
+    pytest.register_assert_rewrite("raftkv")  # as pytest does for an installed plugin
+    from raftkv import errors
+    assert isinstance(errors.__loader__, importlib.machinery.SourceFileLoader)
+"""
+
+
+@pytest.mark.long
+def test_pytest_does_not_rewrite_the_package(tmp_path):
+    (tmp_path / "test_loader.py").write_text(NOT_REWRITTEN, encoding="utf-8")
+    assert "1 passed" in run_pytest(tmp_path)
+
+
 LOAD = f"""
 import sys, pytest
 before = set(sys.modules)
