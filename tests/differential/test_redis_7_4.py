@@ -16,7 +16,9 @@ from tests.support.cases import first_short
 from tests.support.differential.draw import Draw
 from tests.support.differential.pair import words
 from tests.support.differential.redis_process import running_redis
-from tests.support.differential.replies import Failed, Map
+from tests.support.differential.replies import Double, Failed, Map
+from tests.support.differential.run import both_protocols, compare
+from tests.support.differential.side_by_side import SideBySide
 from tests.support.differential.store_under_test import StoreUnderTest
 from tests.support.differential.streams import KEYS, stream_request
 from tests.support.kv.driver import apply
@@ -90,6 +92,37 @@ def test_random_requests_on_streams(check, seed, is_later):
                 check(b"XINFO", b"CONSUMERS", key, b"g")
             check(b"XREAD", b"STREAMS", *KEYS, b"+", b"0")
     assert failures < number / 2
+
+
+class WithEqualScores(SideBySide):
+    """Compares numbers by value: Redis 7.4 writes scores with fewer digits."""
+
+    def _expect(self, request, theirs, our, *, equal=None):
+        super()._expect(request, by_value(theirs), by_value(our), equal=equal)
+
+
+def by_value(reply):
+    if isinstance(reply, list | tuple):
+        return type(reply)(map(by_value, reply))
+    if reply == Failed("ERR timeout is out of range"):
+        return Failed("ERR timeout is negative")  # the wording of Redis 7.0
+    if isinstance(reply, Double):
+        return Double(by_value(reply.text))
+    is_number = isinstance(reply, bytes) and re.fullmatch(rb"-?\d+(\.\d+)?(e[-+]\d+)?", reply)
+    return b"%.17g" % float(reply) if is_number else reply
+
+
+@pytest.mark.long
+@pytest.mark.slow
+def test_random_requests_on_the_other_types(is_later):
+    if is_later:
+        pytest.skip("Redis 8 has changed some of these replies")
+    with both_protocols(require_redis_7_4()) as plain:
+        sides = WithEqualScores(plain.redis)
+        apply(sides.ours.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+        outcome = compare(sides, 3000, 1)
+    assert outcome.transactions > 0
+    assert outcome.scripts > 0
 
 
 LINES = {

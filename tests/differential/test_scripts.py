@@ -102,7 +102,7 @@ redis.setresp()
 
 return redis.sha1hex('a')
 return redis.sha1hex()
-return redis.REDIS_VERSION_NUM
+return math.floor(redis.REDIS_VERSION_NUM / 65536)
 return redis.log(redis.LOG_WARNING, 'x')
 return redis.log('x')
 return redis.replicate_commands()

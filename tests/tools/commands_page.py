@@ -11,8 +11,9 @@ HEAD = """\
 
 <!-- Written by `python -m tests.tools.reference_pages` from kv/catalog/table.py. -->
 
-Commands, replies and error texts follow Redis 7. This page explains the additions and differences,
-then lists every command. *Arity* includes the name; a negative number means "at least". *Where*
+Commands and replies follow Redis 7.4, which `HELLO` and `INFO` report; `raftkv_version` in `INFO`
+identifies raftkv. This page explains the additions and differences, then lists every command.
+*Arity* includes the name; a negative number means "at least". *Where*
 says who executes the command:
 
 * `log`: the leader, through the log.
@@ -119,14 +120,17 @@ Nothing blocks inside a transaction.
 * A leader that steps down redirects and disconnects its waiters, or proxies them with their
   remaining timeout. A stopping node answers `NOTAPPLIED shutting down`.
 * `CLIENT UNBLOCK` affects only the same node's clients.
-* A key that changes its type during the wait counts as empty.
+* A key that is deleted or changes its type during the wait counts as empty, but ends `XREADGROUP`
+  with an error.
 
 ## Streams and geospatial indexes
 
-* Generated ids and delivery times use log time.
+* Generated ids and delivery times use log time. Idle times run up to the present.
+* Consumers are replicated, so updating one changes the key, also for `WATCH`. A read or claim that
+  finds nothing does so at most every 50 ms per consumer.
 * `XREAD` asks the leader at every read level. When a proxied wait moves to a new leader, `$` is
   evaluated again: pass your last id to miss nothing.
-* Trimming with `~` is exact.
+* Trimming with `~` is exact, because entries are not stored in blocks.
 * Geo distances are identical on all nodes, but their last digit may differ from Redis'.
 
 ## Hash field expiration
@@ -141,6 +145,8 @@ last deadline as the key's.
 `RESTORE` reads dumps of Redis up to 7.4. Reading raftkv's `DUMP` needs Redis 5, 7.0 for streams, or
 7.4 for expiring fields.
 
+* A restored consumer's `inactive` time equals its `idle` time: the log's form of a dump has only
+  one of them.
 * A bad payload takes precedence over `BUSYKEY`.
 * The unpacked value must fit `limits.request_bytes_max` and `limits.request_arguments_max`. A
   stream's group counts as 32 arguments, a consumer as 8.
@@ -308,22 +314,34 @@ Every node supports all modes of `CLIENT TRACKING`. Cached values may be as old 
 
 `SLOWLOG` and `LATENCY` measure whole milliseconds from request to reply on the client's node,
 including waits for disks and peers. Requests executed together appear as the first of them.
-Blocking waits and immediate replies, such as `PING` and weaker reads, are not measured.
+Blocking waits and immediate replies, such as `PING` and weaker reads, are not measured. With
+`slowlog-log-slower-than 0`, every command gets its own entry, these with a duration of 0.
 
 `LATENCY` has one event, `command`, and one histogram, `write`, for writes that this node
 proposed. Commands run in batches, so `INFO commandstats` has no durations. Statistics and `MONITOR`
-show `KV ONCE` as the write inside it.
+show `KV ONCE` as the write inside it. The leader counts the calls and failures of proxied requests.
 
 ## Other differences from Redis
 
-* `WAIT` immediately returns the size of a majority, minus the leader.
-* `UNLINK` equals `DEL`. Key use is not tracked: `TOUCH` only counts, `OBJECT IDLETIME` is 0,
-  `OBJECT FREQ` is refused, and `RESTORE` ignores both options.
-* `CLIENT NO-EVICT`, `CLIENT NO-TOUCH` and `ASKING` do nothing.
-* `MONITOR` and `CLIENT PAUSE` cover only this node's clients. `MONITOR` shows requests on arrival,
-  truncates arguments at 4096 bytes, and is subject to `limits.push_buffer_bytes_max`.
-* `CLIENT LIST` shows only the caller's subcommand. There and in `MEMORY STATS`, unknown sizes are 0
-  and ratios 1.
+* These stay as in Redis 7.0, because programs written for raftkv 0.2.0 may rely on them:
+  * Scores have up to 17 digits: `0.10000000000000001` is the same number as Redis 7.4's `0.1`.
+  * `OBJECT ENCODING` never reports `listpack` for a list or set.
+  * Errors that Redis has since reworded, such as `NOPERM`, keep their wording and their code.
+  * Some invalid arguments are accepted: a negative scan cursor, the lowest 64-bit `RANK` of `LPOS`,
+    and any range of `BITCOUNT` or `BITPOS` on a missing key.
+* `WAIT` and `WAITAOF` return at once, because a majority has every acknowledged write. `WAIT`
+  returns its size minus one, and `WAITAOF` returns 1 and that number. Unless `durability.sync` is
+  `always`, `WAITAOF` returns zeros, or an error if asked for the local disk.
+* `UNLINK` equals `DEL`, which also frees memory in the background.
+* Key use is not tracked, because nothing is evicted: `TOUCH` only counts, `OBJECT IDLETIME` is 0,
+  `OBJECT FREQ` is refused, `RESTORE` ignores both options, and `CLIENT NO-TOUCH` does nothing.
+* `CLIENT NO-EVICT` does nothing, so that no client can exceed the memory limits.
+* `INFO` omits what raftkv does not measure, including `errorstats` and `latencystats`.
+* `MONITOR` and `CLIENT PAUSE` cover only this node's clients, as in Redis Cluster.
+  To bound its cost, `MONITOR` shows requests on arrival, truncates arguments at 4096 bytes, and is
+  subject to `limits.push_buffer_bytes_max`.
+* To keep requests cheap, `CLIENT LIST` shows only the caller's subcommand. There and in
+  `MEMORY STATS`, sizes that are not measured are 0 and ratios 1.
 * `CONFIG SET` changes `maxclients`, `maxmemory-clients`, `timeout`, `tcp-keepalive`,
   `notify-keyspace-events`, `slowlog-log-slower-than`, `slowlog-max-len`,
   `latency-monitor-threshold` and
@@ -334,8 +352,8 @@ show `KV ONCE` as the write inside it.
   writes are safe without them. Replication offsets count log entries. Hits and misses are per node.
 * `SENTINEL` names the leader as master `raftkv`. Every node publishes `+switch-master`, `+slave`,
   `+sdown` and `-sdown`. Sentinel clients need proxy routing, because they omit `READONLY`.
-* `SORT` compares bytes for ties and for `ALPHA`.
-* One shard owns all slots, so the server never replies `CROSSSLOT`.
+* `SORT` compares bytes for ties and for `ALPHA`, so that no node's locale affects the result.
+* One shard owns all slots, so the server never replies `CROSSSLOT`, and `ASKING` does nothing.
 """
 
 TITLES = {

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
 
-# The server version that clients and scripts see. It names the Redis release whose commands,
-# replies and error texts are reproduced.
-REDIS_VERSION: Final = "7.0.15"
+# The server version that clients and scripts see. It names the Redis release whose commands and
+# replies are reproduced; docs/reference/commands.md lists the differences.
+REDIS_VERSION: Final = "7.4.0"
 
 _MARK: Final = b"#!"
 _ENGINE: Final = b"lua"

@@ -101,6 +101,7 @@ def describe(
         "psub": len(mailbox.patterns),
         "ssub": len(mailbox.shard_channels),
         "multi": -1 if queue is None else len(queue),
+        "watch": len(connection.transaction.watched),
         "qbuf": buffers.request_bytes,
         "qbuf-free": 0,
         "argv-mem": 0,

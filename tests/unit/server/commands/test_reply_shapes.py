@@ -167,6 +167,7 @@ def test_clients_are_described_with_the_fields_of_redis(redis: RedisConnection) 
         theirs, ours = redis.call(b"CLIENT", name), ask(client, b"CLIENT", name)
         names = [field.split(b"=")[0] for field in theirs.removeprefix(b"txt:").split()]
         # Fields added after Redis 7.0.
+        names.insert(names.index(b"multi") + 1, b"watch")
         names += [b"lib-name", b"lib-ver", b"tot-net-in", b"tot-net-out", b"tot-cmds"]
         assert [field.split(b"=")[0] for field in ours.split()] == names
         assert b" cmd=client|%b " % name.lower() in ours
