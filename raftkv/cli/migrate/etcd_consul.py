@@ -8,10 +8,11 @@ and field order, and numbers written as strings, are accepted.
 from __future__ import annotations
 
 import re
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from tempfile import SpooledTemporaryFile
 from typing import Any, BinaryIO, Final, Literal
 
 from raftkv.cli.migrate.json_stream import JsonStream
@@ -33,6 +34,7 @@ _ETCD_START: Final = re.compile(r'\{\s*"(header|kvs|count)"')
 # Maximum number of keys whose flags are listed.
 _FLAGS_SHOWN: Final = 10
 _STRING: Final = bytes((STRING,))
+_EMPTY: Final = _STRING + write_string(b"")
 
 
 def detect_format(head: str) -> Maker | None:
@@ -100,18 +102,17 @@ class DumpFile:
         self._json = JsonStream(stream, encoding=encoding, offset=offset)
         self._resume_offset = offset
         self._is_inside = is_inside
-        self._has_values = False
+        # The resume offset advances only after a value was seen.
+        self._has_values = is_inside
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         group: list[Record] = []
-        size = count = 0
+        size = 0
         resume_offset = self._resume_offset
         try:
-            for item in self._etcd_items() if self._maker == "etcd" else self._consul_items():
-                group.append(self._record(item))
-                size += len(group[-1].key) + len(group[-1].value)
-                count += 1
-                resume_offset = self._json.offset
+            for resume_offset, record in self._records():
+                group.append(record)
+                size += len(record.key) + len(record.value)
                 if len(group) >= BATCH_KEYS or size >= BATCH_BYTES:
                     yield resume_offset, group
                     group, size = [], 0
@@ -120,8 +121,32 @@ class DumpFile:
             yield resume_offset, group
             raise
         yield resume_offset, group
-        if count and not self._has_values:
-            self.left_out.refused.append("the values: the dump has none, as with --keys-only")
+
+    def _records(self) -> Iterator[tuple[int, Record]]:
+        """Yield each key with the offset to resume from after it.
+
+        etcd omits empty values, so keys without one are held back until a value shows that the
+        dump was not made with --keys-only. They would otherwise overwrite the real values.
+        """
+        items = self._etcd_items() if self._maker == "etcd" else self._consul_items()
+        records = map(self._record, items)
+        with SpooledTemporaryFile(BATCH_BYTES) as held:
+            for record in records:
+                if self._has_values:
+                    held.seek(0)
+                    for line in held:
+                        yield self._resume_offset, Record(b64decode(line), _EMPTY, 0)
+                    yield self._json.offset, record
+                    break
+                held.write(b64encode(record.key) + b"\n")
+            else:
+                if held.tell():
+                    self._lost.leases = 0
+                    self.left_out.refused.append(
+                        "all keys: the dump has no values, as with --keys-only"
+                    )
+        for record in records:
+            yield self._json.offset, record
 
     def _consul_items(self) -> Iterator[Any]:
         if not self._is_inside:
@@ -132,6 +157,7 @@ class DumpFile:
         """Yield the keys of each etcd response in the file."""
         json, is_inside = self._json, self._is_inside
         while is_inside or json.next():
+            has_keys, count = is_inside, None
             if is_inside:
                 yield from self._rest_of_list()
                 is_inside = False
@@ -145,9 +171,15 @@ class DumpFile:
                 if name == "kvs" and json.next() == "[":
                     json.take("[")
                     yield from self._rest_of_list()
-                elif json.value() is True and name == "more":
+                    has_keys = True
+                    continue
+                value = json.value()
+                count = value if name == "count" else count
+                if name == "more" and value is True:
                     self.left_out.refused.append("keys: the dump says that there are more")
             json.take("}")
+            if not has_keys and count not in (None, 0, "0"):
+                self.left_out.refused.append("all keys: the dump has only their number")
 
     def _rest_of_list(self) -> Iterator[Any]:
         json = self._json

@@ -1,4 +1,4 @@
-"""Reads RDB files of all Redis versions up to 8.6.
+"""Reads RDB files of all Redis versions up to 8.8, and of Valkey up to 9.
 
 Handles everything around the values: databases, deadlines, auxiliary fields and the final checksum.
 The file may be a pipe: it is read once, sequentially, with one value in memory at a time.
@@ -6,22 +6,21 @@ The file may be a pipe: it is read once, sequentially, with one value in memory 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, Final
 
-from raftkv.cli.migrate.rdb_convert import to_supported_encoding
-from raftkv.cli.migrate.rdb_values import skip_module_data, skip_string, skip_value
 from raftkv.cli.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
     LeftOut,
     Record,
-    skip_reason,
+    wanted_databases,
 )
 from raftkv.errors import ProtocolError, RaftKvError
 from raftkv.kv.algorithms.crc64 import crc64
-from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.rdb.reader import Reader, read_length, read_string
+from raftkv.kv.rdb.skip import UNKNOWN_TYPE, skip_module_data, skip_string, skip_value
 
 # Magic strings, followed by the RDB version. Valkey uses its own from version 9 on.
 _MAGIC: Final = b"REDIS"
@@ -34,6 +33,10 @@ _CHECKSUM_BYTES: Final = 8
 _KEY_NOTE_NAME_BYTES: Final = 4
 # Maximum size of one read, whatever length the file claims.
 _PIECE_BYTES: Final = 1024 * 1024
+# A server that sends its data without a file ends it with this mark; `redis-cli --rdb -` prints it.
+_END_MARK: Final = re.compile(rb"[0-9a-f]{40}")
+_TAIL_BYTES: Final = 64
+_ADVICE: Final = "a file cannot be read past it, but an import from the running server skips it"
 
 # RDB opcodes. Source: src/rdb.h of Redis.
 _KEY_NOTES, _SLOT_INFO, _FUNCTION, _MODULE_DATA = 243, 244, 245, 247
@@ -88,10 +91,6 @@ class _FileReader(Reader):
     def claim(self, items: int, size: int) -> None:
         """Impose no limit: only keys and function libraries are decompressed here."""
 
-    def has_more(self) -> bool:
-        """Whether more data follows; consumes one byte."""
-        return bool(self._stream.read(1))
-
     def taken(self) -> bytes:
         """Return all bytes since the last call."""
         data = b"".join(self._taken)
@@ -113,6 +112,7 @@ class RdbFile:
     Attributes:
         left_out: What the file contains but is not imported.
         libraries: Source code of the function libraries read so far.
+        of_valkey: The file has the type codes of Valkey 9 and later.
     """
 
     def __init__(self, stream: BinaryIO, *, offset: int = 0, database: int | None = None) -> None:
@@ -121,40 +121,64 @@ class RdbFile:
         Args:
             stream: Positioned at its start.
             offset: 0, or a resume offset from an earlier run; only later keys are yielded. The file
-                is still read from the start, to learn which database is selected.
+                is still read from the start, to learn the database and what was left out.
             database: Database to read, or None for all.
         """
         self.left_out = LeftOut(one_database=database is not None)
         self.libraries: list[bytes] = []
+        self.of_valkey = False
+        self._stream = stream
         self._reader = _FileReader(stream)
         self._offset = offset
-        self._wanted, self._selected = database, 0
+        self._wanted, self._selected = wanted_databases(database), 0
         self._version = _VERSION_WITH_CHECKSUM
-        self._of_valkey = False
+
+    @property
+    def position(self) -> int:
+        """Number of bytes read."""
+        return self._reader.position
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         group: list[Record] = []
         size = 0
         resume_offset = self._offset
         try:
-            self._read_head()
-            for record in self._records():
-                resume_offset = self._reader.position
+            for found in self.records():
+                if found.database not in self._wanted:
+                    self.left_out.databases[found.database] += 1
+                    continue
+                record = self.left_out.supported(found, of_valkey=self.of_valkey)
+                if record is None or self.position <= self._offset:
+                    continue
+                resume_offset = self.position
                 group.append(record)
                 size += len(record.key) + len(record.value)
                 if len(group) >= BATCH_KEYS or size >= BATCH_BYTES:
                     yield resume_offset, group
                     group, size = [], 0
-        except ProtocolError as error:
+        except RaftKvError:
             # Import the complete records read before the error.
             yield resume_offset, group
-            raise RaftKvError(f"byte {self._reader.position}: {error}") from None
-        yield self._reader.position, group
+            raise
+        self._read_tail()
+        yield self.position, group
+
+    def records(self) -> Iterator[Record]:
+        """Yield every key as it is stored, and stop after the checksum.
+
+        Raises:
+            RaftKvError: The file is damaged, or has data whose length cannot be known.
+        """
+        try:
+            self._read_head()
+            yield from self._records()
+        except ProtocolError as error:
+            raise RaftKvError(f"byte {self.position}: {error}") from None
 
     def _read_head(self) -> None:
         head = self._reader.take(_HEAD_BYTES)
-        self._of_valkey = head.startswith(_MAGIC_OF_VALKEY)
-        version = head.removeprefix(_MAGIC_OF_VALKEY if self._of_valkey else _MAGIC)
+        self.of_valkey = head.startswith(_MAGIC_OF_VALKEY)
+        version = head.removeprefix(_MAGIC_OF_VALKEY if self.of_valkey else _MAGIC)
         if not version.isdigit():
             raise ProtocolError("not an RDB file")
         self._version = int(version)
@@ -177,23 +201,15 @@ class RdbFile:
             else:
                 key = read_string(reader)
                 reader.taken()
-                skip_value(code, reader, of_valkey=self._of_valkey)
+                try:
+                    skip_value(code, reader, of_valkey=self.of_valkey)
+                except ProtocolError as error:
+                    if str(error).startswith(UNKNOWN_TYPE):
+                        raise ProtocolError(f"the key {key!r:.200}: {error}; {_ADVICE}") from None
+                    raise
                 value = reader.taken()
-                if reader.position > self._offset:
-                    value = to_supported_encoding(bytes((code,)) + value, of_valkey=self._of_valkey)
-                    if self._is_wanted(key, value[0]):
-                        yield Record(key, value, expires_at_ms, self._selected)
+                yield Record(key, bytes((code,)) + value, expires_at_ms, self._selected)
                 expires_at_ms = 0
-
-    def _is_wanted(self, key: bytes, code: int) -> bool:
-        wanted = range(DATABASES) if self._wanted is None else (self._wanted,)
-        if self._selected not in wanted:
-            self.left_out.databases[self._selected] += 1
-            return False
-        reason = skip_reason(code)
-        if reason is not None:
-            self.left_out.add(key, reason)
-        return reason is None
 
     def _handle_opcode(self, code: int) -> None:
         """Handle an opcode that is neither a value nor a deadline."""
@@ -210,7 +226,7 @@ class RdbFile:
             skip_string(reader)
         elif code == _FUNCTION:
             self.libraries.append(read_string(reader))
-        elif code == _KEY_NOTES and not self._of_valkey:
+        elif code == _KEY_NOTES and not self.of_valkey:
             for _ in range(read_length(reader)):
                 reader.take(_KEY_NOTE_NAME_BYTES)
                 skip_module_data(reader)
@@ -230,5 +246,11 @@ class RdbFile:
             # 0 means that checksums were disabled.
             if found not in (0, expected):
                 raise ProtocolError("the checksum is wrong: the file is damaged")
-        if reader.has_more():
-            self.left_out.commands_at = reader.position
+
+    def _read_tail(self) -> None:
+        """Report what follows the checksum."""
+        tail = self._stream.read(_TAIL_BYTES).rstrip()
+        if tail.startswith((b"*", b"#")):
+            self.left_out.commands_at = self.position
+        elif tail and not _END_MARK.fullmatch(tail):
+            self.left_out.refused.append(f"unknown data after byte {self.position}: {tail!r}")

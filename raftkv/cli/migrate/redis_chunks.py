@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 from raftkv.cli.migrate.jsonl import PART_BYTES, PART_ELEMENTS, Command, Kind, Part, flat_commands
 from raftkv.cli.migrate.redis_records import Record, kind_of
 from raftkv.kv.commands.stream_value import LOWEST
-from raftkv.kv.rdb.dump_restore import VERSION_MAX, seal
+from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import Reader, groups_of
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
@@ -92,7 +92,7 @@ def _commands_of(stream: StoredStream) -> Iterator[Command]:
     state.
     """
     empty = StoredStream(LOWEST, 0, LOWEST, [], stream.groups)
-    payload = seal(write_value(build_stream(empty)), VERSION_MAX)
+    payload = seal(write_value(build_stream(empty)), VERSION_OF_IMPORTS)
     yield b"RESTORE", b"0", payload, b"REPLACE"
     for ms, number, args in stream.entries:
         yield b"XADD", _id((ms, number)), *args

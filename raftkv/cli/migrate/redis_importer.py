@@ -4,7 +4,8 @@ Each key is replaced atomically, so it can be resent if the outcome is unknown. 
 cluster rejects because of its name or value is skipped and reported at the end; any other error
 ends the import.
 
-Invariant: everything before `RedisImporter.offset` is acknowledged.
+Invariant: everything before `RedisImporter.offset` is acknowledged. The offset stays before the
+first key that the cluster rejected, so that a resumed import reports that key too.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from raftkv.cli.terminal import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
 from raftkv.kv.catalog.databases import RESERVED_NAME
 from raftkv.kv.commands.generic import NO_SUCH_KEY
-from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_MAX, seal
+from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
 
@@ -91,6 +92,7 @@ class RedisImporter:
         self._into = into
         self._progress = progress
         self._seen = 0
+        self._has_rejected = False
         self.counts = Counts()
         self.left_out = source.left_out
         self.kinds: Counter[str] = Counter()
@@ -108,7 +110,8 @@ class RedisImporter:
             for database, some in groupby(records, attrgetter("database")):
                 self._client = self._clients(database if self._into is None else self._into)
                 self._send(list(some))
-            self.offset = resume_offset
+            if not self._has_rejected:
+                self.offset = resume_offset
             self._seen += len(records)
             self._progress(resume_offset, self._seen)
         if self.left_out.one_database:
@@ -162,7 +165,7 @@ class RedisImporter:
             only = (b"NX",) if self._keep_existing else ()
             return b"SET", record.key, read_string(reader), *times, *only
         replace = () if self._keep_existing else (b"REPLACE",)
-        payload = seal(record.value, VERSION_MAX)
+        payload = seal(record.value, VERSION_OF_IMPORTS)
         return b"RESTORE", record.key, deadline, payload, b"ABSTTL", *replace
 
     def _execute(self, commands: Sequence[Command]) -> list[Any]:
@@ -228,6 +231,7 @@ class RedisImporter:
             if reason is None:
                 raise RaftKvError(f"the key {record.key!r:.200}: {reply}")
             self.left_out.add(record.key, reason)
+            self._has_rejected = True
 
 
 def _all_fields_expired(record: Record, now_ms: int) -> bool:

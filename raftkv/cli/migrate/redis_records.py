@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
 from raftkv.cli.terminal import count_of, printable
+from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.databases import DATABASES
+from raftkv.kv.rdb.convert import has_producers, to_supported_encoding
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES
 from raftkv.kv.rdb.reader import KINDS, MODULE
+from raftkv.kv.rdb.skip import ARRAY
 
 # Limits of one batch of small keys.
 BATCH_KEYS = 500
 BATCH_BYTES = 512 * 1024
 UNREADABLE = "values that are not readable"
+PRODUCERS = "the ids of idempotent producers (IDMP); the streams themselves were imported"
 # Bytes of a key name that are shown as an example.
 EXAMPLE_BYTES_MAX = 100
 
@@ -63,6 +67,21 @@ class LeftOut:
         self.keys[reason] += 1
         self.examples.setdefault(reason, key)
 
+    def supported(self, record: Record, *, of_valkey: bool = False) -> Record | None:
+        """Return a record in an encoding that the cluster reads, or note why there is none."""
+        try:
+            value = to_supported_encoding(record.value, of_valkey=of_valkey)
+        except ProtocolError:
+            self.add(record.key, UNREADABLE)
+            return None
+        reason = skip_reason(value[0])
+        if reason is not None:
+            self.add(record.key, reason)
+            return None
+        if has_producers(record.value):
+            self.add(record.key, PRODUCERS)
+        return record if value is record.value else record._replace(value=value)
+
     @property
     def is_incomplete(self) -> bool:
         """Whether anything that was requested is missing."""
@@ -81,7 +100,10 @@ class LeftOut:
             yield f"function libraries: {self.functions:,}; import without --db to include them"
         yield from self.refused
         if self.commands_at:
-            yield f"commands after the RDB data; --offset {self.commands_at} imports them"
+            yield (
+                f"commands after the RDB data; --offset {self.commands_at} imports them, and --aof "
+                "the whole file"
+            )
 
     def as_json(self) -> dict[str, Any]:
         """Return the report for --json."""
@@ -108,6 +130,11 @@ class Source(Protocol):
         ...
 
 
+def wanted_databases(database: int | None) -> Sequence[int]:
+    """Return the databases to import: the one that was requested, or all that raftkv has."""
+    return range(DATABASES) if database is None else (database,)
+
+
 def kind_of(code: int) -> str | None:
     """Return the TYPE name for an RDB type code; None if it cannot be imported."""
     return "hash" if code in EXPIRING_HASHES else KINDS.get(code)
@@ -119,4 +146,6 @@ def skip_reason(code: int) -> str | None:
         return None
     if code == MODULE:
         return "values of Redis modules"
+    if code == ARRAY:
+        return "arrays, a type that raftkv does not have"
     return f"values of the type {code}, which this version does not know"

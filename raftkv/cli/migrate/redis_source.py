@@ -8,25 +8,24 @@ copied; keys created or deleted meanwhile may or may not be.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 from zlib import crc32
 
-from raftkv.cli.migrate.rdb_convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.cli.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
-    UNREADABLE,
     LeftOut,
     Record,
-    skip_reason,
+    wanted_databases,
 )
 from raftkv.client._sync.connection import Connection, open_connection
 from raftkv.client.protocol import encode_arguments, encode_request
 from raftkv.client.retry_policy import ExchangeStatus
-from raftkv.errors import ProtocolError, RaftKvError, RequestError
-from raftkv.kv.catalog.databases import DATABASES
+from raftkv.errors import RaftKvError, RequestError
+from raftkv.kv.rdb.dump_restore import is_of_valkey
 from raftkv.kv.rdb.reader import Reader, read_string
 
 if TYPE_CHECKING:
@@ -46,6 +45,9 @@ _FOOTER_BYTES: Final = 10
 _NO_DEADLINE: Final = -1
 # A resume offset is the SCAN cursor, followed by this many bits that identify server and database.
 _NAME_BITS: Final = 32
+# Limit: databases that are tried one by one if INFO is not permitted.
+_DATABASES_MAX: Final = 1024
+_FORBIDDEN: Final = "keys that the user of the source may not read"
 
 
 class Address(NamedTuple):
@@ -135,8 +137,8 @@ class RedisSource:
             database: Database to read, or None for all.
 
         Raises:
-            RaftKvError: The server is unreachable or rejects the login, or `offset` belongs to
-                another server.
+            RaftKvError: The server is unreachable or rejects the login, does not have its data
+                yet, or `offset` belongs to another server.
         """
         self.left_out = LeftOut(one_database=database is not None)
         self._place = address.place
@@ -173,7 +175,7 @@ class RedisSource:
         if not offset:
             return
         name = offset & (1 << _NAME_BITS) - 1
-        possible = range(DATABASES) if database is None else (database,)
+        possible = wanted_databases(database)
         reached = next((one for one in possible if self._name_of(one) == name), None)
         if reached is None:
             raise RaftKvError(
@@ -186,25 +188,84 @@ class RedisSource:
         self._connection.close()
 
     def _read_info(self, database: int | None) -> None:
-        """Read the run id, cluster mode and key counts from INFO."""
-        info: dict[str, str] = {}
-        for section in ("server", "cluster", "keyspace"):
-            lines = self._execute("INFO", section).decode(errors="replace").splitlines()
-            info.update(line.split(":", 1) for line in lines if ":" in line)
+        """Read the run id, cluster mode and key counts, and check that the data is complete."""
+        info = self._info()
         self._run_id = info.get("run_id")
-        # A raftkv node also reports cluster mode, but holds all keys.
-        self.is_part = info.get("cluster_enabled") == "1" and "raftkv_version" not in info
         counts = {
             int(name[2:]): int(text[5:].partition(",")[0])
             for name, text in info.items()
             if name.startswith("db") and name[2:].isdecimal() and text.startswith("keys=")
         }
-        wanted = range(DATABASES) if database is None else (database,)
+        if not info:
+            info, counts = self._hello(), self._count_keys(database)
+        # A raftkv node also reports cluster mode and a role, but answers for all keys.
+        is_redis = "raftkv_version" not in info
+        self.is_part = is_redis and info.get("cluster_enabled") == "1"
+        if is_redis:
+            self._check_role(info, has_keys=any(counts.values()))
+        wanted = wanted_databases(database)
         self.left_out.databases.update({
-            one: count for one, count in counts.items() if one not in wanted
+            one: count for one, count in counts.items() if count and one not in wanted
         })  # fmt: skip
         self.key_count = sum(counts.get(one, 0) for one in wanted)
         self._databases = [one for one in wanted if one in counts or one == database]
+
+    def _info(self) -> dict[str, str]:
+        """Return the fields of INFO; none if the command is not available."""
+        (reply,) = self._execute_all([("INFO",)])
+        if _is_forbidden(reply) or _is_unknown(reply):
+            return {}
+        lines = self._checked("INFO", reply).decode(errors="replace").splitlines()
+        return dict(line.split(":", 1) for line in lines if ":" in line)
+
+    def _hello(self) -> dict[str, str]:
+        """Return what HELLO, which every user may send, tells of the fields of INFO."""
+        (reply,) = self._execute_all([("HELLO",)])
+        if isinstance(reply, list):
+            reply = dict(zip(reply[::2], reply[1::2], strict=False))
+        if not isinstance(reply, dict):
+            return {}
+        return {
+            "role": "slave" if reply.get(b"role") == b"replica" else "master",
+            "cluster_enabled": "1" if reply.get(b"mode") == b"cluster" else "0",
+        }
+
+    def _count_keys(self, database: int | None) -> dict[int, int]:
+        """Count the keys of the requested databases without INFO."""
+        counts: dict[int, int] = {}
+        for one in range(_DATABASES_MAX) if database is None else (database,):
+            if one != self._selected:
+                (reply,) = self._execute_all([("SELECT", one)])
+                if _is_forbidden(reply):
+                    self.left_out.refused.append(
+                        "databases other than 0, if there are any: the user needs +select, or "
+                        "use --db 0"
+                    )
+                if isinstance(reply, RequestError):
+                    break
+                self._selected = one
+            counts[one] = self._execute("DBSIZE")
+        return counts
+
+    def _check_role(self, info: Mapping[str, str], *, has_keys: bool) -> None:
+        """Reject a server that lacks its data, and report a replica that may be behind."""
+        if "sentinel" in (info.get("redis_mode"), info.get("server_mode")):
+            raise RaftKvError(f"{self._place} is a Sentinel and has no keys; import its master")
+        if info.get("loading") == "1":
+            raise RaftKvError(f"{self._place} is still loading its data; try again later")
+        link = info.get("master_link_status")
+        if info.get("role") != "slave" or link == "up":
+            return
+        was_linked = info.get("master_link_down_since_seconds") != "-1"
+        if not has_keys or not was_linked or info.get("master_sync_in_progress") == "1":
+            raise RaftKvError(
+                f"{self._place} is a replica that has not synchronized with its master, so nothing "
+                "was imported; import the master, or send REPLICAOF NO ONE to accept this data"
+            )
+        state = "is down" if link else "cannot be checked without +info"
+        self.left_out.refused.append(
+            f"recent writes, if there are any: {self._place} is a replica whose link {state}"
+        )
 
     def _name_of(self, database: int) -> int:
         """Hash the run id and database, because a cursor is valid for only one server process."""
@@ -213,7 +274,7 @@ class RedisSource:
     def _read_libraries(self) -> list[bytes]:
         (payload,) = self._execute_all([("FUNCTION", "DUMP")])
         if isinstance(payload, RequestError):
-            if "unknown command" not in str(payload).lower():
+            if not (_is_unknown(payload) or self.left_out.one_database):
                 self.left_out.refused.append(f"libraries of functions, if there are any: {payload}")
             return []
         reader = Reader(payload[:-_FOOTER_BYTES], bytes_max=1 << 62, items_max=1)
@@ -228,7 +289,7 @@ class RedisSource:
         for number, database in enumerate(self._databases):
             self._select(database)
             name = self._name_of(database)
-            if number:
+            if number and self._is_resumable:
                 place = name
                 yield place, []
             while True:
@@ -238,8 +299,18 @@ class RedisSource:
                 self._cursor = int(cursor)
                 if not self._cursor:
                     break
-                place = self._cursor << _NAME_BITS | name
+                if self._is_resumable:
+                    place = self._cursor << _NAME_BITS | name
                 yield place, []
+
+    @property
+    def _is_resumable(self) -> bool:
+        """Whether the resume offset may advance.
+
+        It stays before the first key that was left out, so that a resumed import reports that key
+        too. Without a run id, a restart that invalidates the cursor would go unnoticed.
+        """
+        return self._run_id is not None and not self.left_out.keys
 
     def _select(self, database: int) -> None:
         # Some servers and proxies that have only database 0 reject SELECT.
@@ -268,33 +339,34 @@ class RedisSource:
         requests: list[tuple[Any, ...]] = [("TIME",)]
         for key in keys:
             requests += (("PTTL", key), ("DUMP", key))
-        time, *replies = self._execute_all(requests)
+        clock, *replies = self._execute_all(requests)
+        if isinstance(clock, RequestError):
+            # TIME is not among the commands of +@read.
+            now_ms = time.time_ns() // 1_000_000
+        else:
+            now_ms = int(clock[0]) * 1000 + int(clock[1]) // 1000
         records: list[Record] = []
         for key, ttl_ms, payload in zip(keys, replies[::2], replies[1::2], strict=True):
-            for reply in (time, ttl_ms, payload):
+            if _is_forbidden(payload) and "' command" not in str(payload):
+                self.left_out.add(key, _FORBIDDEN)
+                continue
+            for reply in (ttl_ms, payload):
                 if isinstance(reply, RequestError):
                     raise RaftKvError(f"{self._place}: the key {key!r:.200}: {reply}")
             if payload is None:
                 continue
-            version = int.from_bytes(payload[-_FOOTER_BYTES:][:2], "little")
-            value = payload[:-_FOOTER_BYTES]
-            try:
-                value = to_supported_encoding(value, of_valkey=version >= VERSION_OF_VALKEY_MIN)
-                reason = skip_reason(value[0])
-            except ProtocolError:
-                reason = UNREADABLE
-            if reason is not None:
-                self.left_out.add(key, reason)
-                continue
-            now_ms = int(time[0]) * 1000 + int(time[1]) // 1000
             expires_at_ms = 0 if ttl_ms == _NO_DEADLINE else now_ms + max(ttl_ms, 0)
-            records.append(Record(key, value, expires_at_ms, database))
+            found = Record(key, payload[:-_FOOTER_BYTES], expires_at_ms, database)
+            if record := self.left_out.supported(found, of_valkey=is_of_valkey(payload)):
+                records.append(record)
         return records
 
     def _execute(self, *args: Any) -> Any:
-        (reply,) = self._execute_all([args])
+        return self._checked(args[0], self._execute_all([args])[0])
+
+    def _checked(self, name: str, reply: Any) -> Any:
         if isinstance(reply, RequestError):
-            raise RaftKvError(f"{self._place}: {args[0]}: {reply}")
+            raise RaftKvError(f"{self._place}: {name}: {reply}")
         return reply
 
     def _execute_all(self, requests: Sequence[Sequence[Any]]) -> list[Any]:
@@ -306,3 +378,11 @@ class RedisSource:
         if exchanged.fate != ExchangeStatus.COMPLETE:
             raise RaftKvError(f"source Redis: {exchanged.detail}")
         return list(exchanged.replies)
+
+
+def _is_forbidden(reply: object) -> bool:
+    return isinstance(reply, RequestError) and str(reply).startswith("NOPERM")
+
+
+def _is_unknown(reply: object) -> bool:
+    return isinstance(reply, RequestError) and "unknown command" in str(reply).lower()

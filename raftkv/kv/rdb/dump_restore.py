@@ -31,6 +31,7 @@ from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.commands.stream_value import Stream
 from raftkv.kv.commands.strings import Handler, deadline_after
+from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import KINDS, TOO_LARGE, Reader, groups_of
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
@@ -46,9 +47,11 @@ BAD_TTL: Final = "ERR Invalid TTL value, must be >= 0"
 BAD_IDLE_TIME: Final = "ERR Invalid IDLETIME value, must be >= 0"
 BAD_FREQUENCY: Final = "ERR Invalid FREQ value, must be >= 0 and <= 255"
 
-# RDB versions: the newest that is read (Redis 7.2), and those that are written, each the oldest
-# that supports the encoding.
-VERSION_MAX: Final = 11
+# The RDB versions that are read: up to Redis 8.8, and Valkey 9.
+_VERSIONS_READ: Final = frozenset((*range(15), VERSION_OF_VALKEY_MIN))
+# The version with which an import seals values; every release of raftkv reads it.
+VERSION_OF_IMPORTS: Final = 11
+# The versions that DUMP writes, each the oldest that supports the encoding.
 _VERSION: Final = 9
 _VERSION_OF_STREAMS: Final = 10
 # This version adds only field deadlines.
@@ -84,20 +87,29 @@ def seal(body: bytes, version: int) -> bytes:
     return body + crc64(body).to_bytes(_CHECKSUM_BYTES, "little")
 
 
-def unseal(payload: bytes, version_max: int = VERSION_MAX) -> bytes:
+def unseal(payload: bytes) -> bytes:
     """Verify and remove a payload's version and checksum.
 
     Raises:
-        CommandError: The payload is corrupt, or newer than `version_max`.
+        CommandError: The payload is corrupt, or has an unknown version.
     """
     body, checksum = payload[:-_CHECKSUM_BYTES], payload[-_CHECKSUM_BYTES:]
     if (
         len(payload) < _FOOTER_BYTES
-        or int.from_bytes(body[-2:], "little") > version_max
+        or _version_of(payload) not in _VERSIONS_READ
         or crc64(body) != int.from_bytes(checksum, "little")
     ):
         raise CommandError(WRONG_CHECKSUM)
     return body[:-2]
+
+
+def _version_of(payload: bytes) -> int:
+    return int.from_bytes(payload[-_FOOTER_BYTES:-_CHECKSUM_BYTES], "little")
+
+
+def is_of_valkey(payload: bytes) -> bool:
+    """Whether a payload has the type codes of Valkey 9 and later."""
+    return _version_of(payload) >= VERSION_OF_VALKEY_MIN
 
 
 def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
@@ -106,11 +118,11 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
     Raises:
         CommandError: The payload is malformed, or exceeds the request limits.
     """
-    body = unseal(payload, _VERSION_OF_EXPIRING_HASHES)
-    reader = Reader(
-        body, bytes_max=limits.request_bytes_max, items_max=limits.request_arguments_max
-    )
+    body = unseal(payload)
+    items_max = limits.request_arguments_max
     try:
+        body = to_supported_encoding(body, of_valkey=is_of_valkey(payload), items_max=items_max)
+        reader = Reader(body, bytes_max=limits.request_bytes_max, items_max=items_max)
         code = reader.take(1)[0]
         kind = "hash" if code in EXPIRING_HASHES else KINDS.get(code)
         if kind is None:

@@ -96,12 +96,26 @@ def test_a_dump_that_is_not_all_is_told(
     result = run_command(["import", str(file), "-n", address])
     assert (result.exit_code, client.dbsize()) == (1, 4)
     assert "the dump says that there are more" in result.stderr
-    file.write_text(json.dumps(of_etcd(dict.fromkeys(KEYS, b""))))
-    result = run_command(["import", str(file), "-n", address])
-    assert (result.exit_code, "the dump has none, as with --keys-only" in result.stderr) == (
-        1,
-        True,
-    )
+
+
+@pytest.mark.parametrize(
+    ("dump", "reason"),
+    [
+        (of_etcd(dict.fromkeys(KEYS, b"")), "the dump has no values, as with --keys-only"),
+        ({"header": {}, "count": 4}, "the dump has only their number"),
+    ],
+)
+def test_a_dump_without_values_overwrites_nothing(address, client, dump, reason):
+    client.set("/a", "precious")
+    result = run_command(["import", "-n", address], input=json.dumps(dump))
+    assert (result.exit_code, reason in result.stderr) == (1, True)
+    assert whole(client) == {b"/a": b"precious"}
+
+
+def test_empty_values_before_the_first_value_are_imported(address, client):
+    keys = {b"\n": b"", b"b": b"", b"c": b"v", b"d": b""}
+    assert run_command(["import", "-n", address], input=json.dumps(of_etcd(keys))).exit_code == 0
+    assert whole(client) == keys
 
 
 def test_a_damaged_dump_is_gone_on_with(

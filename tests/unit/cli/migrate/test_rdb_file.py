@@ -11,6 +11,7 @@ from raftkv.cli.migrate.rdb_file import RdbFile
 from raftkv.cli.migrate.redis_chunks import parts_of
 from raftkv.cli.migrate.redis_records import Record
 from raftkv.errors import RaftKvError
+from raftkv.kv.rdb.dump_restore import unseal
 from tests.support.cli.rdb import (
     DEADLINE_MS,
     EVERYTHING,
@@ -22,6 +23,7 @@ from tests.support.cli.rdb import (
     file_of,
     string,
 )
+from tests.support.kv.newer_payloads import ARRAY_OF_REDIS, STREAM_OF_REDIS
 from tests.support.kv.redis_payloads import PAYLOADS
 
 
@@ -84,8 +86,28 @@ def test_streams_of_redis_8_6_are_read_without_what_producers_sent() -> None:
     producers = b"\x0a\x0b\x01\x01p\x01\x01i\x05\x00\x01\x00"
     newer = bytes((26,)) + older[1:] + producers
     note = b"\xf3\x01abcd\x02\x05\x00"
-    records = read(file_of(database(0, note + entry(b"s", newer), entry(b"k", string(b"v")))))[1]
+    file, records = read(file_of(database(0, note + entry(b"s", newer), entry(b"k", string(b"v")))))
+    assert "such as s: the ids of idempotent producers" in next(file.left_out.lines())
     assert records == [Record(b"s", older, 0), Record(b"k", string(b"v"), 0)]
+
+
+def test_redis_8_8_gives_its_streams_and_loses_only_its_arrays():
+    values = {b"s": unseal(STREAM_OF_REDIS), b"a": unseal(ARRAY_OF_REDIS), b"k": string(b"v")}
+    data = file_of(database(0, *(entry(*one) for one in values.items())), head=b"REDIS0014")
+    file, records = read(data)
+    assert [(record.key, record.value[0]) for record in records] == [(b"s", 21), (b"k", 0)]
+    assert list(file.left_out.lines()) == [
+        "1 key, such as a: arrays, a type that raftkv does not have"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("tail", "is_incomplete"), [(b"7ff14cf2ce" * 4, False), (b"\r\n", False), (EVERYTHING, True)],
+    ids=["the mark of redis-cli", "a line end", "another file"],
+)  # fmt: skip
+def test_only_data_after_the_checksum_is_reported(tail, is_incomplete):
+    file, _ = read(file_of(database(0, entry(b"k", string(b"v")))) + tail)
+    assert (file.left_out.is_incomplete, file.left_out.commands_at) == (is_incomplete, 0)
 
 
 def test_reading_goes_on_from_each_place(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,7 +18,9 @@ from raftkv.kv.rdb.dump_restore import seal, unseal
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
 from raftkv.kv.rdb.writer import write_value
+from raftkv.kv.scripts.functions import read_payload
 from raftkv.kv.store import KvStore
+from tests.support.kv import newer_payloads
 from tests.support.kv.driver import apply, check_invariants, reload
 from tests.support.kv.redis_payloads import PAYLOADS
 
@@ -166,9 +168,39 @@ def test_more_groups_and_consumers_than_a_node_loads_at_once_are_refused(
     assert outcome(KvStore(), seal(write_value(value), 10)) == redis_format.TOO_MANY
 
 
+def test_payloads_of_redis_8_8_and_valkey_9_are_restored():
+    for payload in (newer_payloads.STRING_OF_REDIS, newer_payloads.STRING_OF_VALKEY):
+        assert restore(payload)[-1] == b"text"
+    items = msgspec.msgpack.decode(restore(newer_payloads.HASH_OF_VALKEY)[-1])
+    fields = {items[at]: items[at + 1 : at + 3] for at in (0, 3)}
+    assert fields == {b"f": [b"v", 1 << 45], b"g": [b"w", 0]}
+    (library,) = read_payload(newer_payloads.FUNCTIONS_OF_REDIS, LIMITS)
+    assert library.startswith(b"#!lua name=l\n")
+    assert outcome(KvStore(), newer_payloads.ARRAY_OF_REDIS) == dump_restore.BAD_DATA
+
+
+def test_an_entry_that_xnack_released_stays_pending():
+    stream = msgspec.msgpack.decode(restore(newer_payloads.STREAM_OF_REDIS)[-1], type=StoredStream)
+    pending = {one.name: [held[:3] for held in one.pending] for one in stream.groups}
+    assert pending == {b"g": [(1, 1, b""), (2, 1, b"c")], b"h": []}
+
+
+def test_newer_encodings_are_checked_like_the_others():
+    for payload, version in (
+        (newer_payloads.STREAM_OF_REDIS, 14),
+        (newer_payloads.HASH_OF_VALKEY, 80),
+    ):
+        body = unseal(payload)
+        for wrong in (body + b"\0", *(body[:size] for size in range(len(body)))):
+            with pytest.raises(CommandError, match=dump_restore.BAD_DATA):
+                restore(seal(wrong, version))
+    with pytest.raises(CommandError, match=redis_format.TOO_MANY):
+        restore(seal(b"\x1b\x80\x01\0\0\0" + bytes(1000), 14))
+
+
 def test_versions_that_are_not_known_are_refused() -> None:
     body = PAYLOADS["a plain list"]
     assert unseal(seal(body, 11)) == body
-    for payload in (seal(body, 12), seal(b"", 0)[1:], b""):
+    for payload in (seal(body, 15), seal(body, 81), seal(b"", 0)[1:], b""):
         with pytest.raises(CommandError, match="version or checksum"):
             unseal(payload)

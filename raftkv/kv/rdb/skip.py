@@ -1,13 +1,13 @@
 """Skips over RDB values without decoding them.
 
-This lets cli.migrate.rdb_file split a file into values, including those that it cannot decode, such
-as module values.
+This lets an import split a file into values, including those that it cannot decode, such as module
+values. Elements count against the `Reader`'s limit on items.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.errors import ProtocolError
 from raftkv.kv.rdb.reader import (
@@ -36,11 +36,39 @@ from raftkv.kv.rdb.reader import (
 FIELD_TTL_TYPES: Final = (22, 23, 24, 25)
 # Redis 8.6: a stream followed by its idempotent-producer state.
 STREAM_4: Final = 26
+# Redis 8.8: each group also lists the pending entries that XNACK took from their consumers.
+STREAM_5: Final = 27
+# Redis 8.8: a sparse array.
+ARRAY: Final = 28
+# Valkey 9 shares the type codes up to Redis 7.2, and has one of its own.
+VALKEY_HASH: Final = 22
+UNKNOWN_TYPE: Final = "unknown RDB value type"
 _ID_BYTES: Final = 16
 _TIME_BYTES: Final = 8
 _DOUBLE_BYTES: Final = 8
 # Lengths from here on encode the score itself (NaN or an infinity).
 _SCORE_CODES: Final = 253
+
+
+class GroupLayout(NamedTuple):
+    """Positions within a consumer group.
+
+    Attributes:
+        start: Position of the number of consumers.
+        released: Position of the list of pending entries without a consumer.
+        end: Position after the group.
+    """
+
+    start: int
+    released: int
+    end: int
+
+
+def counted(reader: Reader) -> range:
+    """Read a number of elements, and charge them against the limits."""
+    count = read_length(reader)
+    reader.claim(count, 0)
+    return range(count)
 
 
 def skip_string(reader: Reader) -> None:
@@ -82,8 +110,9 @@ _ELEMENTS: Final[dict[int, tuple[Callable[[Reader], None], ...]]] = {
     22: (_skip_length, skip_string, skip_string),
     24: (_skip_length, skip_string, skip_string),
 }
-# Valkey 9 assigns its own meaning to the type codes that were added after Redis 7.2.
-_ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, 22: (skip_string, skip_string, _skip_double)}
+_ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, VALKEY_HASH: (skip_string, skip_string, _skip_double)}
+# The elements of an array by their tag: string, integer, float and short string.
+_ARRAY_ELEMENTS: Final = {0: skip_string, 1: _skip_double, 2: _skip_double, 3: skip_string}
 
 
 def skip_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
@@ -97,6 +126,8 @@ def skip_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
     Raises:
         ProtocolError: The type is unknown, or the data is truncated.
     """
+    if of_valkey and code > VALKEY_HASH:
+        raise ProtocolError(f"{UNKNOWN_TYPE} {code}")
     if code in (24, 25):
         reader.take(_TIME_BYTES)
     if code in PACKED or code in (STRING, 23, 25):
@@ -107,49 +138,74 @@ def skip_value(code: int, reader: Reader, *, of_valkey: bool = False) -> None:
             for skip_part in parts:
                 skip_part(reader)
     elif code in (STREAM_1, STREAM_2, STREAM_3):
-        _skip_stream(code, reader)
-    elif code == STREAM_4:
-        _skip_stream(STREAM_3, reader)
-        _skip_producers(reader)
+        skip_stream(code, reader)
+    elif code in (STREAM_4, STREAM_5):
+        skip_stream(code, reader)
+        skip_producers(reader)
+    elif code == ARRAY:
+        _skip_array(reader)
     elif code == MODULE:
         read_length(reader)
         skip_module_data(reader)
     else:
-        raise ProtocolError(f"unknown RDB value type {code}")
+        raise ProtocolError(f"{UNKNOWN_TYPE} {code}")
 
 
-def _skip_stream(code: int, reader: Reader) -> None:
-    for _ in range(read_length(reader)):
+def skip_stream(code: int, reader: Reader) -> list[GroupLayout]:
+    """Skip the entries and groups of a stream; return the layout of each group."""
+    for _ in counted(reader):
         skip_string(reader)
         skip_string(reader)
     # Number of entries and last id; then first and highest removed id, and entries ever added.
     for _ in range(3 if code == STREAM_1 else 8):
         read_length(reader)
-    for _ in range(read_length(reader)):
-        skip_string(reader)
-        for _ in range(2 if code == STREAM_1 else 3):
-            read_length(reader)
-        for _ in range(read_length(reader)):
-            reader.take(_ID_BYTES + _TIME_BYTES)
-            read_length(reader)
-        for _ in range(read_length(reader)):
-            skip_string(reader)
-            reader.take(2 * _TIME_BYTES if code == STREAM_3 else _TIME_BYTES)
-            for _ in range(read_length(reader)):
-                reader.take(_ID_BYTES)
+    return [_skip_group(code, reader) for _ in counted(reader)]
 
 
-def _skip_producers(reader: Reader) -> None:
-    read_length(reader)
-    read_length(reader)
-    for _ in range(read_length(reader)):
+def _skip_group(code: int, reader: Reader) -> GroupLayout:
+    skip_string(reader)
+    for _ in range(2 if code == STREAM_1 else 3):
+        read_length(reader)
+    for _ in counted(reader):
+        reader.take(_ID_BYTES + _TIME_BYTES)
+        read_length(reader)
+    start = reader.position
+    for _ in counted(reader):
         skip_string(reader)
-        for _ in range(read_length(reader)):
+        reader.take(2 * _TIME_BYTES if code >= STREAM_3 else _TIME_BYTES)
+        reader.take(read_length(reader) * _ID_BYTES)
+    released = reader.position
+    if code == STREAM_5:
+        reader.take(read_length(reader) * _ID_BYTES)
+    return GroupLayout(start, released, reader.position)
+
+
+def skip_producers(reader: Reader) -> int:
+    """Skip the state of a stream's idempotent producers; return their number."""
+    read_length(reader)
+    read_length(reader)
+    producers = counted(reader)
+    for _ in producers:
+        skip_string(reader)
+        for _ in counted(reader):
             skip_string(reader)
             read_length(reader)
             read_length(reader)
     read_length(reader)
     read_length(reader)
+    return len(producers)
+
+
+def _skip_array(reader: Reader) -> None:
+    count = read_length(reader)
+    if read_length(reader):
+        read_length(reader)  # the position of the next insertion
+    for _ in range(count):
+        read_length(reader)
+        tag = read_length(reader)
+        if tag not in _ARRAY_ELEMENTS:
+            raise ProtocolError(f"unknown array element type {tag}")
+        _ARRAY_ELEMENTS[tag](reader)
 
 
 def skip_module_data(reader: Reader) -> None:
