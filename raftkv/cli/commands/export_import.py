@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from raftkv.cli.migrate.jsonl import Part
     from raftkv.cli.migrate.leased_keys import LeasedKeys
     from raftkv.cli.migrate.redis_importer import RedisImporter
+    from raftkv.cli.migrate.sources import Opened
 
 _STDIO = "-"
 _PAGE_KEYS = 500
@@ -249,7 +250,9 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
 
 @click.command("import")
 @click.argument("file", default=_STDIO, metavar="[FILE | redis://...]",
-                type=click.Path(dir_okay=False, allow_dash=True))  # fmt: skip
+                type=click.Path(allow_dash=True))  # fmt: skip
+@click.option("--aof", "is_log", is_flag=True,
+              help="FILE is a whole append-only file, whatever its name.")  # fmt: skip
 @click.option("--keep-existing", is_flag=True, help="Skip keys that already exist.")
 @click.option("--offset", type=click.IntRange(min=0), default=0, metavar="BYTES",
               help="Resume at this offset, as printed by a failed import.")  # fmt: skip
@@ -260,12 +263,13 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
 @target_options
 def import_(
     file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
-    target: Target,
+    is_log: bool, target: Target,
 ) -> None:  # fmt: skip
     """Load keys from a file, standard input or a running Redis server.
 
-    A file may contain JSON lines from `raftkv export`, Redis commands (RESP), an RDB dump, or the
-    output of `etcdctl get --prefix "" -w json` or `consul kv export`. Give a Redis server as
+    A file may contain JSON lines from `raftkv export`, Redis commands (RESP), an RDB dump, an
+    append-only file, or the output of `etcdctl get --prefix "" -w json` or `consul kv export`. FILE
+    may also be Redis' appendonlydir. Give a Redis server as
     redis://[USER:PASSWORD@]HOST[:PORT][/DB]; the password defaults to REDISCLI_AUTH. All its
     databases are copied unless one is selected.
 
@@ -276,33 +280,50 @@ def import_(
     with contextlib.ExitStack() as stack:
         stack.enter_context(_file_errors(file))
         with _on_interrupt("nothing was imported"):
-            from raftkv.cli.migrate.redis_source import is_address
-            from raftkv.cli.migrate.sources import ImportOptions, open_file, open_redis
+            from raftkv.cli.migrate.sources import ImportOptions, open_source
 
-            choices = ImportOptions(offset, database, into, keep_existing)
-            if is_address(file):
-                importer, advice = open_redis(file, choices, target, stack)
-            else:
-                stream = (
-                    sys.stdin.buffer if file == _STDIO else stack.enter_context(open(file, "rb"))
-                )
-                importer, advice = open_file(stream, choices, target, stack)
+            choices = ImportOptions(offset, database, into, keep_existing, is_log)
+            opened = open_source(file, choices, target, stack)
         try:
             with _file_errors(file):
-                importer.run()
+                opened.importer.run()
         except (RaftKvError, KeyboardInterrupt) as error:
-            done = _counted(importer.counts.keys, importer.unit)
-            again = f"{done} done; resume {advice.format(importer.offset, importer.offset + 1)}"
-            if selected := getattr(importer, "database_to_select", 0):
-                again += f", with SELECT {selected} as the first command"
+            _report_losses(opened.importer)
             unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
             kind = IndefiniteError if unknown else RaftKvError
-            raise kind(f"{str(error) or 'interrupted'}\n{again}") from None
-    _report(importer, time.monotonic() - began_s, target)
+            raise kind(f"{str(error) or 'interrupted'}\n{_how_to_resume(opened, error)}") from None
+    _report(opened.importer, time.monotonic() - began_s, target)
+
+
+def _how_to_resume(opened: Opened, error: BaseException) -> str:
+    """Say how far a failed import got, and how to continue it."""
+    importer = opened.importer
+    text = f"{_counted(importer.counts.keys, importer.unit)} done"
+    if importer.counts.failed:
+        text += f", {importer.counts.failed:,} failed and will not be sent again"
+    skipping = getattr(error, "next_offset", None)
+    offset = skipping or importer.offset
+    text += (
+        f"; {'to skip it, ' if skipping else ''}resume {opened.advice.format(offset, offset + 1)}"
+    )
+    if opened.is_piped and (selected := getattr(importer, "database", 0)):
+        text += f", with SELECT {selected} as the first command"
+    return text
+
+
+def _report_losses(importer: Importer | RedisImporter) -> None:
+    """Print what failed or was left out so far."""
+    for failure in importer.counts.failures:
+        terminal.echo_error(failure)
+    for line in importer.left_out.lines():
+        shown = terminal.printable_text(line)
+        click.echo(f"{click.style('left out:', fg='yellow')} {shown}", err=True)
 
 
 def _report(importer: Importer | RedisImporter, seconds: float, target: Target) -> None:
     """Print the summary of an import, and exit with 1 if it is incomplete."""
+    from raftkv.cli.migrate.redis_importer import RedisImporter
+
     counts = importer.counts
     phrases = [f"imported {_counted(counts.keys, importer.unit)}"]
     phrases += [
@@ -313,27 +334,24 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
         )
         if number
     ]  # fmt: skip
-    for failure in counts.failures:
-        terminal.echo_error(failure)
+    _report_losses(importer)
     shown: dict[str, Any] = {
         "done": counts.keys, "kept": counts.kept, "expired": counts.expired,
         "empty": counts.empty, "failed": counts.failed,
     }  # fmt: skip
     text = ", ".join(phrases)
-    if importer.left_out is not None:
+    if isinstance(importer, RedisImporter):
         if counts.keys:
             kinds = ", ".join(f"{kind} {count:,}" for kind, count in importer.kinds.most_common())
             rate = counts.keys / max(seconds, 0.001)
             text += f" ({kinds}) in {seconds:,.1f} s, {rate:,.0f} per second"
         if importer.libraries:
             text += f", function libraries: {importer.libraries}"
-        for line in importer.left_out.lines():
-            shown_line = terminal.printable_text(line)
-            click.echo(f"{click.style('left out:', fg='yellow')} {shown_line}", err=True)
         shown |= {"types": importer.kinds, "libraries": importer.libraries}
+    if isinstance(importer, RedisImporter) or importer.left_out.is_incomplete:
         shown |= importer.left_out.as_json()
     _summarise(shown, target, text, err=False)
-    if counts.failed or (importer.left_out and importer.left_out.is_incomplete):
+    if counts.failed or importer.left_out.is_incomplete:
         raise SystemExit(terminal.EXIT_FAILED)
 
 

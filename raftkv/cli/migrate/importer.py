@@ -2,7 +2,8 @@
 
 A JSON file can be imported any number of times, because each key is replaced as a whole; a batch
 with an unknown outcome is simply sent again. RESP commands are sent unchanged and retried only by
-the client's exactly-once mechanism; an outcome that stays unknown ends the import.
+the client's exactly-once mechanism; an outcome that stays unknown ends the import. A transaction is
+sent as one request for each database that it uses.
 
 Invariant: everything before `Importer.offset` is acknowledged, and a key or command starts there,
 so a later import can resume at that offset.
@@ -10,11 +11,15 @@ so a later import can resume at that offset.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
-from typing import BinaryIO
+from itertools import groupby
+from operator import itemgetter
+from typing import BinaryIO, NamedTuple
 
 from raftkv.cli.migrate.databases import Clients, located_command, located_key
+from raftkv.cli.migrate.deadlines import ExpiryWatch
 from raftkv.cli.migrate.jsonl import (
     LINE_BYTES_MAX,
     Command,
@@ -23,6 +28,7 @@ from raftkv.cli.migrate.jsonl import (
     part_of,
     read_command,
 )
+from raftkv.cli.migrate.redis_records import LeftOut
 from raftkv.cli.migrate.text_lines import Line, LinePosition, TextLines, encoding_of
 from raftkv.client.calls import request_of
 from raftkv.client.sessions import FENCED, RESULT_TOO_LARGE
@@ -46,9 +52,23 @@ TRIES = 5
 # Maximum number of failed commands that are shown, not only counted.
 FAILURES_SHOWN = 5
 _CONNECTION_COMMANDS = frozenset(
-    {b"MULTI", b"EXEC", b"DISCARD", b"WATCH", b"UNWATCH", b"QUIT", b"MONITOR"}
-    | {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"}
+    {b"WATCH", b"UNWATCH", b"QUIT", b"MONITOR"} | {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"}
 )
+_EXPIRED_TOO_SOON = (
+    "uses of keys that had already expired; if this is an append-only file, import it with --aof"
+)
+
+
+class UnimportableError(RaftKvError):
+    """A command that no import can execute.
+
+    Attributes:
+        next_offset: The offset that skips it, if there is one.
+    """
+
+    def __init__(self, message: str, next_offset: int | None) -> None:
+        super().__init__(message)
+        self.next_offset = next_offset
 
 
 @dataclass
@@ -72,17 +92,34 @@ class Counts:
     failures: list[str] = field(default_factory=list)
 
 
+class _Request(NamedTuple):
+    """What is sent for one command or transaction of a file.
+
+    Attributes:
+        commands: Empty for SELECT, which is not sent.
+        database: The database in which they run.
+        size: Bytes of the file.
+        selected: The database that the file has selected afterwards.
+        is_transaction: The commands are atomic.
+    """
+
+    commands: list[Command]
+    database: int
+    size: int
+    selected: int
+    is_transaction: bool = False
+
+
 class Importer:
     """Imports one file.
 
     Attributes:
         counts: Progress so far.
         offset: Number of bytes that are fully imported.
+        database: The database that the commands before `offset` have selected.
         unit: Unit of the file: `key` or `command`.
-        left_out: Always None; present to match `RedisImporter`.
+        left_out: Commands that did not have the effect that they have in an append-only file.
     """
-
-    left_out = None
 
     def __init__(
         self,
@@ -109,16 +146,12 @@ class Importer:
         self._keep_existing = keep_existing
         self._progress = progress
         self.counts = Counts()
+        self.left_out = LeftOut()
         self.offset = offset
-        self._database = database
+        self.database = database
         self.unit = "key"
         # Line number at `offset`; 0 if unknown.
         self._number = 0 if offset else 1
-
-    @property
-    def database_to_select(self) -> int:
-        """The database selected at `offset` if the file cannot be reread to find it; else 0."""
-        return 0 if self._stream.seekable() else self._database
 
     def run(self) -> None:
         """Detect the format and import to the end of the file.
@@ -129,7 +162,7 @@ class Importer:
         """
         head = self._stream.peek(_HEAD_BYTES) if hasattr(self._stream, "peek") else b""
         encoding, mark = encoding_of(head)
-        if not head.removeprefix(mark).decode(encoding, "ignore").lstrip().startswith("*"):
+        if not holds_commands(head):
             self._run_keys()
             return
         self.unit = "command"
@@ -230,49 +263,86 @@ class Importer:
     # ------------------------------------------------------------ commands
 
     def _run_commands(self) -> None:
-        batch: list[tuple[Command, int]] = []
-        size = database = 0
+        batch: list[_Request] = []
+        count = size = 0
+        requests = self._requests()
         while True:
             try:
-                read = read_command(self._stream)
-                selected = None if read is None else selected_by(read[0])
-                if read is not None and selected is None:
-                    _check(read[0])
-            except RaftKvError as error:
-                self._send_commands(batch, database)
-                raise RaftKvError(f"byte {self.offset}: {error}") from None
-            if read is None:
-                self._send_commands(batch, database)
+                request = next(requests, None)
+            except RaftKvError:
+                self._send_commands(batch)
+                raise
+            if request is None:
+                self._send_commands(batch)
                 return
-            command, wanted = located_command(read[0], self._database)
-            if batch and (selected is not None or wanted != database):
-                self._send_commands(batch, database)
-                batch, size = [], 0
-            if selected is None:
-                batch.append((command, read[1]))
-                size, database = size + read[1], wanted
-            else:
-                self._database = selected
-                self.offset += read[1]
-                self.counts.keys += 1
-            if len(batch) >= _BATCH_COMMANDS or size >= _BATCH_BYTES:
-                self._send_commands(batch, database)
-                batch, size = [], 0
+            if batch and request.database != batch[0].database:
+                self._send_commands(batch)
+                batch, count, size = [], 0, 0
+            batch.append(request)
+            count, size = count + len(request.commands), size + request.size
+            if count >= _BATCH_COMMANDS or size >= _BATCH_BYTES:
+                self._send_commands(batch)
+                batch, count, size = [], 0, 0
 
-    def _send_commands(self, batch: list[tuple[Command, int]], database: int) -> None:
-        pipeline = self._clients(database).pipeline()
-        for command, _ in batch:
-            pipeline.command(*command)
+    def _requests(self) -> Iterator[_Request]:
+        """Yield the commands, and each transaction once it is complete."""
+        watch = ExpiryWatch()
+        selected, position = self.database, self.offset
+        queued: list[_Request] = []
+        while read := self._read(position):
+            (command, size), name = read, read[0][0].upper()
+            try:
+                chosen = selected_by(command)
+            except RaftKvError as error:
+                raise RaftKvError(f"byte {position}: {error}") from None
+            position += size
+            selected = selected if chosen is None else chosen
+            request = _Request([], selected, size, selected)
+            if chosen is None and name not in (b"MULTI", b"EXEC", b"DISCARD"):
+                _check(command, position - size, None if queued else position)
+                command, database = located_command(command, selected)
+                request = _Request([command], database, size, selected)
+                key = watch.expired_key(command, database, time.time_ns() // 1_000_000)
+                if key is not None:
+                    self.left_out.add(key, _EXPIRED_TOO_SOON)
+            if not queued and name != b"MULTI":
+                # This includes the EXEC of a transaction in which an import was resumed.
+                yield request
+                continue
+            queued.append(request)
+            if name in (b"EXEC", b"DISCARD"):
+                yield from _transactions(queued, is_discarded=name == b"DISCARD")
+                queued = []
+        if queued:
+            start = position - sum(one.size for one in queued)
+            raise RaftKvError(f"byte {start}: the file ends within a transaction")
+
+    def _read(self, position: int) -> tuple[Command, int] | None:
+        try:
+            return read_command(self._stream)
+        except RaftKvError as error:
+            raise RaftKvError(f"byte {position}: {error}") from None
+
+    def _send_commands(self, batch: list[_Request]) -> None:
+        pipeline = self._clients(batch[0].database if batch else 0).pipeline()
+        for request in batch:
+            if request.commands:
+                pipeline.command(*_arguments(request))
+        replies = iter(pipeline.execute(raise_first=False))
         stopped_by: RaftKvError | None = None
-        for (_, length), reply in zip(batch, pipeline.execute(raise_first=False), strict=True):
+        for request in batch:
+            reply = next(replies) if request.commands else None
             if isinstance(reply, RaftKvError) and not _is_refusal(reply):
                 stopped_by = stopped_by or reply
-            elif stopped_by is not None:
+            elif stopped_by is None:
+                self.offset += request.size
+                self.database = request.selected
+                results = [reply] * max(len(request.commands), 1)
+                for one in reply if request.is_transaction and isinstance(reply, list) else results:
+                    self._count(one)
+            elif request.commands:
                 # Resuming at the failed command would execute this one twice.
                 raise IndefiniteError(f"{stopped_by}; some later commands were executed")
-            else:
-                self.offset += length
-                self._count(reply)
         self._progress(self.offset)
         if stopped_by is not None:
             raise stopped_by
@@ -284,6 +354,37 @@ class Importer:
         self.counts.failed += 1
         if len(self.counts.failures) < FAILURES_SHOWN:
             self.counts.failures.append(str(reply))
+
+
+def holds_commands(head: bytes) -> bool:
+    """Whether a file that begins with these bytes consists of RESP commands."""
+    encoding, mark = encoding_of(head)
+    return head.removeprefix(mark).decode(encoding, "ignore").lstrip().startswith(("*", "#TS:"))
+
+
+def _transactions(queued: list[_Request], *, is_discarded: bool) -> Iterator[_Request]:
+    """Join the requests from MULTI to EXEC into one for each run of commands in a database."""
+    size = sum(one.size for one in queued)
+    if is_discarded or not any(one.commands for one in queued):
+        yield queued[-1]._replace(size=size)
+        return
+    # MULTI, SELECT and EXEC stay with the commands next to them.
+    database = next(one.database for one in queued if one.commands)
+    placed: list[tuple[int, _Request]] = []
+    for one in queued:
+        database = one.database if one.commands else database
+        placed.append((database, one))
+    for database, pairs in groupby(placed, itemgetter(0)):
+        run = [one for _, one in pairs]
+        commands = [command for one in run for command in one.commands]
+        yield _Request(commands, database, sum(one.size for one in run), run[-1].selected, True)
+
+
+def _arguments(request: _Request) -> Command:
+    if not request.is_transaction:
+        return request.commands[0]
+    args = (arg for command in request.commands for arg in (b"%d" % len(command), *command))
+    return (b"KV", b"EXEC", b"0", b"%d" % len(request.commands), *args)
 
 
 def _count_part(part: Part, commands: list[Command], replies: list[object], counts: Counts) -> bool:
@@ -339,12 +440,20 @@ def selected_by(command: Command) -> int | None:
         raise RaftKvError(f"SELECT must name a database from 0 to {DATABASES - 1}") from None
 
 
-def _check(command: Command) -> None:
-    """Reject commands that change connection state, since batches use several connections."""
+def _check(command: Command, start: int, end: int | None) -> None:
+    """Reject commands that change connection state, since batches use several connections.
+
+    Args:
+        command: The command.
+        start: Its offset.
+        end: The offset after it; None in a transaction, where an import cannot resume.
+    """
     name = command[0].upper()
     if name in _CONNECTION_COMMANDS or request_of(command).stateful:
         text = name.decode(errors="backslashreplace")
-        raise RaftKvError(f"{text} changes connection state and cannot be imported")
+        raise UnimportableError(
+            f"byte {start}: {text} changes connection state and cannot be imported", end
+        )
 
 
 def is_unsettled(error: RequestError) -> bool:

@@ -40,6 +40,8 @@ PART_ELEMENTS = 1000
 PART_BYTES = 256 * 1024
 # Maximum size of one line or command; larger than any value.
 LINE_BYTES_MAX = 1024 * 1024 * 1024
+# Maximum size of a line between the commands of an append-only file.
+_ANNOTATION_BYTES_MAX = 1024
 
 # The command that adds elements to each collection type.
 _ADD: dict[str, bytes] = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
@@ -322,15 +324,16 @@ def read_command(stream: BinaryIO) -> tuple[Command, int] | None:
     value, its length no longer matches and the command is rejected.
 
     Returns:
-        The command and the bytes consumed, including leading blank lines; None at the end.
+        The command and the bytes consumed, including blank lines and annotations (`#TS:...`) before
+        it; None at the end.
 
     Raises:
         RaftKvError: The data is not an array of bulk strings, or is truncated.
     """
     size = 0
     header = b" "
-    while header.isspace():
-        header = stream.readline(64)
+    while header.isspace() or (header.startswith(b"#") and b"\r" not in header.rstrip()):
+        header = stream.readline(_ANNOTATION_BYTES_MAX)
         size += len(header)
     if not header:
         return None

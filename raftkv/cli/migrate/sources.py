@@ -1,6 +1,7 @@
 """Opens the source of `raftkv import` and chooses its importer.
 
-The format is detected from the content, not from the file name.
+The format is detected from the content. Only an append-only file of commands alone needs its name,
+or an option, because a file of commands for the cluster looks the same.
 """
 
 from __future__ import annotations
@@ -8,30 +9,41 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import re
+import shutil
 import sys
+import tempfile
+import time
 from gzip import GzipFile
+from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 import click
 
-from raftkv.cli.migrate.databases import open_clients
+from raftkv.cli.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
+from raftkv.cli.migrate.databases import Clients, open_clients
+from raftkv.cli.migrate.deadlines import ExpiryWatch
 from raftkv.cli.migrate.etcd_consul import DumpFile, detect_format
-from raftkv.cli.migrate.importer import Importer, selected_by
+from raftkv.cli.migrate.importer import Importer, holds_commands, selected_by
 from raftkv.cli.migrate.jsonl import read_command
 from raftkv.cli.migrate.progress import shown_progress
 from raftkv.cli.migrate.rdb_file import RdbFile, begins_with, is_rdb, peek
 from raftkv.cli.migrate.redis_importer import RedisImporter
 from raftkv.cli.migrate.redis_records import Source
-from raftkv.cli.migrate.redis_source import RedisSource, parse_address
+from raftkv.cli.migrate.redis_source import RedisSource, is_address, parse_address
 from raftkv.cli.migrate.text_lines import encoding_of
 from raftkv.cli.options import Target
-from raftkv.errors import RaftKvError
+from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 
 # Magic bytes of a gzip file.
 _GZIP: Final = b"\x1f\x8b"
 # Bytes examined to detect the format.
 _HEAD_BYTES: Final = 256
+# The auxiliary field with which an RDB part says that it belongs to an append-only file.
+_LOG_FIELD: Final = re.compile(rb"aof-(preamble|base)\xc0\x01")
+# How a server begins a log of commands.
+_LOG_START: Final = re.compile(rb"#TS:|\*\d\r\n\$\d\r\n(SELECT|MULTI)\r\n")
 
 
 class ImportOptions(NamedTuple):
@@ -42,12 +54,14 @@ class ImportOptions(NamedTuple):
         database: Source database, or None for all.
         into: Target database; None for the same number.
         keep_existing: Skip keys that already exist.
+        is_log: The file is a whole append-only file.
     """
 
     offset: int
     database: int | None
     into: int | None
     keep_existing: bool
+    is_log: bool = False
 
 
 class Opened(NamedTuple):
@@ -56,13 +70,30 @@ class Opened(NamedTuple):
     Attributes:
         importer: The importer to run.
         advice: Format string that says how to resume; takes the offset and the offset plus one.
+        is_piped: A resumed import will not see the commands before its offset.
     """
 
     importer: Importer | RedisImporter
     advice: str
+    is_piped: bool = False
 
 
-def open_redis(
+def open_source(
+    name: str, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
+) -> Opened:
+    """Open a URL, an append-only directory, a file, or standard input for `-`."""
+    if is_address(name):
+        if choices.is_log:
+            raise click.UsageError("--aof requires a file or a directory.")
+        return _open_redis(name, choices, target, stack)
+    if name == "-":
+        return _open_file(sys.stdin.buffer, name, choices, target, stack)
+    if manifest := manifest_at(Path(name)):
+        return _open_manifest(manifest, choices, target, stack)
+    return _open_file(stack.enter_context(Path(name).open("rb")), name, choices, target, stack)
+
+
+def _open_redis(
     address: str, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
 ) -> Opened:
     """Connect to a running Redis, and to the cluster."""
@@ -88,8 +119,41 @@ def open_redis(
     return Opened(importer, "with --offset {}")
 
 
-def open_file(
-    stream: BinaryIO, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
+def _open_manifest(
+    manifest: Path, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
+) -> Opened:
+    """Replay the files of an append-only directory, and connect to the cluster."""
+    _check_log_options(choices)
+    clients = open_clients(target, stack, exactly_once=True)
+    try:
+        # Open all files at once, because a running server deletes them after a rewrite.
+        files = {path: stack.enter_context(path.open("rb")) for path in listed_files(manifest)}
+    except FileNotFoundError as error:
+        raise RaftKvError(f"{error.filename}: {error.strerror}") from None
+    total = sum(os.fstat(file.fileno()).st_size for file in files.values())
+    with shown_progress("replay", total, as_bytes=True) as show:
+        log = AppendOnlyLog(now_ms=_now_ms(), database=choices.database, progress=show)
+        for number, (path, file) in enumerate(files.items(), 1):
+            try:
+                log.read(file, is_last=number == len(files))
+            except RaftKvError as error:
+                raise RaftKvError(f"{path}: {error}") from None
+    return _opened_log(log, clients, choices, stack)
+
+
+def _opened_log(
+    log: AppendOnlyLog, clients: Clients, choices: ImportOptions, stack: contextlib.ExitStack
+) -> Opened:
+    show = stack.enter_context(shown_progress("import", None, as_bytes=False))
+    importer = RedisImporter(
+        clients, log, keep_existing=choices.keep_existing, into=choices.into,
+        progress=lambda _place, keys: show(keys),
+    )  # fmt: skip
+    return Opened(importer, "by importing the log again, with --aof")
+
+
+def _open_file(
+    stream: BinaryIO, name: str, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
 ) -> Opened:
     """Detect a file's format and connect to the cluster."""
     offset, keep_existing = choices.offset, choices.keep_existing
@@ -101,8 +165,20 @@ def open_file(
     if begins_with(_GZIP, stream):
         # Offsets refer to the uncompressed data, whose size is unknown.
         stream, total = _with_head(cast(BinaryIO, GzipFile(fileobj=stream))), None
-    source = _source_in(stream, choices, total)
+    head = peek(stream, _HEAD_BYTES)[:_HEAD_BYTES]
+    is_log = choices.is_log or (not offset and _says_log(name, head))
+    source = None if is_log else _source_in(stream, choices, total)
     clients = open_clients(target, stack, exactly_once=True)
+    if not is_log and not offset and _LOG_START.match(head) and _is_empty(clients):
+        # With no data to act on, commands give what their replay gives, unless keys expire midway.
+        stream = stream if can_seek else _copied(stream, stack)
+        is_log = _outlives_deadlines(stream)
+    if is_log:
+        _check_log_options(choices)
+        with shown_progress("replay", total, as_bytes=True) as show:
+            log = AppendOnlyLog(now_ms=_now_ms(), database=choices.database, progress=show)
+            log.read(stream)
+        return _opened_log(log, clients, choices, stack)
     show = stack.enter_context(shown_progress("import", total, as_bytes=True))
     if source is None:
         plain = Importer(
@@ -110,7 +186,7 @@ def open_file(
             database=_selected_at(offset, stream),
         )  # fmt: skip
         advice = "with --offset {}" if can_seek else "after the first {} bytes (tail -c +{})"
-        return Opened(plain, advice)
+        return Opened(plain, advice, is_piped=not can_seek)
     importer = RedisImporter(
         clients, source, keep_existing=keep_existing, into=choices.into, offset=offset,
         progress=lambda place, _keys: show(place),
@@ -118,15 +194,70 @@ def open_file(
     return Opened(importer, "with --offset {}" if can_seek else "with a file and --offset {}")
 
 
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def _says_log(name: str, head: bytes) -> bool:
+    """Whether a file's name or RDB part shows that it is a whole append-only file."""
+    name = name.lower().removesuffix(".gz")
+    if head.startswith((b"REDIS", b"VALKEY")):
+        return name.endswith(".aof") or (
+            not name.endswith(".rdb") and bool(_LOG_FIELD.search(head))
+        )
+    # An incremental file continues data that is already in the cluster.
+    return name.endswith(".aof") and not name.endswith(".incr.aof") and holds_commands(head)
+
+
+def _is_empty(clients: Clients) -> bool:
+    """Whether the cluster is known to have no keys."""
+    try:
+        return not any(clients(0).execute("KV", "DBSIZE", one) for one in range(DATABASES))
+    except CommandError:
+        return False
+
+
+def _copied(stream: BinaryIO, stack: contextlib.ExitStack) -> BinaryIO:
+    """Copy a pipe to a temporary file, so that it can be read twice."""
+    copy = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+    shutil.copyfileobj(stream, copy)
+    copy.seek(0)
+    return copy
+
+
+def _outlives_deadlines(stream: BinaryIO) -> bool:
+    """Whether a file of commands uses a key after its deadline has passed; rewinds the file."""
+    watch, database, now_ms = ExpiryWatch(), 0, _now_ms()
+    try:
+        while read := read_command(stream):
+            selected = selected_by(read[0])
+            database = database if selected is None else selected
+            if watch.expired_key(read[0], database, now_ms) is not None:
+                return True
+    except RaftKvError:
+        pass  # The import reports it when it gets there.
+    finally:
+        stream.seek(0)
+    return False
+
+
+def _check_log_options(choices: ImportOptions) -> None:
+    if choices.offset:
+        raise click.UsageError("an append-only file is replayed from its start: omit --offset.")
+    _check_databases(choices.database, choices.into)
+
+
 def _selected_at(offset: int, stream: BinaryIO) -> int:
     """Return the database selected by the commands before `offset`, keeping the position."""
-    if not offset or not peek(stream, _HEAD_BYTES).lstrip().startswith(b"*"):
+    if not offset or not peek(stream, _HEAD_BYTES).lstrip().startswith((b"*", b"#")):
         return 0
     stream.seek(0)
     position = len(encoding_of(peek(stream, _HEAD_BYTES))[1])
     if is_rdb(stream):
-        for place, _ in RdbFile(stream, offset=offset).groups():
-            position = place
+        saved = RdbFile(stream)
+        for _ in saved.records():
+            pass
+        position = saved.position
     stream.seek(position)
     database = 0
     while position < offset:
@@ -161,13 +292,13 @@ def _source_in(stream: BinaryIO, choices: ImportOptions, size: int | None) -> So
     maker = detect_format(head.removeprefix(mark).decode(encoding, "ignore"))
     _seek(offset, stream, size)
     # An append-only file has commands after its RDB part.
-    if is_rdb_file and not (offset and begins_with(b"*", stream)):
+    if is_rdb_file and not (offset and holds_commands(peek(stream, _HEAD_BYTES))):
         _check_databases(choices.database, choices.into)
         if offset:
             stream.seek(0)
         return RdbFile(stream, offset=offset, database=choices.database)
     if (choices.database, choices.into) != (None, None):
-        raise click.UsageError("--db and --into require a Redis server or an RDB file.")
+        raise click.UsageError("--db and --into require a Redis server, an RDB file or --aof.")
     if is_rdb_file or maker is None:
         return None
     is_inside = offset > len(mark)

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import random
 import re
+import shutil
+import subprocess
 from collections.abc import Iterator
 from itertools import islice
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -178,6 +181,69 @@ def test_an_interrupted_copy_goes_on(
     with pytest.raises(RaftKvError, match="was restarted, or --offset"):
         keys_from(port, place ^ 1, 1, database)
     assert run_import(port, address, "--offset", str(place)).exit_code == 0
+
+
+def test_a_user_who_may_only_read_is_enough(filled, port, address, ours):
+    filled.call(*b"ACL SETUSER reader reset on >pw ~* +@read".split())
+    url = f"redis://reader:pw@127.0.0.1:{port}"
+    one = run_command(["import", f"{url}/0", "-n", address])
+    assert (one.exit_code, one.stderr, ours.call("DBSIZE")) == (0, "", 1540)
+    assert abs(ours.call("PEXPIRETIME", "key 0") - filled.call(b"PEXPIRETIME", b"key 0")) < 60_000
+    every = run_command(["import", url, "-n", address])
+    assert (every.exit_code, "databases other than 0, if there" in every.stderr) == (1, True)
+    filled.call(*b"ACL SETUSER reader +select +function|dump".split())
+    every = run_command(["import", url, "-n", address])
+    assert (every.exit_code, every.stdout[:19]) == (0, "imported 1,541 keys")
+    filled.call(*b"ACL SETUSER reader resetkeys ~small* +info".split())
+    some = run_command(["import", f"{url}/0", "-n", address])
+    assert (some.exit_code, some.stdout[:19]) == (1, "imported 1,500 keys")
+    assert "keys that the user of the source may not read" in some.stderr
+
+
+@pytest.mark.parametrize("user", ["", "reader:pw@"])
+def test_a_replica_that_never_synchronized_is_refused(redis_server, address, ours, user):
+    port = free_port()
+    settings = ("--port", str(port), "--bind", "127.0.0.1")
+    with running_redis(redis_server, *settings) as replica:
+        replica.call(*b"ACL SETUSER reader on >pw ~* +@read".split())
+        if not user:
+            replica.call(b"SET", b"k", b"stale")
+        replica.call(b"REPLICAOF", b"127.0.0.1", b"%d" % free_port())
+        ours.call("SET", "k", "precious")
+        result = run_command(["import", f"redis://{user}127.0.0.1:{port}", "-n", address])
+    assert (result.exit_code, "has not synchronized" in result.stderr) == (1, True)
+    assert ours.call("GET", "k") == b"precious"
+
+
+def test_a_dump_may_come_from_redis_cli(filled, redis_server, port, address, ours):
+    filled.call(b"CONFIG", b"SET", b"repl-diskless-sync-delay", b"0")
+    program = str(Path(shutil.which(redis_server)).with_name("redis-cli"))
+    dump = subprocess.run([program, "-p", str(port), "--rdb", "-"], capture_output=True, check=True)
+    result = run_command(["import", "-n", address], input=dump.stdout)
+    assert (result.exit_code, result.stderr, ours.call("DBSIZE")) == (0, "", 1540)
+
+
+def test_an_append_only_directory_gives_what_redis_has(redis_server, address, ours, tmp_path):
+    settings = ("--dir", str(tmp_path), "--appendonly", "yes", "--appendfsync", "always")
+    with running_redis(redis_server, *settings, "--aof-timestamp-enabled", "yes") as redis:
+        source = random.Random(5)
+        for number in range(30):
+            kind = KINDS[number % len(KINDS)]
+            requests = stream_requests(source) if number % 6 == 5 else value_requests(source, kind)
+            key = b"key %d" % number
+            named = [[key if word == b"k" else word for word in one] for one in requests]
+            redis.call_all(
+                [[b"MULTI"], *named, [b"PEXPIRE", key, b"1"], [b"PERSIST", key], [b"EXEC"]]
+            )
+        for _ in range(2):
+            result = run_command(["import", str(tmp_path / "appendonlydir"), "-n", address])
+            assert (result.exit_code, result.stderr) == (0, "")
+        assert sorted(ours.call("KEYS", "*")) == sorted(redis.call(b"KEYS", b"*"))
+        for key in redis.call(b"KEYS", b"*"):
+            if ours.call("TYPE", key) in ("stream", b"stream"):
+                assert ours.call("XRANGE", key, "-", "+") == redis.call(b"XRANGE", key, b"-", b"+")
+            else:
+                assert restored(ours.call("DUMP", key)) == restored(redis.call(b"DUMP", key)), key
 
 
 def test_a_redis_that_is_not_there_is_named(port: int, address: str) -> None:

@@ -1,7 +1,8 @@
-"""Writes RDB files from already encoded values."""
+"""Writes RDB files from already encoded values, and files of commands."""
 
 from __future__ import annotations
 
+from raftkv.cli.migrate.jsonl import encode_command
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.rdb.listpack import pack_items
 from tests.support.kv.redis_payloads import PAYLOADS
@@ -50,6 +51,14 @@ def file_of(*parts: bytes, head: bytes = b"REDIS0011") -> bytes:
 
 def string(data: bytes) -> bytes:
     return b"\0" + text(data)
+
+
+def log_of(*lines: str) -> bytes:
+    """Return a file with one command, or one annotation, for each line."""
+    return b"".join(
+        line + b"\r\n" if line.startswith(b"#") else encode_command(tuple(line.split()))
+        for line in map(str.encode, lines)
+    )
 
 
 EVERYTHING = file_of(

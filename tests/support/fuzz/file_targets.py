@@ -6,9 +6,10 @@ import contextlib
 import copy
 import functools
 import hashlib
-from io import BytesIO
+from io import BufferedReader, BytesIO
 from typing import get_args
 
+from raftkv.cli.migrate.aof_files import AppendOnlyLog
 from raftkv.cli.migrate.etcd_consul import DumpFile, Maker
 from raftkv.cli.migrate.rdb_file import RdbFile
 from raftkv.cli.migrate.redis_chunks import parts_of
@@ -31,7 +32,7 @@ from raftkv.storage.snapshot_format import FOOTER_SIZE, KIND_FOOTER
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal_format import segment_tag
 from tests.support.cli.etcd_consul import DUMPS
-from tests.support.cli.rdb import EVERYTHING, database, entry, file_of, string
+from tests.support.cli.rdb import EVERYTHING, database, entry, file_of, log_of, string
 from tests.support.fuzz.target import Script, Target, frame_ends, sign, signed, some
 from tests.support.storage.crashing_disk import Content, CrashingDisk
 from tests.support.storage.wal_steps import recover, segments, three_segments
@@ -323,6 +324,23 @@ def rdb_seeds() -> list[bytes]:
     return [EVERYTHING, file_of(database(0, entry(b"k", string(b"v"), 5)))]
 
 
+def run_aof(data: bytes) -> None:
+    """An arbitrary append-only file must be rejected, or yield keys."""
+    log = AppendOnlyLog(now_ms=1 << 40)
+    with contextlib.suppress(RaftKvError):
+        log.read(BufferedReader(BytesIO(data)))
+        list(log.groups())
+
+
+def aof_seeds() -> list[bytes]:
+    commands = log_of(
+        "#TS:1", "SELECT 3", "MULTI", "SET k 1 PXAT 5", "INCR k", "EXEC", "COPY k c DB 1",
+        "HPEXPIREAT hash 9 FIELDS 1 g", "MSETEX 1 a b EX 9", "XADD s IDMP p i 1-1 f v",
+        "XACKDEL s g IDS 1 1-1", "SWAPDB 1 2", "MOVE used 0",
+    )  # fmt: skip
+    return [commands, EVERYTHING + commands]
+
+
 def run_kv_dump(data: bytes) -> None:
     """An arbitrary dump must be rejected with a position, or yield keys and resume positions."""
     for maker in get_args(Maker):
@@ -352,5 +370,6 @@ TARGETS = {
     "identity": Target(run_identity, identity_seeds),
     "config": Target(run_config, config_seeds),
     "rdb": Target(run_rdb, rdb_seeds),
+    "aof": Target(run_aof, aof_seeds),
     "kv-dump": Target(run_kv_dump, kv_dump_seeds),
 }

@@ -197,7 +197,8 @@ WRONG_FILES = [
         "line 2: not the next part",
     ),
     (b"*1\r\n$4\r\nPING\r\n*1\r\nrest", "byte 14: not a command"),
-    (b"*1\r\n$5\r\nMULTI\r\n", "MULTI changes connection state"),
+    (b"*1\r\n$5\r\nMULTI\r\n", "byte 0: the file ends within a transaction"),
+    (b"*1\r\n$4\r\nQUIT\r\n", "to skip it, resume with --offset 14"),
     (b"*2\r\n$6\r\nSELECT\r\n$2\r\n16\r\n", "SELECT must name a database from 0 to 15"),
 ]  # fmt: skip
 

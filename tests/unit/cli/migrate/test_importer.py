@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from click.testing import Result
 from raftkv import Client
 from raftkv.cli.migrate.jsonl import encode_command
 from raftkv.config.schema import Limits
+from tests.support.cli.rdb import database, entry, file_of, log_of, string
 from tests.support.cli.runner import run_command
 from tests.support.server.serving import serving
 
@@ -179,3 +181,62 @@ def test_a_file_of_commands_may_have_a_mark_and_empty_lines(
     file.write_bytes(commands.decode().encode("utf-16"))
     refused = run_command(["import", str(file), "-n", address])
     assert (refused.exit_code, "converted to UTF-16" in refused.stderr) == (1, True)
+
+
+LATER_MS = 1 << 45
+OLD_LOG = log_of(
+    "#TS:1", "SELECT 0", "SET s v PXAT 3000", f"PEXPIREAT s {LATER_MS}", "MULTI",
+    "SET n 1 PXAT 3000", "INCR n", "EXEC", "RPUSH l a",
+)  # fmt: skip
+
+
+def check_old_log(client, result):
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert (client.pexpiretime("s"), client.get("n")) == (LATER_MS, None)
+    assert client.lrange("l", 0, -1) == [b"a"]
+
+
+@pytest.mark.parametrize("name", ["appendonly.aof", "appendonly.aof.gz"])
+def test_an_old_log_gives_what_redis_would_load(address, client, tmp_path, name):
+    client.set("other", "stays")
+    data = log_of("FLUSHALL") + OLD_LOG
+    (tmp_path / name).write_bytes(gzip.compress(data) if name.endswith("gz") else data)
+    for _ in range(2):
+        check_old_log(client, run_command(["import", str(tmp_path / name), "-n", address]))
+    assert client.get("other") == b"stays"
+
+
+def test_a_log_without_a_name_is_replayed_or_reported(address, client):
+    check_old_log(client, run_command(["import", "-n", address], input=OLD_LOG))
+    sent = run_command(["import", "-n", address], input=OLD_LOG)
+    assert (sent.exit_code, "import it with --aof" in sent.stderr) == (1, True)
+    check_old_log(client, run_command(["import", "-n", address, "--aof"], input=OLD_LOG))
+    saved = file_of(b"\xfa\x0caof-preamble\xc0\x01")
+    check_old_log(client, run_command(["import", "-n", address], input=saved + OLD_LOG))
+
+
+def test_an_append_only_directory_is_imported_whole_or_not_at_all(address, client, tmp_path):
+    (tmp_path / "a.manifest").write_text("file base seq 1 type b\nfile incr seq 1 type i\n")
+    (tmp_path / "base").write_bytes(file_of(database(0, entry(b"c", string(b"5")))))
+    missing = run_command(["import", str(tmp_path), "-n", address])
+    assert (missing.exit_code, "incr: No such file" in missing.stderr) == (1, True)
+    assert client.keys() == []
+    (tmp_path / "incr").write_bytes(OLD_LOG + log_of("INCR c"))
+    check_old_log(client, run_command(["import", str(tmp_path), "-n", address]))
+    assert client.get("c") == b"6"
+
+
+def test_commands_for_the_cluster_may_have_transactions(address, client, tmp_path):
+    client.set("n", "5")
+    file = tmp_path / "appendonly.aof.1.incr.aof"
+    first = log_of("#TS:1", "MULTI", "SELECT 0", "INCR n", "LPOP n", "SELECT 1", "INCR n", "EXEC")
+    rest = log_of("#TS:2", "MULTI", "INCR n", "DISCARD", "MULTI", "INCRBY n 10", "EXEC")
+    file.write_bytes(first + rest[:-14])
+    stopped = run_command(["import", str(file), "-n", address])
+    assert "WRONGTYPE" in stopped.stderr
+    assert "1 failed and will not be sent again" in stopped.stderr
+    file.write_bytes(first + rest)
+    offset = stopped.stderr.split()[-1]
+    assert run_command(["import", str(file), "-n", address, "--offset", offset]).exit_code == 0
+    with Client(f"redis://{address}/1") as second:
+        assert (client.get("n"), second.get("n")) == (b"6", b"11")

@@ -21,6 +21,7 @@ from tests.support.cli.rdb import (
     EVERYTHING,
     FUNCTION,
     LIBRARY,
+    OF_A_MODULE,
     database,
     entry,
     file_of,
@@ -216,7 +217,7 @@ def test_a_failed_import_goes_on_where_it_says(
 def test_commands_behind_the_saved_part_can_be_taken(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:
-    file = tmp_path / "appendonly.aof"
+    file = tmp_path / "saved"
     saved = file_of(database(0, entry(b"n", string(b"5"))))
     file.write_bytes(saved + encode_command((b"SELECT", b"0")) + encode_command((b"INCR", b"n")))
     result = run_command(["import", str(file), "-n", address])
@@ -224,6 +225,28 @@ def test_commands_behind_the_saved_part_can_be_taken(
     assert f"commands after the RDB data; --offset {len(saved)} imports them" in result.stderr
     again = run_command(["import", str(file), "-n", address, "--offset", str(len(saved))])
     assert (again.stdout, client.get("n")) == ("imported 2 commands\n", b"6")
+
+
+@pytest.mark.parametrize(
+    "skipped",
+    [entry(b"module", OF_A_MODULE), entry(b"k" * 70_000, string(b"v"))],
+    ids=["module", "long"],
+)
+def test_a_resumed_import_still_reports_a_key_that_was_left_out(
+    address, client, tmp_path, monkeypatch, skipped
+):
+    monkeypatch.setattr(rdb_file, "BATCH_KEYS", 2)
+    file = tmp_path / "dump.rdb"
+    keys = [entry(b"%d" % n, string(b"v")) for n in range(9)]
+    data = file_of(database(0, *keys[:2], skipped, *keys[2:]))
+    file.write_bytes(data[:-20])
+    first = run_command(["import", str(file), "-n", address])
+    (offset,) = re.findall(r"resume with --offset (\d+)", first.stderr)
+    file.write_bytes(data)
+    second = run_command(["import", str(file), "-n", address, "--offset", offset])
+    assert "left out: 1 key" in first.stderr
+    assert "left out: 1 key" in second.stderr
+    assert (int(offset) > 0, second.exit_code, client.dbsize()) == (True, 1, 9)
 
 
 def test_a_file_may_be_packed(address: str, client: Client[bytes], tmp_path: Path) -> None:

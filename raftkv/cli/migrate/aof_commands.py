@@ -1,0 +1,84 @@
+"""Translates commands that newer servers write to append-only files into ones that raftkv has."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.cli.migrate.jsonl import Command
+from raftkv.kv.algorithms.numbers import INT64_MAX, parse_integer
+
+# These change no key. The last two concern only idempotent producers.
+_IGNORED: Final = frozenset(b"PING PUBLISH SPUBLISH SCRIPT REPLCONF XCFGSET XIDMPRECORD".split())
+_NACK_OPTIONS: Final = {b"FAIL": (), b"FATAL": (b"RETRYCOUNT", b"%d" % INT64_MAX)}
+# Options of XADD and XTRIM before the id, and their numbers of values.
+_TRIM_OPTIONS: Final = {
+    b"NOMKSTREAM": 0, b"KEEPREF": 0, b"MAXLEN": 1, b"MINID": 1, b"LIMIT": 1, b"IDMP": 2,
+    b"IDMPAUTO": 1,
+}  # fmt: skip
+
+
+def equivalent(command: Command) -> list[Command]:
+    """Return commands with the same effect on keys; the command itself if none are known.
+
+    A server logs only commands that took effect, so their conditions need no check.
+    """
+    name = command[0].upper()
+    if name in _IGNORED:
+        return []
+    if len(command) < 4:
+        return [command]
+    if name == b"MSETEX":
+        end = 2 + 2 * max(parse_integer(command[1]) or 0, 0)
+        options = [word for word in command[end:] if word.upper() not in (b"NX", b"XX")]
+        return [
+            (b"SET", *command[at : at + 2], *options) for at in range(2, end, 2)[: len(command)]
+        ]
+    if name in (b"XADD", b"XTRIM"):
+        return [_without_new_options(command)[0]]
+    if name == b"XDELEX" and (ids := _ids(command[2:])):
+        return [(b"XDEL", command[1], *ids)]
+    if name == b"XACKDEL" and (ids := _ids(command[3:])):
+        return [(b"XACK", *command[1:3], *ids), (b"XDEL", command[1], *ids)]
+    return [_nack_as_claim(command) if name == b"XNACK" else command]
+
+
+def _nack_as_claim(command: Command) -> Command:
+    """As in a dump, give released entries to the consumer with the empty name.
+
+    XNACK key group mode IDS count id ... [RETRYCOUNT count] [FORCE]; XCLAIM has the same options.
+    """
+    mode = _NACK_OPTIONS.get(command[3].upper())
+    if mode is None or len(command) < 7 or command[4].upper() != b"IDS":
+        return command
+    end = 6 + (parse_integer(command[5]) or 0)
+    options = (b"TIME", b"0", b"JUSTID", *mode, *command[end:])
+    return (b"XCLAIM", *command[1:3], b"", b"0", *command[6:end], *options)
+
+
+def names_producer(command: Command) -> bool:
+    """Whether a command records an id of an idempotent producer, which `equivalent` drops."""
+    name = command[0].upper()
+    return name == b"XIDMPRECORD" or (name == b"XADD" and _without_new_options(command)[1])
+
+
+def _without_new_options(command: Command) -> tuple[Command, bool]:
+    """Remove KEEPREF, which is the default, and the producer; also return whether there was one."""
+    kept, position, has_producer = list(command[:2]), 2, False
+    while position < len(command) and (option := command[position].upper()) in _TRIM_OPTIONS:
+        end = position + 1 + _TRIM_OPTIONS[option]
+        if option in (b"MAXLEN", b"MINID") and command[end - 1 : end] in ((b"=",), (b"~",)):
+            end += 1
+        if option.startswith(b"IDMP"):
+            has_producer = True
+        elif option != b"KEEPREF":
+            kept += command[position:end]
+        position = end
+    return (*kept, *command[position:]), has_producer
+
+
+def _ids(args: Command) -> Command:
+    """Return the ids of `[KEEPREF] IDS count id ...`; none if there are other options."""
+    if args and args[0].upper() == b"KEEPREF":
+        args = args[1:]
+    is_plain = len(args) > 2 and args[0].upper() == b"IDS" and args[1] == b"%d" % (len(args) - 2)
+    return args[2:] if is_plain else ()

@@ -1,0 +1,184 @@
+"""Reads an append-only file of Redis, or the several files that a manifest lists.
+
+The whole log is read before the first key is written, so a damaged log imports nothing. As in
+Redis, an incomplete command or transaction at the very end is dropped.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from raftkv.cli.migrate.aof_replay import Replay
+from raftkv.cli.migrate.jsonl import Command, read_command
+from raftkv.cli.migrate.rdb_file import RdbFile, is_rdb, peek
+from raftkv.cli.migrate.redis_records import (
+    BATCH_BYTES,
+    BATCH_KEYS,
+    LeftOut,
+    Record,
+    wanted_databases,
+)
+from raftkv.cli.migrate.text_lines import encoding_of
+from raftkv.errors import RaftKvError
+
+# Limit: size of a manifest, which has one short line per file.
+_MANIFEST_BYTES_MAX: Final = 1024 * 1024
+_WORD: Final = re.compile(r'"((?:[^"\\]|\\.)*)"|(\S+)')
+# The types of files in a manifest: base, incremental, and history that awaits deletion.
+_BASE, _INCREMENTAL, _HISTORY = "b", "i", "h"
+# Bytes between two reports of progress.
+_PROGRESS_BYTES: Final = 1024 * 1024
+
+
+def manifest_at(path: Path) -> Path | None:
+    """Return the manifest that a path names, or that a directory contains; None for other files.
+
+    Raises:
+        RaftKvError: A directory does not contain exactly one manifest.
+    """
+    if not path.is_dir():
+        return path if path.suffix == ".manifest" else None
+    found = sorted(one for one in path.glob("*.manifest") if not one.name.startswith("temp-"))
+    if len(found) != 1:
+        names = ", ".join(one.name for one in found) or "none"
+        raise RaftKvError(
+            f"{path} must contain one .manifest file, as Redis' appendonlydir does; found {names}"
+        )
+    return found[0]
+
+
+def listed_files(manifest: Path) -> list[Path]:
+    """Return the files of a log in the order in which they are loaded.
+
+    Raises:
+        RaftKvError: The manifest is invalid.
+    """
+    with manifest.open("rb") as stream:
+        data = stream.read(_MANIFEST_BYTES_MAX + 1)
+    encoding, mark = encoding_of(data)
+    text = data.removeprefix(mark).decode(encoding, "replace")
+    files: dict[str, list[Path]] = {_BASE: [], _INCREMENTAL: [], _HISTORY: []}
+    for number, line in enumerate(text.splitlines(), 1):
+        if not line.strip() or line.lstrip().startswith("#"):
+            continue
+        words = [plain or _unescaped(quoted) for quoted, plain in _WORD.findall(line)]
+        fields = dict(zip(map(str.lower, words[::2]), words[1::2], strict=False))
+        name, kind = fields.get("file", ""), fields.get("type")
+        if kind not in files or not name or Path(name).name != name or "\0" in name:
+            raise RaftKvError(
+                f"{manifest}: line {number} must be `file NAME seq NUMBER type b|i|h`, "
+                f"got {line[:100]!r}"
+            )
+        files[kind].append(manifest.with_name(name))
+    listed = files[_BASE] + files[_INCREMENTAL]
+    is_valid = len(files[_BASE]) <= 1 and 0 < len(listed) == len(set(listed))
+    if not is_valid or len(data) > _MANIFEST_BYTES_MAX:
+        raise RaftKvError(f"{manifest} must list a log: at most one base file, and no file twice")
+    return listed
+
+
+def _unescaped(text: str) -> str:
+    data = text.encode().decode("unicode_escape", "replace").encode("latin-1", "replace")
+    return data.decode(errors="surrogateescape")
+
+
+class AppendOnlyLog:
+    """A `Source` of the keys that Redis would have after loading a log.
+
+    Attributes:
+        left_out: What the log contains but is not imported.
+        libraries: Source code of the function libraries.
+    """
+
+    def __init__(
+        self, *, now_ms: int, database: int | None = None,
+        progress: Callable[[int], None] = lambda _bytes: None,
+    ) -> None:  # fmt: skip
+        """Start with no keys.
+
+        Args:
+            now_ms: The Unix time from which relative TTLs count.
+            database: Database to import, or None for all.
+            progress: Called with the number of bytes read.
+        """
+        self.left_out = LeftOut(one_database=database is not None)
+        self.libraries: list[bytes] = []
+        self._wanted = wanted_databases(database)
+        self._replay = Replay(now_ms, self.left_out)
+        self._progress = progress
+        self._earlier_bytes = self._position = self._reported = 0
+
+    def read(self, stream: BinaryIO, *, is_last: bool = True) -> None:
+        """Replay the next file.
+
+        Raises:
+            RaftKvError: The file is damaged.
+        """
+        self._earlier_bytes += self._position
+        self._replay.begin_file()
+        encoding, mark = encoding_of(peek(stream, 3))
+        if encoding != "utf-8":
+            raise RaftKvError("the file was converted to UTF-16, which breaks its byte lengths")
+        self._position = len(stream.read(len(mark)))
+        if is_rdb(stream):
+            saved = RdbFile(stream)
+            for record in saved.records():
+                self._replay.add(record, of_valkey=saved.of_valkey)
+                self._advance(saved.position)
+            self._advance(saved.position)
+            for code in saved.libraries:
+                self._replay.add_library(code)
+        end = self._read_commands(stream)
+        if end is not None:
+            problem = f"an incomplete command or transaction at byte {end}, where the file ends"
+            if not is_last:
+                raise RaftKvError(problem)
+            self.left_out.refused.append(problem)
+        self.libraries = list(self._replay.libraries.values())
+
+    def _read_commands(self, stream: BinaryIO) -> int | None:
+        """Replay the commands; return the position of an incomplete end, if there is one."""
+        queued: list[Command] = []
+        start, in_transaction = self._position, False
+        while True:
+            is_command = peek(stream, 1)[:1] in (b"*", b"#")
+            try:
+                read = read_command(stream)
+            except RaftKvError as error:
+                if is_command and not stream.read(1):
+                    return start
+                advice = "redis-check-aof --fix repairs a log"
+                raise RaftKvError(f"byte {self._position}: {error}; {advice}") from None
+            if read is None:
+                return start if in_transaction else None
+            self._advance(self._position + read[1])
+            name = read[0][0].upper()
+            if name in (b"MULTI", b"EXEC", b"DISCARD"):
+                in_transaction = name == b"MULTI"
+            else:
+                queued.append(read[0])
+            if not in_transaction:
+                for command in () if name == b"DISCARD" else queued:
+                    self._replay.execute(command)
+                queued, start = [], self._position
+
+    def _advance(self, position: int) -> None:
+        self._position = position
+        if self._earlier_bytes + position >= self._reported + _PROGRESS_BYTES:
+            self._reported = self._earlier_bytes + position
+            self._progress(self._reported)
+
+    def groups(self) -> Iterator[tuple[int, list[Record]]]:
+        """Yield the keys; the offset is always 0, because a log is replayed from its start."""
+        group: list[Record] = []
+        size = 0
+        for record in self._replay.records(self._wanted.__contains__):
+            group.append(record)
+            size += len(record.key) + len(record.value)
+            if len(group) >= BATCH_KEYS or size >= BATCH_BYTES:
+                yield 0, group
+                group, size = [], 0
+        yield 0, group

@@ -1,0 +1,165 @@
+"""Append-only files: the keys that a replay gives, and what it reports."""
+
+from __future__ import annotations
+
+from io import BufferedReader, BytesIO
+
+import pytest
+
+from raftkv.cli.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
+from raftkv.cli.migrate.jsonl import encode_command
+from raftkv.cli.migrate.redis_chunks import parts_of
+from raftkv.errors import RaftKvError
+from raftkv.kv.rdb.reader import Reader
+from raftkv.kv.rdb.streams import read_stream
+from tests.support.cli.rdb import (
+    FUNCTION,
+    LIBRARY,
+    OF_A_MODULE,
+    database,
+    entry,
+    file_of,
+    log_of,
+    string,
+)
+from tests.support.kv.newer_payloads import STRING_OF_REDIS
+
+NOW = 1_800_000_000_000
+PAST, LATER = NOW - 86_400_000, NOW + 5000
+
+
+def replay(data, **options):
+    log = AppendOnlyLog(now_ms=NOW, **options)
+    log.read(BufferedReader(BytesIO(data)))
+    return log, {(one.database, one.key): one for _, group in log.groups() for one in group}
+
+
+def strings(data):
+    """Return the value and deadline of each short string."""
+    log, records = replay(data)
+    assert list(log.left_out.lines()) == []
+    return {place: (one.value[2:], one.expires_at_ms) for place, one in records.items()}
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ((f"SET k v PXAT {PAST}", f"PEXPIREAT k {LATER}"), (b"v", LATER)),
+        ((f"SET k 1 PXAT {PAST}", "INCR k"), (b"2", PAST)),
+        (("SET k v", f"EXPIREAT k {PAST // 1000}", "PERSIST k"), (b"v", 0)),
+        (("SET k v PX 3000", "EXPIRE k 86400"), (b"v", NOW + 86_400_000)),
+        (("SETEX k 5 v", f"PEXPIREAT k {PAST} GT"), (b"v", LATER)),
+        (("SET a v", "PEXPIREAT a 0", "RENAME a k", "APPEND k w"), (b"vw", 1)),
+        ((f"MSETEX 1 k EX NX PXAT {PAST}", "SET k b IFEQ EX KEEPTTL"), (b"b", PAST)),
+        ((f"SET k v PXAT {(1 << 63) - 1}",), (b"v", (1 << 63) - 1)),
+    ],
+)
+def test_nothing_expires_while_a_log_is_replayed(lines, expected):
+    assert strings(log_of(*lines)) == {(0, b"k"): expected}
+
+
+def test_expired_keys_of_the_saved_part_and_of_restore_can_be_revived():
+    saved = file_of(database(0, entry(b"k", string(b"1"), PAST)))
+    restore = encode_command((b"RESTORE", b"r", b"%d" % PAST, STRING_OF_REDIS, b"ABSTTL"))
+    data = saved + restore + log_of("INCR k", "PERSIST k", f"PEXPIREAT r {LATER}")
+    assert strings(data) == {(0, b"k"): (b"2", 0), (0, b"r"): (b"text", LATER)}
+
+
+def test_fields_do_not_expire_either():
+    short = b"\x18" + PAST.to_bytes(8, "little") + b"\x01\x01\x01f\x011"
+    data = file_of(database(0, entry(b"h", short))) + log_of(
+        "HINCRBY h f 1", f"HSETEX h PXAT {PAST} FIELDS 1 g w", f"HPEXPIREAT h {LATER} FIELDS 1 g"
+    )
+    (part,) = parts_of(replay(data)[1][0, b"h"])
+    assert part.items == [b"f", b"2", b"g", b"w"]
+    assert part.field_deadlines == ((b"f", PAST), (b"g", LATER))
+
+
+def test_transactions_databases_and_annotations_are_followed():
+    data = log_of(
+        "SET gone 1", "FLUSHALL", "#TS:1", "SELECT 1", "MULTI", "SET a 1", "SELECT 2", "SET b 2",
+        "EXEC", "#TS:2", f"SET m 3 PXAT {PAST}", "MOVE m 20", "COPY b c DB 1", "SWAPDB 20 4",
+        "SELECT 5", "SET gone 1", "FLUSHDB", "MULTI", "SET gone 1", "DISCARD", "#TS:3",
+    )  # fmt: skip
+    assert strings(data) == {
+        (1, b"a"): (b"1", 0), (1, b"c"): (b"2", 0), (2, b"b"): (b"2", 0), (4, b"m"): (b"3", PAST)
+    }  # fmt: skip
+    log, records = replay(data, database=2)
+    assert (list(records), log.left_out.databases) == ([(2, b"b")], {1: 2, 4: 1})
+
+
+def test_a_key_that_cannot_be_replayed_is_left_out_with_its_copies():
+    saved = file_of(database(0, entry(b"module", OF_A_MODULE), entry(b"gone", OF_A_MODULE)))
+    lines = ("DEL gone", "SET k 1", "NEW.INCR k", "RENAME k l", "ARSET a 0 x", "SET a 1")
+    log, records = replay(saved + log_of(*lines))
+    assert list(records) == [(0, b"a")]
+    assert list(log.left_out.keys) == [
+        "values of Redis modules",
+        "keys changed by NEW.INCR, which cannot be replayed",
+    ]
+    assert "the effects of EVAL" in next(replay(log_of("EVAL x 0"))[0].left_out.lines())
+
+
+def test_stream_commands_of_newer_servers_are_replayed():
+    head = (
+        "XADD s 1-1 f v",
+        "XADD s 2-1 f v",
+        "XGROUP CREATE s g 0",
+        "XREADGROUP GROUP g c STREAMS s >",
+    )
+    newer = (
+        "XADD s KEEPREF MAXLEN = 9 3-1 f v",
+        "XACKDEL s g IDS 1 1-1",
+        "XDELEX s KEEPREF IDS 1 2-1",
+    )
+    older = ("XADD s 3-1 f v", "XACK s g 1-1", "XDEL s 1-1 2-1")
+    assert replay(log_of(*head, *newer))[1] == replay(log_of(*head, *older))[1] != {}
+    released = replay(log_of(*head, "XNACK s g FAIL IDS 1 1-1 RETRYCOUNT 7 FORCE"))[1][0, b"s"]
+    reader = Reader(released.value, bytes_max=999, items_max=999)
+    (group,) = read_stream(reader.take(1)[0], reader).groups
+    assert group.pending[0] == (1, 1, b"", 0, 7)
+    log, records = replay(log_of("XADD s IDMP p i 1-1 f v"))
+    assert (len(records), "idempotent producers" in next(log.left_out.lines())) == (1, True)
+
+
+def test_function_libraries_are_those_at_the_end():
+    other = LIBRARY.replace(b"name=lib", b"name=other")
+    data = file_of(FUNCTION) + encode_command((b"FUNCTION", b"LOAD", other))
+    assert replay(data)[0].libraries == [LIBRARY, other]
+    assert replay(data + log_of("FUNCTION DELETE lib"))[0].libraries == [other]
+
+
+def test_an_incomplete_end_is_dropped_and_reported():
+    whole, rest = log_of("SET k 1"), log_of("MULTI", "INCR k", "EXEC")
+    for size in (1, 9, 15, 25, len(rest) - 14, len(rest) - 4):
+        log, records = replay(whole + rest[:size])
+        assert records[0, b"k"].value == b"\0\x011"
+        assert f"transaction at byte {len(whole)}" in next(log.left_out.lines())
+    with pytest.raises(RaftKvError, match="incomplete command"):
+        AppendOnlyLog(now_ms=NOW).read(BufferedReader(BytesIO(rest[:9])), is_last=False)
+    with pytest.raises(RaftKvError, match=f"byte {len(whole)}: not a command"):
+        replay(whole + b"damage\r\n" + whole)
+
+
+def test_an_annotation_does_not_swallow_a_file_whose_line_ends_were_converted():
+    log, _ = replay(log_of("#TS:1", "SET k 1").replace(b"\r\n", b"\r"))
+    assert log.left_out.is_incomplete
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_manifest_lists_the_base_first_and_no_history(tmp_path, encoding):
+    lines = (
+        "# note", 'file "a b\\xc3\\xa9" seq 2 type i startoffset 0', "file old seq 1 type h",
+        "file base seq 2 type b", "",
+    )  # fmt: skip
+    (tmp_path / "a.manifest").write_bytes("\r\n".join(lines).encode(encoding))
+    assert listed_files(manifest_at(tmp_path)) == [tmp_path / "base", tmp_path / "a bé"]
+
+
+@pytest.mark.parametrize("text", ["", "file ../x seq 1 type b", "file x", "file x type i\n" * 2])
+def test_an_invalid_manifest_is_refused(tmp_path, text):
+    with pytest.raises(RaftKvError, match="must contain one"):
+        manifest_at(tmp_path)
+    (tmp_path / "a.manifest").write_text(text)
+    with pytest.raises(RaftKvError, match=r"a\.manifest.* must "):
+        listed_files(tmp_path / "a.manifest")
