@@ -70,7 +70,7 @@ class Gateway:
         self._hold_s = hold_s
         self._clients_max = clients_max
         self._clients: set[ClientEnd] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._waiting: dict[ClientEnd, asyncio.Task[None]] = {}
         self._server: asyncio.Server | None = None
         self._last_refusal = ""
 
@@ -117,9 +117,9 @@ class Gateway:
                 os.unlink(self.address)
         for client in tuple(self._clients):
             client.abort()
-        for task in self._tasks:
+        for task in self._waiting.values():
             task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*self._waiting.values(), return_exceptions=True)
         await self._discovery.close()
         await asyncio.sleep(0)  # Aborted transports close their sockets in the next iteration.
 
@@ -137,13 +137,14 @@ class Gateway:
             self._refuse(client, "ERR max number of clients reached")
         else:
             self._clients.add(client)
-            task = asyncio.create_task(self._place(client))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            task = self._waiting[client] = asyncio.create_task(self._place(client))
+            task.add_done_callback(lambda _: self._waiting.pop(client))
 
     def _closed(self, client: ClientEnd) -> None:
         self._clients.discard(client)
         self._discovery.release(client)
+        if client in self._waiting:
+            self._waiting[client].cancel()
 
     async def _place(self, client: ClientEnd) -> None:
         """Connect a client to a node, trying others only while none of its bytes were sent."""

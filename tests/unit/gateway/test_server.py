@@ -158,6 +158,19 @@ async def test_without_any_node_the_client_is_told_why(runner, cluster, caplog):
 
 
 @on_the_loop
+async def test_a_client_that_gives_up_waiting_leaves_nothing_behind(runner, cluster):
+    def waiting():
+        return sum("_place" in repr(task) for task in asyncio.all_tasks())
+
+    cluster.leader = ""
+    async with Gateway(cluster.addresses, hold_s=600) as gateway:
+        client = await cluster.connect(gateway.address)
+        await until(waiting)
+        client.writer.close()
+        await until(lambda: not waiting())
+
+
+@on_the_loop
 async def test_the_login_of_the_gateway_lets_no_client_in(runner, cluster):
     cluster.password = b"secret"
     async with Gateway(cluster.addresses[:1], login=Login(b"default", b"secret")) as gateway:
