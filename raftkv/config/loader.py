@@ -31,6 +31,7 @@ from raftkv.config.schema import (
     LogConfig,
     Name,
     NodeConfig,
+    NotificationsConfig,
     Number,
     NumberPair,
     ReadsConfig,
@@ -64,6 +65,7 @@ SECTIONS: Mapping[str, type] = {
     "limits": Limits,
     "security": SecurityConfig,
     "tls": TlsConfig,
+    "notifications": NotificationsConfig,
     "log": LogConfig,
 }
 MEMBER_KEYS: Mapping[str, SettingKind] = {

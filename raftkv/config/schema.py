@@ -20,6 +20,7 @@ from raftkv.config.value_types import (
     MIB,
     Address,
     Choice,
+    EventFlags,
     FilePath,
     Name,
     Number,
@@ -48,6 +49,7 @@ __all__ = [
     "MIB",
     "Name",
     "NodeConfig",
+    "NotificationsConfig",
     "Number",
     "NumberPair",
     "OVERHEAD_BYTES",
@@ -311,6 +313,19 @@ class TlsConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class NotificationsConfig:
+    """[notifications]: keyspace notifications. The leader's value applies to all nodes."""
+
+    keyspace_events: Annotated[
+        str,
+        EventFlags(
+            "The events to publish, as in Redis' `notify-keyspace-events`. A value set with "
+            "`CONFIG SET` overrides it until `RAFT CONFIG RESET notify-keyspace-events`."
+        ),
+    ] = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LogConfig:
     """[log]: logging to standard error."""
 
@@ -340,4 +355,5 @@ class Config:
     limits: Limits = field(default_factory=Limits)
     security: SecurityConfig = field(default_factory=SecurityConfig)
     tls: TlsConfig = field(default_factory=TlsConfig)
+    notifications: NotificationsConfig = field(default_factory=NotificationsConfig)
     log: LogConfig = field(default_factory=LogConfig)

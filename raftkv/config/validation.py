@@ -11,6 +11,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from raftkv.config.event_flags import parse_event_flags
 from raftkv.config.limit_relations import check_limits
 from raftkv.config.limits import parse_user_overrides
 from raftkv.config.schema import (
@@ -25,7 +26,7 @@ from raftkv.config.schema import (
     is_node_id,
     split_address,
 )
-from raftkv.config.value_types import UserOverrides
+from raftkv.config.value_types import EventFlags, UserOverrides
 from raftkv.types import Member
 
 MEMBERS = "members"
@@ -63,6 +64,12 @@ def check_value(kind: SettingKind, value: object) -> str:
             parse_user_overrides(value)
         except ValueError as error:
             return str(error)
+        return ""
+    if isinstance(kind, EventFlags):
+        try:
+            parse_event_flags(value)
+        except ValueError:
+            return f"{_short_repr(value)} contains an unknown flag"
         return ""
     if isinstance(kind, Name):
         return "" if is_node_id(value) else f"{value!r} is not a valid name"

@@ -159,7 +159,19 @@ class UserOverrides:
         return "`USER LIMIT=NUMBER ...` or `USER unlimited`, with `;` between users"
 
 
-SettingKind = Number | NumberPair | Choice | Address | Name | FilePath | UserOverrides
+@dataclass(frozen=True, slots=True)
+class EventFlags:
+    """Flags of keyspace notifications, as parsed by `event_flags.parse_event_flags`."""
+
+    meaning: str
+    unit: str = ""
+
+    @property
+    def allowed(self) -> str:
+        return "any of the characters `KEAg$lshzxetdmn`"
+
+
+SettingKind = Number | NumberPair | Choice | Address | Name | FilePath | UserOverrides | EventFlags
 
 
 def is_node_id(text: str) -> bool:

@@ -18,6 +18,8 @@ from raftkv.kv.apply.chunked_commands import keep
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.apply.state_hash import STATE_HASH_BYTES
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.commands.settings import Source, configure
 from raftkv.kv.snapshot_history import HistoryLoader
 from raftkv.kv.snapshot_writer import (
     CONTINUED,
@@ -34,6 +36,7 @@ from raftkv.kv.snapshot_writer import (
     PIECE_PART,
     PIECE_SCRIPTS,
     PIECE_SESSIONS,
+    PIECE_SETTINGS,
     PIECE_USERS,
     SCRIPT_LIBRARY,
     SNAPSHOT_HASH_BYTES,
@@ -50,6 +53,7 @@ from raftkv.kv.state.script_cache import digest_of, unpack_library
 from raftkv.kv.state.sessions import OnceSession, unpack_result
 from raftkv.kv.store import KvStore
 
+_VERSION_4: Final = cluster_version.VERSION_4
 _META: Final = msgspec.msgpack.Decoder(StateHeader)
 _SECTIONS: Final = msgspec.msgpack.Decoder(list[tuple[int, int, msgspec.Raw]])
 _STRINGS: Final = msgspec.msgpack.Decoder(dict[bytes, tuple[bytes, int, int, int, int]])
@@ -66,6 +70,7 @@ _OLD_SESSIONS: Final = msgspec.msgpack.Decoder(
 )
 _SCRIPTS: Final = msgspec.msgpack.Decoder(list[tuple[int, bytes]])
 _USERS: Final = msgspec.msgpack.Decoder(tuple[int, bool, list[bytes]])
+_SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None]])
 _PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]])
 _END: Final = msgspec.msgpack.Decoder(tuple[int])
 
@@ -183,6 +188,9 @@ class SnapshotLoader:
             elif kind == PIECE_PART and self.meta is not None and self.meta.history is not None:
                 self._expect_whole()
                 self._take_command_chunk(*_PART.decode(body))
+            elif kind == PIECE_SETTINGS and self.meta is not None and self.meta.level >= _VERSION_4:
+                self._expect_whole()
+                self._take_settings(_SETTINGS.decode(body))
             elif kind == PIECE_END:
                 (entry_count,) = _END.decode(body)
                 self._expect_whole()
@@ -331,6 +339,11 @@ class SnapshotLoader:
         for one in packed:
             users = users.with_user(*unpack_user(one))
         self._keyspace.system.users = users
+
+    def _take_settings(self, rows: list[tuple[bytes, bytes, bytes | None]]) -> None:
+        for name, configured, override in rows:
+            configure(self._keyspace, (Opcode.CONFIGURE, Source.FILE, name, configured))
+            configure(self._keyspace, (Opcode.CONFIGURE, Source.RUN_TIME, name, override))
 
     def _take_command_chunk(self, ends_ms: int, part: tuple[Any, ...]) -> None:
         """Load the next chunk of an incomplete large command."""

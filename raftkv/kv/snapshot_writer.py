@@ -15,6 +15,7 @@ The pieces are, in order:
   `[2, library]`.
 * Users, if they were ever changed: `[last number, whether the log changed the default user, [user,
   ...]]`.
+* Settings, if any: `[[name, value in the leader's file, value set at run time or nil], ...]`.
 * One piece per chunk of an incomplete command: `[log time at which it is discarded, chunk]`.
 * End, once: `[number of keys, including expired ones]`.
 
@@ -67,6 +68,7 @@ PIECE_SESSIONS: Final = 6
 PIECE_SCRIPTS: Final = 7
 PIECE_USERS: Final = 8
 PIECE_PART: Final = 9
+PIECE_SETTINGS: Final = 10
 # Marks a library in a scripts piece.
 SCRIPT_LIBRARY: Final = 2
 # Type code of the previous entry in a change that created its key.
@@ -226,6 +228,8 @@ class StateSnapshot:
         if users != Users():
             for packed in _grouped(_user_parts(users)):
                 yield from self._piece(PIECE_USERS, (users.last_number, users.is_decided, packed))
+        if settings := sorted(self._view.settings.items()):
+            yield from self._piece(PIECE_SETTINGS, tuple((name, *one) for name, one in settings))
         for ends_ms, parts, _ in self._view.command_chunks.values():
             for part in parts:
                 yield from self._piece(PIECE_PART, (ends_ms, part))

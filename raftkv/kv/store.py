@@ -19,7 +19,8 @@ from raftkv.kv.acl.users import Users
 from raftkv.kv.apply import chunked_commands, transactions
 from raftkv.kv.apply.alarms import Alarm, alarm_of
 from raftkv.kv.apply.batch_codec import decode_batch
-from raftkv.kv.apply.dispatch import handler_table
+from raftkv.kv.apply.dispatch import handler_table, recording_table
+from raftkv.kv.apply.event_recording import record_set_run
 from raftkv.kv.apply.history_reads import after_last_history_read
 from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.apply.state_hash import (
@@ -48,10 +49,12 @@ from raftkv.kv.lua.dry_run import DryRun
 from raftkv.kv.lua.effects import Scripting
 from raftkv.kv.snapshot_writer import StateHeader, StateSnapshot
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
+from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import HARD_BOUND_FACTOR, History
 from raftkv.kv.state.hot_loops import get_run, set_run
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.node_local import KeyspaceStats
+from raftkv.kv.state.settings import Settings
 
 # Limit: expired keys removed per batch, plus one per command. A command creates at most one
 # deadline, so expired keys cannot pile up.
@@ -69,6 +72,7 @@ _UNFREED_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 _HANDLERS: Final = handler_table()
+_RECORDING_HANDLERS: Final = recording_table()
 
 
 def _read_at_present(handler: Handler, keyspace: Keyspace, command: Command) -> object:
@@ -88,6 +92,7 @@ class KvStore:
         applied_index: The last log index applied.
         state_hash: 16-byte rolling hash of everything applied.
         alarms: Unexpected command failures; the replica reads and clears the list.
+        event_queue: Receives keyspace events; the server replaces it with its own.
     """
 
     __slots__ = (
@@ -98,6 +103,7 @@ class KvStore:
         "_unfreed_bytes",
         "alarms",
         "applied_index",
+        "event_queue",
         "state_hash",
     )
 
@@ -114,6 +120,7 @@ class KvStore:
         self.applied_index = 0
         self.state_hash = bytes(STATE_HASH_BYTES)
         self.alarms: list[Alarm] = []
+        self.event_queue = EventQueue()
 
     @classmethod
     def restored(cls, keyspace: Keyspace, meta: StateHeader) -> KvStore:
@@ -155,6 +162,11 @@ class KvStore:
     def users(self) -> Users:
         """The ACL users; an immutable value that is replaced on each change."""
         return self._keyspace.system.users
+
+    @property
+    def settings(self) -> Settings:
+        """The settings of the whole cluster."""
+        return self._keyspace.system.settings
 
     def take_denied(self) -> list[tuple[bytes, Refusal]]:
         """Return the ACL denials since the last call, as (user name, reason)."""
@@ -325,6 +337,11 @@ class KvStore:
         self._failed = True
         keyspace.begin_batch(batch.log_time_ms, batch.lease_time_ms, batch.seed, version)
         keyspace.expect_keys_in(payload)
+        queue = self.event_queue
+        if (system.settings or queue.has_own_flags) and queue.begin_batch(
+            system.settings, keyspace.cluster_version
+        ):
+            local.events = queue
         keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch.commands))
         system.sessions.expire_due(keyspace.lease_time_ms)
         if system.chunks:
@@ -334,6 +351,7 @@ class KvStore:
         keyspace.leases.undo.clear()
         hits, misses = local.hits, local.misses
         results = self._run(index, batch.commands)
+        local.events = None
         if commands is None:
             # These reads were requested on another node, which counts them.
             local.hits, local.misses = hits, misses
@@ -359,8 +377,10 @@ class KvStore:
 
     def _run(self, index: int, commands: Sequence[Command]) -> list[object]:
         """Execute commands, rolling back each one that fails unexpectedly."""
-        keyspace, handlers, undo = self._keyspace, self._handlers, self._keyspace.undo
+        keyspace, undo = self._keyspace, self._keyspace.undo
         lease_undo, history, usage = keyspace.leases.undo, keyspace.history, keyspace.batch.usage
+        events = keyspace.local.events
+        handlers = self._handlers if events is None else _RECORDING_HANDLERS
         trims_from: int | None = None
         results: list[object] = []
         add_result = results.append
@@ -371,6 +391,8 @@ class KvStore:
                 end = set_run(keyspace, commands, position)
                 if end > position:
                     results += [OK] * (end - position)
+                    if events is not None:
+                        record_set_run(keyspace, events, end - position)
                     position = end
                     continue
             position += 1

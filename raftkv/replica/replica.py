@@ -79,6 +79,7 @@ from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.replica.writes.script_barrier import ScriptBarrier
+from raftkv.replica.writes.settings import SettingsProposal
 from raftkv.seams import (
     DISCARDED,
     NOT_LEADER,
@@ -290,6 +291,7 @@ class Replica(ReadLevels):
             self._version_upgrade,
             HistoryCompaction(limits),
             MaxmemoryProposal(limits.maxmemory),
+            SettingsProposal(config.notifications.keyspace_events),
         )
         self._proposer = Proposer(
             core=core,
@@ -592,6 +594,7 @@ class Replica(ReadLevels):
             self._version_upgrade.raised(store.cluster_version, meta.index)
         self._incremental.retire(self.store)
         store.inherit_counts(self.store.counts)
+        store.event_queue = self.store.event_queue
         self.store = store
         store.await_keys(self._awaited)
         store.measure_idle_times_with(self._time_keeper.present_ms)

@@ -14,7 +14,9 @@ from typing import Any, Protocol
 from raftkv.kv.acl.checker import Refusal
 from raftkv.kv.acl.users import Users
 from raftkv.kv.lua.host import ScriptHost
+from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import History
+from raftkv.kv.state.settings import Settings
 from raftkv.seams import Completion, Network
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
 
@@ -75,6 +77,8 @@ class ReplicaListener(Protocol):
 class Store(Protocol):
     """The part of this node's applied state that the server reads directly."""
 
+    event_queue: EventQueue
+
     @property
     def applied_index(self) -> int:
         """Index of the last applied log entry."""
@@ -88,6 +92,11 @@ class Store(Protocol):
     @property
     def users(self) -> Users:
         """The ACL users."""
+        ...
+
+    @property
+    def settings(self) -> Settings:
+        """The settings of the whole cluster."""
         ...
 
     def take_denied(self) -> Sequence[tuple[bytes, Refusal]]:

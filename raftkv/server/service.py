@@ -10,13 +10,13 @@ Called only on the thread that owns the state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Generic, TypeVar, cast
 
 from raftkv.config.schema import Config
 from raftkv.errors import CommandError, format_traceback
 from raftkv.kv.acl.audited_commands import AuditedScriptCommand
-from raftkv.kv.state.history import Change, History
+from raftkv.kv.state.history import History
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Clock, Observer
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.acl_log import AclLog
@@ -46,6 +46,7 @@ from raftkv.server.commands.config_parameters import ConfigParameters, Parameter
 from raftkv.server.commands.context import CommandContext, NodeContext
 from raftkv.server.commands.script_host import NodeScriptHost
 from raftkv.server.diagnostics.node_info import ClientGauges, NodeInfo
+from raftkv.server.diagnostics.remote_clients import RemoteClients, Row
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.pipeline.acl_reset import PasswordResets
 from raftkv.server.pipeline.acl_setuser import UserChanges
@@ -53,8 +54,10 @@ from raftkv.server.pipeline.audit import note_script
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.dispatch import RequestDispatcher
 from raftkv.server.pipeline.forwarding import Forwarder
+from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.leader_wait import LeaderWait
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.push.acl_recheck import first_refusal
 from raftkv.server.push.client_tracking import Tracking
@@ -64,6 +67,7 @@ from raftkv.server.push.mailbox import PushSources
 from raftkv.server.push.monitor import Monitors
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.pubsub_relay import PubSubRelay
+from raftkv.server.push.remote_subscriptions import RemoteSubscriptions
 from raftkv.server.push.sentinel_events import SentinelEvents
 from raftkv.server.statistics import Statistics
 from raftkv.types import NodeId
@@ -86,6 +90,8 @@ class Service(Generic[C]):
         watches: KV WATCH registrations.
         senders: The components that mailboxes use.
         publications: Relays published messages between nodes.
+        remote_subscriptions: The subscriber counts of the other nodes.
+        remote_clients: Asks the other nodes for their named clients.
         forwarder: Sends requests to the leader, and executes those of other nodes.
         accounts: Maps sessions to users and permissions.
         denials: The ACL LOG.
@@ -180,7 +186,6 @@ class Service(Generic[C]):
         )
         self.watches.on_gap = self.tracking.changes_missed
         self._watches_paused = False
-        self._keyspace_events = KeyspaceEvents(self.subscriptions)
         self._sentinel_events = SentinelEvents(
             self.replica, self.leader_tracker.addresses, self.subscriptions
         )
@@ -207,10 +212,14 @@ class Service(Generic[C]):
             accounts=self.accounts,
             denials=self.denials,
         )
-        self.resets = PasswordResets(
-            self.config, network, self.denials, self.open_pipeline, self.flush_queue.flush_soon
-        )
+        requests = InternalRequests(self.config, self.open_pipeline, self.flush_queue.flush_soon)
+        self.resets = PasswordResets(network, self.denials, requests)
+        self._shared_settings = SharedSettings(self.replica, requests)
+        self._keyspace_events = KeyspaceEvents(self._context, self.subscriptions)
         self.publications = PubSubRelay(self._context, self.subscriptions, network)
+        self.remote_subscriptions = RemoteSubscriptions(self._context, self.subscriptions, network)
+        self.subscriptions.elsewhere = self.remote_subscriptions
+        self.remote_clients = RemoteClients(self._context, network, self._named_clients)
         self.forwarder = Forwarder(self._context, network, self.open_pipeline)
         self.blocked = BlockedClients(
             self.leader_tracker, self.config.limits, self.forwarder.cancel
@@ -248,7 +257,6 @@ class Service(Generic[C]):
             slow_requests=self.slow_requests,
             info=self.info,
             keyspace_events=self._keyspace_events,
-            set_notify_flags=self._set_notify_flags,
         )
         self._node_context = NodeContext(
             config=self.config,
@@ -265,6 +273,8 @@ class Service(Generic[C]):
             saves=self.saves,
             denials=self.denials,
             resets=self.resets,
+            remote_clients=self.remote_clients,
+            shared_settings=self._shared_settings,
         )
 
     def _command_context(self, client: ReplySink) -> CommandContext:
@@ -335,22 +345,15 @@ class Service(Generic[C]):
             buffer_bytes=self.clients.memory.held_bytes,
         )
 
-    def _set_notify_flags(self, flags: frozenset[str]) -> None:
-        self._keyspace_events.flags = flags
-        self._route_changes()
+    def _named_clients(self) -> Iterator[Row]:
+        for client in self.clients.all():
+            if client.session.name:
+                line = self.client_services.describe(client)
+                yield client.number, client.session.is_subscribed, line
 
     def _route_changes(self) -> None:
-        """Route key changes to tracking and keyspace events, whichever are in use."""
-        events, tracking = self._keyspace_events, self.tracking
-
-        def both(change: Change) -> None:
-            tracking.changed(change)
-            events.changed(change)
-
-        if tracking:
-            self.watches.on_change = both if events.is_on else tracking.changed
-        else:
-            self.watches.on_change = events.changed if events.is_on else None
+        """Route key changes to tracking while it is in use."""
+        self.watches.on_change = self.tracking.changed if self.tracking else None
 
     # ------------------------------------------------------------ from the replica
 
@@ -394,6 +397,8 @@ class Service(Generic[C]):
             self.forwarder.settle()
         if (self.watches.count or self.watches.on_change is not None) and not self._watches_paused:
             self._notify_watches()
+        if self._keyspace_events.queue.events:
+            self._keyspace_events.turn()
         try:
             self.blocked.serve()
         except Exception as error:
@@ -494,11 +499,14 @@ class Service(Generic[C]):
         self._sentinel_events.peer_up(node)
         self.holding.retry()
         self.forwarder.peer_up(node)
+        self.remote_subscriptions.peer_up(node)
 
     def peer_down(self, node: NodeId) -> None:
         self.leader_tracker.peer_down(node)
         self._sentinel_events.peer_down(node)
         self.forwarder.peer_down(node)
+        self.remote_subscriptions.peer_down(node)
+        self.remote_clients.peer_down(node)
 
     def drain(self) -> None:
         """Accept no new requests, and close each connection after its last reply."""
@@ -527,6 +535,9 @@ class Service(Generic[C]):
         self.forwarder.expire(now_ms)
         self.holding.expire(now_ms)
         self.tracking.tick()
+        self.remote_subscriptions.flush()
+        self.remote_clients.tick(now_ms)
+        self._keyspace_events.tick()
         self.watches.tick(now_ms - self._ticked_ms)
         self._ticked_ms = now_ms
         if self.flush_queue.dirty:

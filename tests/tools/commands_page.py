@@ -216,8 +216,8 @@ loaded scripts, and the last 500 of `EVAL`.
   The replies of pipelined scripts may total `limits.output_buffer_bytes_max`. Inside `MULTI` and
   `KV ONCE`, each is limited to 1 MiB. A script past one of these limits fails without effect.
 * `redis.call` accepts no `KV` commands, and of the `here` commands only `PING`, `ECHO`, `TIME` (log
-  time), `PUBLISH` and `SPUBLISH`. Publishing reports 0 receivers, and happens after the script
-  takes effect.
+  time), `PUBLISH` and `SPUBLISH`. Publishing counts the current subscribers, and happens after the
+  script takes effect.
 * A library's variables may be lost at any time. `FUNCTION RESTORE` is atomic.
 
 ## Databases
@@ -282,16 +282,27 @@ strings carry values. Deadlines are Unix milliseconds. Absent fields are null or
 * `KV UNWATCH` returns how many watches it ended; no message follows. `RESET` ends them, too.
 * A node that is cut off reports nothing new; `RAFT STALENESS` reveals that.
 
-**Keyspace notifications** are delivered at most once, by each node on which you set
-`notify-keyspace-events`. They name the effect, not the command: `set`, `hset`, `hdel`, `rpush`,
-`lpop`, `sadd`, `srem`, `zadd`, `zrem`, `expire`, `persist`, `del`, `expired` or `new`. So `INCR` is
-a `set`, and `RENAME` a `del` and a `set`.
+**Keyspace notifications** have Redis' events. Every node delivers them to its own subscribers, at
+most once. They are enabled for the whole cluster by `notifications.keyspace_events` in the leader's
+config file, or by `CONFIG SET notify-keyspace-events` on any node. That overrides the files, also
+after restarts, until `RAFT CONFIG RESET notify-keyspace-events`.
+
+* There are no `keymiss` events, and none for a script's command that changes nothing. A key whose
+  lease ends is `expired`.
+* A node misses the events of entries that it receives as a snapshot, and drops events while
+  64 MiB of them wait for delivery.
+* Until all members run 0.3.0, each node has its own setting, and forgets `CONFIG SET` when it
+  stops.
 
 ## Publish and subscribe
 
 Messages reach subscribers on all nodes **at most once**, in each publisher's order. A node misses
 them while its link is down or has a quarter of `limits.peer_queue_bytes_max` queued; metrics count
-such losses. `PUBLISH` and `PUBSUB` count only local subscribers.
+such losses.
+
+`PUBLISH` and `PUBSUB` count the subscribers of all linked nodes, once all members run 0.3.0.
+Another node's count may be one network trip old. Cluster clients such as ioredis add up the replies
+of all nodes, so a follower answers `NUMSUB` and `SHARDNUMSUB` with 0 after `READONLY`.
 
 * Publishing and subscribing wait for the connection's earlier replies, so a subscriber can read the
   write that a message announces. Nothing is published after `UNKNOWN`, even from `MULTI`.
@@ -340,11 +351,13 @@ show `KV ONCE` as the write inside it. The leader counts the calls and failures 
 * `MONITOR` and `CLIENT PAUSE` cover only this node's clients, as in Redis Cluster.
   To bound its cost, `MONITOR` shows requests on arrival, truncates arguments at 4096 bytes, and is
   subject to `limits.push_buffer_bytes_max`.
+* `CLIENT LIST` shows this node's clients, then the named clients of each other node that answers
+  within a second, up to 4 MiB per node. These have a `node` field and an id above 10^12, which
+  `CLIENT KILL` and `CLIENT LIST ID` do not find.
 * To keep requests cheap, `CLIENT LIST` shows only the caller's subcommand. There and in
   `MEMORY STATS`, sizes that are not measured are 0 and ratios 1.
 * `CONFIG SET` changes `maxclients`, `maxmemory-clients`, `timeout`, `tcp-keepalive`,
-  `notify-keyspace-events`, `slowlog-log-slower-than`, `slowlog-max-len`,
-  `latency-monitor-threshold` and
+  `slowlog-log-slower-than`, `slowlog-max-len`, `latency-monitor-threshold` and
   [user and address limits](../security.md#limits-of-users-and-addresses) until the node stops. It
   ignores irrelevant settings such as `hz`, and refuses to change those that clients may rely on,
   such as `appendfsync`. `CONFIG GET` shows the values in force.

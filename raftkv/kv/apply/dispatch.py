@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, transactions
 from raftkv.kv.apply.batch_codec import MALFORMED
+from raftkv.kv.apply.event_recording import outermost, recording
 from raftkv.kv.apply.registry import HANDLERS, SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import SLICED_OPCODES, Command, Opcode
 from raftkv.kv.commands.strings import Handler
@@ -23,6 +24,13 @@ def handler_table() -> dict[int, Handler]:
     table[MALFORMED[0]] = _fail_malformed
     table[int(Opcode.WHOLE)] = chunked_commands.whole_handler(table)
     return table
+
+
+def recording_table() -> dict[int, Handler]:
+    """Return the handlers for batches whose keyspace events are recorded."""
+    table = recording(handler_table())
+    table[int(Opcode.WHOLE)] = chunked_commands.whole_handler(table)
+    return {opcode: outermost(handler) for opcode, handler in table.items()}
 
 
 def _unsliced(opcode: Opcode) -> Handler:

@@ -20,6 +20,7 @@ from typing import Any, Final
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.checker import SESSION, Refusal
 from raftkv.kv.apply import transactions
+from raftkv.kv.apply.event_recording import recording
 from raftkv.kv.apply.registry import HANDLERS as FAMILIES
 from raftkv.kv.catalog.databases import client_name, prefix_of
 from raftkv.kv.catalog.opcodes import (
@@ -73,6 +74,7 @@ _INSIDE: Final[dict[int, Handler]] = {
     for opcode, handler in {**FAMILIES, **transactions.HANDLERS}.items()
     if opcode in ONCE_OPCODES
 }
+_RECORDING_INSIDE: Final = recording(_INSIDE)
 
 
 def session_of_user(session_id: int, user: int) -> bytes:
@@ -84,7 +86,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     """(session, number, lowest unfinished number, opcode, argument, ...)"""
     number, lowest = command[2:4]
     inner = command[ONCE_HEAD:]
-    handler = _INSIDE.get(inner[0])
+    handler = (_INSIDE if keyspace.local.events is None else _RECORDING_INSIDE).get(inner[0])
     if handler is None:
         raise _opcode_error(inner[0])
     if not 0 < lowest <= number:

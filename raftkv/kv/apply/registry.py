@@ -28,6 +28,7 @@ from raftkv.kv.commands import (
     ranges,
     scan,
     sets,
+    settings,
     sort,
     sorted_set_algebra,
     sorted_set_ranges,
@@ -63,7 +64,7 @@ _DATA: Final = (
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
     stream_commands, stream_groups, dump_restore, scripts, functions, acl,
 )  # fmt: skip
-_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases)
+_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings)
 
 # Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {

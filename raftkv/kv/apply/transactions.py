@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.apply.event_recording import recording
 from raftkv.kv.apply.registry import HANDLERS as FAMILIES
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
@@ -73,7 +74,7 @@ _KNOWN_OPCODES: Final = frozenset(map(int, Opcode))
 _NEVER_INSIDE: Final = frozenset(
     (
         *(Opcode.EXEC, Opcode.TXN, Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET),
-        *(Opcode.SET_LEVEL, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
+        *(Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
     )
 )
 
@@ -249,8 +250,9 @@ def _run(
     names = frozenset(_names(commands)) if revokes else frozenset()
     before = keyspace.revision
     changed = False
+    handlers = _INSIDE if keyspace.local.events is None else _RECORDING_INSIDE
     for command in commands:
-        handler = _INSIDE.get(command[0])
+        handler = handlers.get(command[0])
         if handler is None:
             raise _opcode_error(command[0])
         try:
@@ -303,6 +305,8 @@ def _remove_revoked(keyspace: Keyspace, lease_id: int, names: frozenset[bytes]) 
     lost = keyspace.leases.keys_of(lease_id) & names
     for name in sorted(lost):
         keyspace.remove(name)
+        if keyspace.local.events is not None:
+            keyspace.local.events.add("x", b"expired", name)
     return bool(lost)
 
 
@@ -340,3 +344,4 @@ _INSIDE: Final[dict[int, Handler]] = {
     for opcode, handler in {**FAMILIES, **HANDLERS}.items()
     if opcode not in _NEVER_INSIDE
 } | {_SCRIPTED: partial(apply_script_effects, is_inside=True)}
+_RECORDING_INSIDE: Final = recording(_INSIDE)

@@ -84,7 +84,9 @@ SESSION_OPCODES: Final = frozenset(
 USER_OPCODES: Final = frozenset((Opcode.ACL_SETUSER, Opcode.ACL_DELUSER))
 
 # Writes that `ONCE` may wrap: all client writes to keys.
-ONCE_OPCODES: Final = WRITE_OPCODES - SESSION_OPCODES - USER_OPCODES - _LEADER_OPCODES
+ONCE_OPCODES: Final = (
+    WRITE_OPCODES - SESSION_OPCODES - USER_OPCODES - _LEADER_OPCODES - {Opcode.CONFIGURE}
+)
 
 # Reads that examine many keys or changes, and so run in slices over a consistent view.
 SLICED_OPCODES: Final = frozenset(
@@ -222,6 +224,7 @@ class GeoFlag(enum.IntFlag):
     WITH_COORDINATES = 4
     ANY = 8  # the first matches found instead of the nearest
     DISTANCES = 16  # store distances as scores (STOREDIST)
+    BY_RADIUS = 32  # stored by GEORADIUS or GEORADIUSBYMEMBER; only names the keyspace event
 
 
 class Aggregate(enum.IntEnum):

@@ -112,6 +112,7 @@ class Opcode(enum.IntEnum):
     CHECKPOINT = 106  # proposed by the leader: compare the nodes' snapshots at this entry
     LIMIT_DATASET = 107  # proposed by the leader: its `limits.maxmemory`
     SET_LEVEL = 108  # proposed by the leader: raise the cluster version
+    CONFIGURE = 109  # change a setting of the whole cluster
     EXEC_TIME = 115  # this and the next two: only inside EXEC and TXN
     EXEC_KEYS = 116
     EXEC_SCAN = 117
@@ -1050,22 +1051,22 @@ SPUBLISH shardchannel message
     Send a message to a shard channel's subscribers on every node
     pubsub 7.0.0 O(N); pubsub loading stale fast; keys not_key; own ordered
 PUBSUB subcommand [argument ...]
-    Inspect the subscriptions on this node
+    Inspect the subscriptions on all nodes
     pubsub 2.8.0 -; -
 PUBSUB|CHANNELS [pattern]
-    List the channels with subscribers on this node
+    List the channels with subscribers on all nodes
     pubsub 2.8.0 O(N); pubsub loading stale
 PUBSUB|NUMSUB [channel ...]
-    Count the subscribers of channels on this node
+    Count the subscribers of channels on all nodes
     pubsub 2.8.0 O(N); pubsub loading stale
 PUBSUB|NUMPAT
-    Count the patterns with subscribers on this node
+    Count the patterns with subscribers on all nodes
     pubsub 2.8.0 O(1); pubsub loading stale
 PUBSUB|SHARDCHANNELS [pattern]
-    List the shard channels with subscribers on this node
+    List the shard channels with subscribers on all nodes
     pubsub 7.0.0 O(N); pubsub loading stale
 PUBSUB|SHARDNUMSUB [channel ...]
-    Count the subscribers of shard channels on this node
+    Count the subscribers of shard channels on all nodes
     pubsub 7.0.0 O(N); pubsub loading stale
 PUBSUB|HELP
     List the subcommands
@@ -1105,7 +1106,7 @@ CLIENT|SETNAME name
     Name this connection
     connection 2.6.9 O(1); noscript loading stale
 CLIENT|LIST [TYPE type | ID id [id ...]]
-    List the connections of this node
+    List the connections of this node, and the named ones of other nodes
     connection 2.4.0 O(N); admin noscript loading stale
 CLIENT|SETINFO LIB-NAME|LIB-VER value
     Record the name or version of this connection's client library
@@ -1435,6 +1436,9 @@ RAFT|TRACE NEXT|LAST
 RAFT|SNAPSHOT
     Write a snapshot of this node and return its index
     raft 0.1.0 O(N); admin loading stale; own audited
+RAFT|CONFIG SET|RESET name [value]
+    Override a setting of the whole cluster, or return to the leader's config file
+    raft 0.3.0 O(1); admin noscript loading stale; log CONFIGURE; own audited outside
 RAFT|RESETUSER [username record proof]
     Reset a user's password with proof of the peer secret; used by `raftkv acl reset`
     raft 0.2.0 O(1); no_auth noscript loading stale

@@ -332,6 +332,7 @@ def _parse_search(name: str) -> Parser:
         if target is not None:
             check_key(target, limits)
             keys = [target, *keys]
+            search = search._replace(flags=search.flags | int(GeoFlag.BY_RADIUS))
         if len(keys) == 1:
             return (int(Opcode.GEOSEARCH), *keys, *search)
         return (int(Opcode.GEOSEARCHSTORE), *keys, *search)

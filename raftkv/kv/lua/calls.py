@@ -472,7 +472,9 @@ class Calls:
                 f"ERR script publishes more than {limit} bytes (limits.request_bytes_max){_UNDONE}"
             )
         self.messages.append(args)
-        return 0
+        if self.host is None:
+            return 0
+        return self.host.receivers(args[1], sharded=name == b"SPUBLISH")
 
     # ------------------------------------------------------------ other functions
 

@@ -24,6 +24,10 @@ class ScriptHost(Protocol):
         """Return the result of one of `NODE_COMMANDS`, or raise `CommandError`."""
         ...
 
+    def receivers(self, channel: bytes, *, sharded: bool) -> int:
+        """Return the number of subscriptions that a message would reach now."""
+        ...
+
     def log(self, level: int, text: bytes) -> None:
         """Log a message of `redis.log`; levels range from 0 (debug) to 3 (warning)."""
         ...

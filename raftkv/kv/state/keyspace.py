@@ -594,9 +594,13 @@ class Keyspace:
         value, deadline_ms = value.with_deadline(own_deadline(entry))
         self.put(key, value, deadline_ms, self.revision, shares=True)
         self.undo[-1] = (key, entry, (self.revision, self.held(key)))
+        if self.local.events is not None:
+            self.local.events.add("h", b"hexpired", key)
         return cost
 
     def _expire(self, key: bytes, *, has_deadline: bool = True) -> None:
+        if self.local.events is not None:
+            self.local.events.add_expired(key, self.buckets[bucket_of(key)][key], self.log_time_ms)
         self._remove(key, self.revision, has_deadline=has_deadline)
         self.expired.append(key)
 
@@ -642,6 +646,8 @@ class Keyspace:
                     self.expired.pop()
         self.undo.clear()
         self.leases.roll_back()
+        if self.local.events is not None:
+            self.local.events.roll_back()
         self.revision = revision
 
     def _restore(self, key: bytes, before: Entry | None) -> None:

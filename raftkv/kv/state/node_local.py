@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.checker import Refusal
+from raftkv.kv.state.event_queue import EventQueue
 
 # Limit: ACL denials queued for the server.
 DENIED_MAX: Final = 100
@@ -35,6 +36,7 @@ class NodeLocal:
         estimate_present_ms: Returns this node's estimate of the current log time, or 0.
         present_ms: That estimate, during a read outside the log; otherwise 0.
         denied: ACL denials from scripts, sessions and leases, as (user name, reason).
+        events: Receives keyspace events; set only during a batch whose events are recorded.
         forward_markers: Markers of the forwarded requests in the last batch.
         at_checkpoint: Whether the last batch asked all nodes to compare their snapshot hashes.
     """
@@ -44,6 +46,7 @@ class NodeLocal:
         "awaited",
         "denied",
         "estimate_present_ms",
+        "events",
         "expired_count",
         "forward_markers",
         "hits",
@@ -61,6 +64,7 @@ class NodeLocal:
         self.estimate_present_ms: Callable[[], int] = lambda: 0
         self.present_ms = 0
         self.denied: list[tuple[bytes, Refusal]] = []
+        self.events: EventQueue | None = None
         self.forward_markers: list[bytes] = []
         self.at_checkpoint = False
 

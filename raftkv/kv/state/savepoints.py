@@ -25,7 +25,7 @@ class Savepoint:
             (keyspace, ("dataset_bound", "dataset_bytes_max")),
             (batch, ("random_state", "usage")),
             (local, ("at_checkpoint", "ready")),
-            (system, ("chunks", "scripts", "users")),
+            (system, ("chunks", "scripts", "settings", "users")),
         )
         self._saved = [(part, name, getattr(part, name)) for part, names in saved for name in names]
         self._sessions = system.sessions.save()

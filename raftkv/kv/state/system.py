@@ -1,4 +1,4 @@
-"""Replicated state other than keys: ACL users, scripts, sessions and command chunks."""
+"""Replicated state other than keys: ACL users, scripts, sessions, settings and command chunks."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any, TypeAlias
 from raftkv.kv.acl.users import Users
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.sessions import Sessions
+from raftkv.kv.state.settings import Settings
 
 # Command number -> (log time at which it is discarded, its chunks, their assembler).
 CommandChunks: TypeAlias = Mapping[int, tuple[int, tuple[tuple[Any, ...], ...], Any]]
@@ -23,13 +24,15 @@ class SystemState:
         users: ACL users; changed by `commands.acl`.
         scripts: Cached scripts and function libraries; changed by `kv.scripts`.
         sessions: Exactly-once client sessions; changed by `apply.exactly_once`.
+        settings: Settings of the whole cluster; changed by `commands.settings`.
         chunks: Large commands that are still incomplete; changed by `apply.chunked_commands`.
     """
 
-    __slots__ = ("chunks", "scripts", "sessions", "users")
+    __slots__ = ("chunks", "scripts", "sessions", "settings", "users")
 
     def __init__(self) -> None:
         self.users = Users()
         self.scripts = ScriptCache()
         self.sessions = Sessions()
+        self.settings: Settings = {}
         self.chunks: CommandChunks = {}

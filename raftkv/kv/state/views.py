@@ -36,7 +36,8 @@ class View:
     """The store as it was when `Keyspace.view` was called, while writes continue.
 
     Read the buckets in order, each once, then close the view. The attributes `log_time_ms`,
-    `leases`, `sessions`, `scripts`, `users` and `command_chunks` are frozen at the same moment.
+    `leases`, `sessions`, `scripts`, `users`, `settings` and `command_chunks` are frozen at the same
+    moment.
 
     Attributes:
         noted: Number of replaced entries retained for this view.
@@ -56,6 +57,7 @@ class View:
         "noted_bytes",
         "scripts",
         "sessions",
+        "settings",
         "users",
     )
 
@@ -79,6 +81,7 @@ class View:
         self.sessions = system.sessions.view()
         self.scripts = system.scripts
         self.users = system.users
+        self.settings = system.settings
         self.command_chunks = system.chunks
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:

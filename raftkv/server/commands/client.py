@@ -1,13 +1,18 @@
-"""CLIENT: list, name, unblock and close this node's connections."""
+"""CLIENT: list, name, unblock and close this node's connections; list those of other nodes."""
 
 from __future__ import annotations
+
+from functools import partial
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import integer_argument
 from raftkv.resp.encoder import Verbatim
+from raftkv.seams import Completion
 from raftkv.server.client_control import ClientHandle
+from raftkv.server.clients.runs import DeferredResult
 from raftkv.server.commands.context import CommandContext
+from raftkv.server.diagnostics.remote_clients import Row
 from raftkv.types import NullArray
 
 _NAME_ERROR = "ERR Client names cannot contain spaces, newlines or special characters."
@@ -34,7 +39,7 @@ KILL <ip:port>
 KILL <option> <value> [<option> <value> [...]]
     Kill connections. Options are: ADDR, LADDR, ID, TYPE, USER, SKIPME, MAXAGE.
 LIST [TYPE <type> | ID <id> [<id> ...]]
-    Return information about client connections.
+    Return information about this node's connections, and the named ones of other nodes.
 NO-EVICT (ON|OFF)
     Accepted for compatibility; has no effect.
 NO-TOUCH (ON|OFF)
@@ -152,8 +157,21 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
             clients = [other for other in found if other is not None]
         else:
             raise CommandError("ERR syntax error")
-    lines = (one.describe(b"client|list" * (one.id == context.client.id)) for one in clients)
-    return Verbatim(b"".join(lines))
+    own = b"".join(one.describe(b"client|list" * (one.id == context.client.id)) for one in clients)
+    remote = context.node.remote_clients
+    if not remote.is_available or (len(arguments) > 2 and arguments[2].lower() == b"id"):
+        return Verbatim(own)
+    kind = arguments[3].lower() if len(arguments) > 2 else None
+
+    def finish(slot: Completion, rows: list[Row]) -> None:
+        lines = (
+            line
+            for _, is_subscribed, line in rows
+            if kind in (None, b"pubsub" if is_subscribed else b"normal")
+        )
+        slot.resolve([Verbatim(own + b"".join(lines))])
+
+    return DeferredResult(lambda slot: remote.ask(partial(finish, slot)))
 
 
 def handle_ignored_switch(context: CommandContext, arguments: list[bytes]) -> object:

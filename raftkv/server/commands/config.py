@@ -5,8 +5,12 @@ CONFIG SET applies either all values of a request or none.
 
 from __future__ import annotations
 
+from typing import cast
+
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
+from raftkv.kv.state.settings import KEYSPACE_EVENTS
+from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.commands.config_parameters import SETTINGS, Change
 from raftkv.server.commands.context import CommandContext
 
@@ -15,6 +19,7 @@ GET <pattern> [<pattern> ...]
     Return parameters matching the glob-like <pattern> and their values.
 SET <directive> <value> [<directive> <value> ...]
     Set the configuration <directive> to <value> until the node stops.
+    notify-keyspace-events holds for the whole cluster, until RAFT CONFIG RESET.
 RESETSTAT
     Reset statistics reported by the INFO command.
 HELP
@@ -51,9 +56,21 @@ def handle_set(context: CommandContext, arguments: list[bytes]) -> object:
             raise CommandError(
                 f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}"
             ) from None
-    for change in changes.values():
-        change()
-    return "OK"
+
+    def apply(is_logged: bool) -> None:
+        for name, change in changes.items():
+            if not is_logged or name != KEYSPACE_EVENTS.decode():
+                change()
+
+    shared, origin = context.node.shared_settings, context.client.address
+    values = dict(zip(map(bytes.lower, arguments[2::2]), arguments[3::2], strict=True))
+    flags = values.get(KEYSPACE_EVENTS)
+    if flags is None or not shared.is_available:
+        apply(is_logged=False)
+        return "OK"
+    return DeferredResult(
+        lambda run: shared.change(KEYSPACE_EVENTS, flags, origin, cast(Run, run), apply)
+    )
 
 
 def handle_resetstat(context: CommandContext, arguments: list[bytes]) -> object:

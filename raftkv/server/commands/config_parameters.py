@@ -3,7 +3,8 @@
 A parameter is listed only if raftkv has an equivalent, and it reports the real value. There are
 four kinds:
 
-* mutable: changes last until the node stops, because no file is rewritten;
+* mutable: changes last until the node stops, because no file is rewritten, except that
+  `notify-keyspace-events` goes through the log (`pipeline.shared_settings`);
 * ignored: clients cannot observe them, so any value valid in Redis is accepted and has no effect;
 * derived: clients may rely on them, so only the current value is accepted, and the error names what
   controls it;
@@ -18,9 +19,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from raftkv.config.event_flags import normalize_event_flags
 from raftkv.config.limits import QuotaLimits, parse_user_overrides
 from raftkv.config.schema import Config
-from raftkv.errors import CommandError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.state.collection import LISTPACK_BYTES_MAX, LISTPACK_ENTRIES_MAX
 from raftkv.server.auth.quotas import Quotas
@@ -28,7 +29,7 @@ from raftkv.server.clients.registry import ClientRegistry
 from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.ports import ReplicaControl
-from raftkv.server.push.keyspace_events import KeyspaceEvents, parse_flags, show_flags
+from raftkv.server.push.keyspace_events import KeyspaceEvents
 
 # Applies a validated value.
 Change = Callable[[], None]
@@ -47,7 +48,6 @@ class ParameterOwners:
     slow_requests: SlowlogSampler
     info: NodeInfo
     keyspace_events: KeyspaceEvents
-    set_notify_flags: Callable[[frozenset[str]], None]
 
 
 class ConfigParameters:
@@ -178,11 +178,8 @@ def _change_clients_max(owners: ParameterOwners, text: str) -> Change:
 
 
 def _change_events(owners: ParameterOwners, text: str) -> Change:
-    try:
-        flags = parse_flags(text)
-    except CommandError as error:
-        raise ValueError(error.message.removeprefix("ERR ")) from None
-    return lambda: owners.set_notify_flags(flags)
+    flags = normalize_event_flags(text)
+    return lambda: owners.keyspace_events.queue.set_override(flags)
 
 
 _MAXMEMORY_REASON: Final = "set limits.maxmemory in the config file; the leader's value applies"
@@ -272,7 +269,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     ),
     "no-appendfsync-on-rewrite": _ignored_switch("no"),
     "notify-keyspace-events": Setting(
-        lambda owners: show_flags(owners.keyspace_events.flags), _change_events
+        lambda owners: owners.keyspace_events.setting, _change_events
     ),
     "port": _immutable(lambda owners: str(owners.info.port)),
     "proto-max-bulk-len": _immutable(lambda owners: str(owners.config.limits.request_bytes_max)),

@@ -19,8 +19,10 @@ from raftkv.server.cluster.topology import ShardNode, shard_nodes
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters
 from raftkv.server.diagnostics.node_info import NodeInfo
+from raftkv.server.diagnostics.remote_clients import RemoteClients
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.pipeline.acl_reset import PasswordResets
+from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.pubsub_relay import PubSubRelay
@@ -35,6 +37,7 @@ class NodeContext:
         replica: Raft status, local reads and administration.
         leader_tracker: The current leader and the members' client addresses.
         clients: Lists and pauses this node's clients.
+        remote_clients: For CLIENT LIST.
         parameters: For CONFIG GET and CONFIG SET.
         info: Counters and gauges for INFO, MEMORY and LATENCY.
         subscriptions: For PUBSUB.
@@ -43,6 +46,7 @@ class NodeContext:
         saves: For SAVE, BGSAVE and LASTSAVE.
         denials: For ACL LOG.
         resets: For RAFT RESETUSER.
+        shared_settings: For CONFIG SET of a parameter that holds for the whole cluster.
     """
 
     config: Config
@@ -51,6 +55,7 @@ class NodeContext:
     replica: ReplicaControl
     leader_tracker: LeaderTracker
     clients: ClientControl
+    remote_clients: RemoteClients
     parameters: ConfigParameters
     info: NodeInfo
     subscriptions: Subscriptions
@@ -59,6 +64,7 @@ class NodeContext:
     saves: SaveTracker
     denials: AclLog
     resets: PasswordResets
+    shared_settings: SharedSettings
 
 
 @dataclass(slots=True)

@@ -1,8 +1,8 @@
 """PUBLISH, PUBSUB, and the subscribe and unsubscribe commands.
 
 Subscriptions belong to a connection and are served by its node. A published message reaches the
-subscribers on all nodes, but the reply counts only this node's, as in Redis Cluster. Shard channels
-are just a separate namespace, because one shard owns all slots.
+subscribers on all nodes, and PUBLISH and PUBSUB count them all. Shard channels are just a separate
+namespace, because one shard owns all slots.
 """
 
 from __future__ import annotations
@@ -13,18 +13,19 @@ from raftkv.resp.encoder import Push, Series
 from raftkv.server.command_table import Handler
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.push.mailbox import Mailbox
+from raftkv.server.push.pubsub import CHANNELS, PATTERNS, SHARD_CHANNELS
 
 HELP = """PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 CHANNELS [<pattern>]
-    Return the channels with subscribers on this node that match <pattern>.
+    Return the channels with subscribers that match <pattern>.
 NUMPAT
-    Return the number of patterns with subscribers on this node.
+    Return the number of patterns with subscribers.
 NUMSUB [<channel> ...]
-    Return the number of subscribers of channels on this node, patterns excluded.
+    Return the number of subscribers of channels, patterns excluded.
 SHARDCHANNELS [<pattern>]
-    Return the shard channels with subscribers on this node that match <pattern>.
+    Return the shard channels with subscribers that match <pattern>.
 SHARDNUMSUB [<shardchannel> ...]
-    Return the number of subscribers of shard channels on this node.
+    Return the number of subscribers of shard channels.
 HELP
     Print this help."""
 
@@ -47,6 +48,8 @@ def _subscribing(kind: str) -> Handler:
         count = _count(mailbox, kind)
         known = set(getattr(mailbox, kind))
         mailbox.subscribe(kind, arguments[1:])
+        # Ahead of the reply, after which the client may rely on being counted.
+        context.node.subscriptions.elsewhere.flush()
         for name in arguments[1:]:
             count += name not in known
             known.add(name)
@@ -82,13 +85,13 @@ def handle_spublish(context: CommandContext, arguments: list[bytes]) -> object:
     return context.node.publications.publish(arguments[1], arguments[2], sharded=True)
 
 
-def _listing(kind: str) -> Handler:
+def _listing(kind: int) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
         if len(arguments) > 3:
             raise CommandError(_arity_error(arguments))
-        names = getattr(context.node.subscriptions, kind)
+        names = context.node.subscriptions.names(kind)
         if len(arguments) == 2:
-            return list(names)
+            return names
         return list(filter(compile_pattern(arguments[2]), names))
 
     return handle
@@ -99,12 +102,25 @@ def _arity_error(arguments: list[bytes]) -> str:
     return f"ERR wrong number of arguments for 'pubsub|{shown}' command"
 
 
-def _counting(kind: str) -> Handler:
+def _serves_as_replica(context: CommandContext) -> bool:
+    """Whether the caller is a cluster client's connection to a follower.
+
+    Such a client adds up the counts of all nodes, and the leader's already include every node.
+    """
+    replica = context.node.replica
+    return (
+        context.client.session.readonly
+        and not replica.is_leader
+        and context.node.subscriptions.elsewhere.is_shared
+    )
+
+
+def _counting(kind: int) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
-        names = getattr(context.node.subscriptions, kind)
+        subscriptions, is_counted = context.node.subscriptions, not _serves_as_replica(context)
         counts: list[object] = []
         for name in arguments[2:]:
-            counts += (name, len(names.get(name, ())))
+            counts += (name, subscriptions.count(kind, name) if is_counted else 0)
         return counts
 
     return handle
@@ -112,7 +128,7 @@ def _counting(kind: str) -> Handler:
 
 def handle_numpat(context: CommandContext, arguments: list[bytes]) -> object:
     """PUBSUB NUMPAT"""
-    return len(context.node.subscriptions.patterns)
+    return len(context.node.subscriptions.names(PATTERNS))
 
 
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
@@ -129,10 +145,10 @@ HANDLERS: dict[str, Handler] = {
     "sunsubscribe": _unsubscribing("shard_channels"),
     "publish": handle_publish,
     "spublish": handle_spublish,
-    "pubsub|channels": _listing("channels"),
-    "pubsub|numsub": _counting("channels"),
+    "pubsub|channels": _listing(CHANNELS),
+    "pubsub|numsub": _counting(CHANNELS),
     "pubsub|numpat": handle_numpat,
-    "pubsub|shardchannels": _listing("shard_channels"),
-    "pubsub|shardnumsub": _counting("shard_channels"),
+    "pubsub|shardchannels": _listing(SHARD_CHANNELS),
+    "pubsub|shardnumsub": _counting(SHARD_CHANNELS),
     "pubsub|help": handle_help,
 }

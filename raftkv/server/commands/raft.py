@@ -50,6 +50,10 @@ AFTER <token>
     Wait until this node has caught up with <token>. Later reads never return older data.
 TRACE NEXT|LAST
     Trace this connection's next request, or return the timed steps of the last trace.
+CONFIG SET <name> <value>
+    Override a setting of the whole cluster, as CONFIG SET notify-keyspace-events does.
+CONFIG RESET <name>
+    Return to the value in the leader's config file.
 MEMBER ADD <id> <client address> <peer address>
     Add a node as a learner, which receives the log but does not vote.
 MEMBER PROMOTE|DEMOTE|REMOVE <id>

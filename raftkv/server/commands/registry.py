@@ -10,6 +10,7 @@ from __future__ import annotations
 from raftkv.kv.apply import registry
 from raftkv.kv.apply.fast_path import RUN_PARSERS
 from raftkv.kv.catalog.arguments import Parser
+from raftkv.kv.commands.settings import parse_raft_config
 from raftkv.server.command_table import CommandTable, Handler
 from raftkv.server.commands import (
     acl,
@@ -37,6 +38,7 @@ from raftkv.server.commands import (
 PARSERS: dict[bytes, Parser] = {
     **registry.PARSERS,
     **multi.PARSERS,
+    b"RAFT": parse_raft_config,
 }
 
 HANDLERS: dict[str, Handler] = {

@@ -39,6 +39,9 @@ class NodeScriptHost:
         """Run the handler of a command that describes the node."""
         return self._context.node.table.resolve(args).handle(self._context, args)
 
+    def receivers(self, channel: bytes, *, sharded: bool) -> int:
+        return self._context.node.subscriptions.receivers(channel, sharded=sharded)
+
     def log(self, level: int, text: bytes) -> None:
         """Write a message of `redis.log` to the node's log."""
         self._observer.event(_EVENTS[level], message=text.decode("utf-8", "backslashreplace"))

@@ -12,20 +12,15 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftkv.config.schema import Config
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, Refusal
 from raftkv.kv.acl.passwords import is_record
 from raftkv.kv.commands.acl import PreparedRequest
-from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.acl_log import AclLog
-from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.runs import Run
-from raftkv.server.clients.session import ClientSession
-from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.ports import PeerLinks
 from raftkv.transport.peer_secret import reset_message
 
@@ -42,20 +37,11 @@ _NAME: Final = b"(peer secret)"
 class PasswordResets:
     """Verifies and executes the password resets of one node."""
 
-    def __init__(
-        self,
-        config: Config,
-        links: PeerLinks,
-        denials: AclLog,
-        open_pipeline: Callable[[ReplySink, ClientSession], RequestPipeline],
-        answered: Callable[[], None],
-    ) -> None:
-        """Generate this process' challenge key; `answered` triggers the flush of replies."""
-        self._config = config
+    def __init__(self, links: PeerLinks, denials: AclLog, requests: InternalRequests) -> None:
+        """Generate this process' challenge key."""
         self._links = links
         self._denials = denials
-        self._open_pipeline = open_pipeline
-        self._answered = answered
+        self._requests = requests
         self._key = secrets.token_bytes(32)
 
     def challenge(self, number: int) -> bytes:
@@ -88,46 +74,6 @@ class PasswordResets:
             origin: The client's address, for the audit log.
             run: Receives the reply.
         """
-        session = ClientSession(self._config)
-        session.proxied = session.is_logged_in = True
-        session.user, session.user_number = _NAME, OPERATOR
-        pipeline = self._open_pipeline(_Operator(origin, run, self._answered), session)
-        pipeline.ending = True
         first, *others = _RULES
-        pipeline.take([PreparedRequest((b"ACL", b"SETUSER", name, first, b"$" + record, *others))])
-        pipeline.flush()
-
-
-class _Operator:
-    """Internal client that sends the one ACL SETUSER request; implements `reply_sink.ReplySink`."""
-
-    __slots__ = ("_answered", "_parts", "_run", "origin", "writable")
-
-    def __init__(self, origin: str, run: Run, answered: Callable[[], None]) -> None:
-        self.origin = origin
-        self.writable = True
-        self._run = run
-        self._answered = answered
-        self._parts: list[bytes] = []
-
-    def describe(self) -> bytes:
-        return b""
-
-    def send(self, parts: Sequence[bytes]) -> None:
-        self._parts += parts
-
-    def all_answered(self) -> None:
-        parts, self._parts = self._parts, []
-        if parts:
-            self._run.relay(parts)
-            self._answered()
-
-    def fail(self) -> None:
-        self._run.resolve([CommandError("UNKNOWN internal error")])
-        self._answered()
-
-    def messages_taken(self) -> None:
-        """Do nothing: this client receives no push messages."""
-
-    def intake_changed(self) -> None:
-        """Do nothing: this client has sent its only request."""
+        request = PreparedRequest((b"ACL", b"SETUSER", name, first, b"$" + record, *others))
+        self._requests.submit(request, _NAME, origin, run.relay)

@@ -1,120 +1,68 @@
-"""Redis keyspace notifications.
+"""Publishes keyspace notifications to this node's subscribers.
 
-As in Redis, `CONFIG SET notify-keyspace-events` selects the event classes, and whether a change is
-published on `__keyspace@0__:<key>`, `__keyevent@0__:<event>` or both. Events are derived from the
-history, not from commands, so they are the same on every node. An event therefore describes a key's
-change by the name of the Redis command that most commonly causes it.
-
-Events are delivered at most once, to this node's subscribers that may read the key. `WatchHub`
-calls this module for each change.
+As in Redis, `notify-keyspace-events` selects the event classes, and whether an event is published
+on `__keyspace@0__:<key>`, `__keyevent@0__:<event>` or both. Every node records the events of the
+commands that it applies (`kv.apply.event_rules`), so they are never relayed. They are delivered at
+most once, to the subscribers that may read the key.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from raftkv.errors import CommandError
+from raftkv.config.event_flags import normalize_event_flags
+from raftkv.errors import format_traceback
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
-from raftkv.kv.commands.generic import type_name
-from raftkv.kv.commands.stream_value import Stream
-from raftkv.kv.state.entries import DEADLINE, VALUE
-from raftkv.kv.state.history import DELETE, EXPIRE, Change
+from raftkv.kv.state.event_queue import EventQueue
+from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.pubsub import Subscriptions
 
-# In Redis' display order; `A` stands for all flags except K, E, m and n.
-_SHOWN: Final = "g$lshzxetd"
-_ALL: Final = frozenset(_SHOWN)
-_KNOWN: Final = _ALL | frozenset("KEmn")
-
-# Key type -> event class, event for a key that was created or grew, event for one that shrank.
-_TYPES: Final = {
-    "string": ("$", b"set", b"set"),
-    "hash": ("h", b"hset", b"hdel"),
-    "list": ("l", b"rpush", b"lpop"),
-    "set": ("s", b"sadd", b"srem"),
-    "zset": ("z", b"zadd", b"zrem"),
-    "stream": ("t", b"xadd", b"xdel"),
-}
-
-
-def parse_flags(text: str) -> frozenset[str]:
-    """Parse a value of `notify-keyspace-events`.
-
-    Raises:
-        CommandError: It contains an unknown flag.
-    """
-    flags = set(text)
-    if "A" in flags:
-        flags = (flags - {"A"}) | _ALL
-    if not flags <= _KNOWN:
-        raise CommandError("ERR Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-    return frozenset(flags)
-
-
-def show_flags(flags: frozenset[str]) -> str:
-    """Format the flags in Redis' order."""
-    classes = "A" if flags >= _ALL else "".join(flag for flag in _SHOWN if flag in flags)
-    return classes + "".join(flag for flag in "KEmn" if flag in flags)
+# Limits: events delivered per turn. Between them, a turn takes a quarter of the queue, so that
+# delivery keeps up with a steady load, and one large command does not stall the node.
+_TURN_EVENTS_MIN: Final = 1024
+_TURN_EVENTS_MAX: Final = 16 * 1024
 
 
 class KeyspaceEvents:
-    """Publishes key changes as keyspace notifications.
+    """Delivers the events that the store queues.
 
     Attributes:
-        flags: The enabled flags; initially none.
+        queue: The events that wait for delivery.
     """
 
-    def __init__(self, subscriptions: Subscriptions) -> None:
-        self.flags: frozenset[str] = frozenset()
+    def __init__(self, context: PipelineContext, subscriptions: Subscriptions) -> None:
+        self._context = context
         self._subscriptions = subscriptions
+        self.queue = EventQueue(
+            normalize_event_flags(context.config.notifications.keyspace_events),
+            lambda: bool(subscriptions.channels or subscriptions.patterns),
+        )
+        context.replica.store.event_queue = self.queue
 
     @property
-    def is_on(self) -> bool:
-        """Whether the flags enable any notification."""
-        flags = self.flags
-        return bool(flags & {"K", "E"}) and bool(flags - {"K", "E", "m"})
+    def setting(self) -> str:
+        """The value of `notify-keyspace-events`."""
+        store = self._context.replica.store
+        return self.queue.setting(store.settings, store.cluster_version)
 
-    def changed(self, change: Change) -> None:
-        """Publish the enabled events for one change."""
-        subscriptions = self._subscriptions
-        if subscriptions.channels or subscriptions.patterns:
-            for flag, event in events_of(change):
-                if flag in self.flags:
-                    self._publish(change[2], event)
+    def turn(self) -> None:
+        """Deliver a bounded number of events, and schedule another turn if more are waiting."""
+        context, queue, deliver = self._context, self.queue, self._subscriptions.deliver
+        count = min(max(len(queue.events) // 4, _TURN_EVENTS_MIN), _TURN_EVENTS_MAX)
+        for key, event in queue.take(count):
+            database, name = database_of(prefix_in(key)), client_name(key)
+            if "K" in queue.flags:
+                deliver(b"__keyspace@%d__:%b" % (database, name), event, key=key)
+            if "E" in queue.flags:
+                deliver(b"__keyevent@%d__:%b" % (database, event), name, key=key)
+        if queue.events:
+            context.flush_queue.flush_soon()
 
-    def _publish(self, key: bytes, event: bytes) -> None:
-        database, name = database_of(prefix_in(key)), client_name(key)
-        if "K" in self.flags:
-            self._subscriptions.deliver(b"__keyspace@%d__:%b" % (database, name), event, key=key)
-        if "E" in self.flags:
-            self._subscriptions.deliver(b"__keyevent@%d__:%b" % (database, event), name, key=key)
-
-
-def events_of(change: Change) -> list[tuple[str, bytes]]:
-    """Return the class and name of each event that a change causes."""
-    _, kind, _, before, after = change
-    if kind == EXPIRE:
-        return [("x", b"expired")]
-    if kind == DELETE or after is None:
-        return [("g", b"del")]
-    flag, grown, shrunk = _TYPES[type_name(after[VALUE])]
-    events = [("n", b"new")] if before is None else []
-    same_type = before is not None and type(before[VALUE]) is type(after[VALUE])
-    if before is None or not same_type or before[VALUE] is not after[VALUE]:
-        grown_by = len_of(after[VALUE]) - (len_of(before[VALUE]) if same_type and before else 0)
-        # A change to a stream's consumer groups alone causes no event.
-        if flag != "t" or grown_by:
-            events.append((flag, shrunk if grown_by < 0 else grown))
-    if after[DEADLINE] != (0 if before is None else before[DEADLINE]):
-        if after[DEADLINE]:
-            events.append(("g", b"expire"))
-        elif before is not None and before[VALUE] is after[VALUE]:
-            events.append(("g", b"persist"))
-    return events
-
-
-def len_of(value: object) -> int:
-    """Return a collection's element count, or a string's length."""
-    if isinstance(value, bytes):
-        return len(value)
-    return value.length if isinstance(value, Stream) else int(value.size)  # type: ignore[attr-defined]
+    def tick(self) -> None:
+        """Report the events that were lost since the last call."""
+        context, queue = self._context, self.queue
+        context.statistics.messages_dropped += queue.dropped
+        queue.dropped = 0
+        if queue.failure is not None:
+            context.observer.event("listener_failed", traceback=format_traceback(queue.failure))
+            queue.failure = None

@@ -3,16 +3,22 @@
 `Subscriptions` maps channels, patterns and shard channels to their subscribers on this node. A
 message is encoded once per RESP version, regardless of the number of subscribers. Each subscriber
 enforces its own buffer limit in `push`, and `pubsub_relay` carries messages between nodes.
+The counts for PUBLISH and PUBSUB include what `remote_subscriptions` knows of other nodes.
 
 Runs only on the state thread.
 """
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Mapping, Sequence
+from typing import Final, Protocol
 
 from raftkv.kv.algorithms.glob_match import Matcher, compile_pattern
 from raftkv.resp.encoder import Push, encode
+
+# The kinds of subscriptions; their positions are part of the peer protocol.
+KINDS: Final = ("channels", "shard_channels", "patterns")
+CHANNELS, SHARD_CHANNELS, PATTERNS = range(len(KINDS))
 
 
 class Encoded(Protocol):
@@ -61,6 +67,32 @@ class Subscriber(Protocol):
         ...
 
 
+class Elsewhere(Protocol):
+    """The subscriptions on other nodes."""
+
+    @property
+    def totals(self) -> Sequence[Mapping[bytes, int]]:
+        """For each kind, the number of subscribers by channel or pattern."""
+        ...
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the nodes exchange their counts."""
+        ...
+
+    def pattern_subscribers(self, channel: bytes) -> int:
+        """Return the number of subscriptions whose pattern matches a channel."""
+        ...
+
+    def changed(self, kind: int, name: bytes) -> None:
+        """Note a change of this node's subscribers."""
+        ...
+
+    def flush(self) -> None:
+        """Send the changes to the other nodes now."""
+        ...
+
+
 _Listeners = dict[Subscriber, None]
 
 
@@ -71,12 +103,17 @@ class Subscriptions:
         channels: Channel -> subscribers, in subscription order.
         shard_channels: The same for SSUBSCRIBE.
         patterns: Pattern -> subscribers.
+        by_kind: These three, in the order of `KINDS`.
+        elsewhere: The subscriptions on other nodes; the service sets it.
     """
+
+    elsewhere: Elsewhere
 
     def __init__(self) -> None:
         self.channels: dict[bytes, _Listeners] = {}
         self.shard_channels: dict[bytes, _Listeners] = {}
         self.patterns: dict[bytes, _Listeners] = {}
+        self.by_kind = (self.channels, self.shard_channels, self.patterns)
         self._matchers: dict[bytes, Matcher] = {}
 
     def add(self, kind: dict[bytes, _Listeners], name: bytes, listener: Subscriber) -> None:
@@ -93,6 +130,7 @@ class Subscriptions:
         if kind is self.patterns:
             self._matchers[name] = compile_pattern(name)
         kind.setdefault(name, {})[listener] = None
+        self._changed(kind, name)
 
     def remove(self, kind: dict[bytes, _Listeners], name: bytes, listener: Subscriber) -> None:
         """Remove a subscription, which must exist."""
@@ -102,6 +140,35 @@ class Subscriptions:
             del kind[name]
             if kind is self.patterns:
                 del self._matchers[name]
+        self._changed(kind, name)
+
+    def _changed(self, kind: dict[bytes, _Listeners], name: bytes) -> None:
+        self.elsewhere.changed([one is kind for one in self.by_kind].index(True), name)
+
+    def names(self, kind: int) -> list[bytes]:
+        """Return the channels or patterns that have subscribers on any node."""
+        return list({**self.by_kind[kind], **self.elsewhere.totals[kind]})
+
+    def count(self, kind: int, name: bytes) -> int:
+        """Return the number of subscribers of a channel or pattern on all nodes."""
+        return len(self.by_kind[kind].get(name, ())) + self.elsewhere.totals[kind].get(name, 0)
+
+    def remote_receivers(self, channel: bytes, *, sharded: bool) -> int:
+        """Return the number of subscriptions on other nodes that match a message."""
+        totals = self.elsewhere.totals
+        count = totals[SHARD_CHANNELS if sharded else CHANNELS].get(channel, 0)
+        if totals[PATTERNS] and not sharded:
+            count += self.elsewhere.pattern_subscribers(channel)
+        return count
+
+    def receivers(self, channel: bytes, *, sharded: bool) -> int:
+        """Return the number of subscriptions on all nodes that a message would match."""
+        count = self.remote_receivers(channel, sharded=sharded)
+        if sharded:
+            return count + len(self.shard_channels.get(channel, ()))
+        matching = (name for name, matches in self._matchers.items() if matches(channel))
+        count += sum(len(self.patterns[name]) for name in matching)
+        return count + len(self.channels.get(channel, ()))
 
     def deliver(
         self,

@@ -53,7 +53,7 @@ class PubSubRelay:
         """Publish a message from a local client to the subscribers of all nodes.
 
         Returns:
-            The number of matching subscriptions on this node.
+            The number of matching subscriptions on all nodes.
         """
         context = self._context
         context.statistics.messages_published += 1
@@ -67,7 +67,8 @@ class PubSubRelay:
             elif not self._scheduled:
                 self._scheduled = True
                 context.flush_queue.call_soon(self.flush)
-        return self._subscriptions.deliver(channel, text, sharded=sharded)
+        count = self._subscriptions.deliver(channel, text, sharded=sharded)
+        return count + self._subscriptions.remote_receivers(channel, sharded=sharded)
 
     def publish_request(self, args: list[bytes]) -> int:
         """Execute a PUBLISH or SPUBLISH that was queued in a transaction."""

@@ -26,6 +26,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def test_what_is_published_anywhere_is_heard_everywhere_in_order(cluster: Cluster) -> None:
     cluster.wait_until_settled()
+    cluster.wait_until_upgraded()
     wait_until_linked(cluster)
     listeners = [Wire(node.client) for node in cluster.nodes for _ in (2, 3)]
     publishers = [Wire(node.client) for node in cluster.nodes]
@@ -33,10 +34,13 @@ def test_what_is_published_anywhere_is_heard_everywhere_in_order(cluster: Cluste
         listener.call("HELLO", 2 + position % 2)
         assert listener.call("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
     for number, publisher in enumerate(publishers):
+        cluster.wait_until(
+            lambda one=publisher: one.call("PUBSUB", "NUMSUB", "news") == [b"news", 6], "all count"
+        )
         requests: list[tuple[Any, ...]] = [
             ("PUBLISH", "news", f"{number}:{count}") for count in range(COUNT)
         ]
-        assert publisher.pipeline(requests) == [2] * COUNT
+        assert publisher.pipeline(requests) == [6] * COUNT
     for listener in listeners:
         heard = [listener.read()[2].split(b":") for _ in range(COUNT * len(publishers))]
         for number in range(len(publishers)):
@@ -116,7 +120,8 @@ def test_subscribers_of_the_others_hear_of_the_new_leader(cluster: Cluster) -> N
         text = " ".join(("raftkv", *old, *new))
         assert listener.read() == [b"message", b"+switch-master", text.encode()]
     with Wire(others[0].client) as publisher:
-        assert publisher.call("PUBLISH", "news", "on") == 1
+        cluster.wait_until(lambda: publisher.call("PUBSUB", "NUMSUB", "news")[1] == 2, "both count")
+        assert publisher.call("PUBLISH", "news", "on") == 2
     for listener in listeners:
         assert listener.read() == [b"message", b"news", b"on"]
         listener.close()

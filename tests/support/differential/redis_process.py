@@ -41,6 +41,10 @@ class RedisConnection:
         """Send one request and return its reply."""
         return self.call_all([arguments])[0]
 
+    def read(self) -> Any:
+        """Return the next message."""
+        return read_reply(self._reader)
+
     def call_all(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
         """Send requests as a pipeline and return their replies."""
         parts = []

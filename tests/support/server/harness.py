@@ -139,6 +139,9 @@ class Client:
         """Send one request, take a turn, return its reply."""
         self.send(line)
         self.node.replica.turn()
+        if not self.transport.written:
+            # The event loop would flush a reply that another pipeline has completed.
+            self.node.service.turn_ended()
         (reply,) = self.replies()
         return reply
 

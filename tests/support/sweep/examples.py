@@ -130,6 +130,7 @@ WRITTEN = {
     "SCRIPT|DEBUG": ["NO"],
     "RAFT|READS": ["", "linearizable", "lease", "bounded 9000", "stale", "default"],
     "RAFT|ROUTING": ["", "proxy", "redirect"],
+    "RAFT|CONFIG": ["SET notify-keyspace-events A", "RESET notify-keyspace-events"],
     "RAFT|AFTER": ["1/1"],
     # No such member and no such address: the cluster keeps its members and its leader.
     "RAFT|MEMBER": ["REMOVE n9", "PROMOTE n9", "DEMOTE n9", "ADD n9 : :", "MOVE n9 : :"],

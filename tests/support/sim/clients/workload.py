@@ -43,7 +43,7 @@ LIMIT = VALUE_BYTES_MAX
 # compared after each entry.
 NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.OBJECT_HELP, Opcode.MEMORY_HELP, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
-    *(Opcode.CHECKPOINT, Opcode.REVISIONS, Opcode.ANSWER, Opcode.COMPACT),
+    *(Opcode.CHECKPOINT, Opcode.REVISIONS, Opcode.ANSWER, Opcode.COMPACT, Opcode.CONFIGURE),
     *(Opcode.KV_GET_AT, Opcode.HISTORY, Opcode.STREAM_HELP, Opcode.DUMP, Opcode.RESTORE),
     *(Opcode.LEASE_GRANT, Opcode.LEASE_SET, Opcode.LEASE_ATTACH),
     *(Opcode.EXEC_TIME, Opcode.EXEC_KEYS, Opcode.EXEC_SCAN),

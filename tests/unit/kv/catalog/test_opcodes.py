@@ -21,6 +21,7 @@ NUMBERS = {
     "EXPIRE_IF": 86,
     "KEYS": 100, "SCAN": 101, "RANDOMKEY": 102, "DBSIZE": 103, "FLUSH": 104,
     "COUNTKEYSINSLOT": 105, "CHECKPOINT": 106, "LIMIT_DATASET": 107, "SET_LEVEL": 108,
+    "CONFIGURE": 109,
     "EXEC_TIME": 115, "EXEC_KEYS": 116, "EXEC_SCAN": 117,
     "HSET": 120, "HDEL": 121, "HINCRBY": 122, "HINCRBYFLOAT": 123, "HGET": 124, "HMGET": 125,
     "HGETALL": 126, "HKEYS": 127, "HVALS": 128, "HEXISTS": 129, "HLEN": 130, "HSTRLEN": 131,
@@ -77,7 +78,7 @@ def test_flag_bits_never_change() -> None:
     assert [flag.value for flag in opcodes.ZaddFlag] == [1, 2, 4, 8, 16, 32]
     assert [flag.value for flag in opcodes.RangeFlag] == [1, 2]
     assert [flag.value for flag in opcodes.SortFlag] == [1, 2]
-    assert [flag.value for flag in opcodes.GeoFlag] == [1, 2, 4, 8, 16]
+    assert [flag.value for flag in opcodes.GeoFlag] == [1, 2, 4, 8, 16, 32]
     assert [kind.value for kind in opcodes.TrimKind] == [0, 1, 2]
     assert [kind.value for kind in opcodes.InfoKind] == [0, 1, 2, 3, 4]
     assert [kind.value for kind in opcodes.RangeKind] == [0, 1, 2]

@@ -44,6 +44,7 @@ STORE_DERIVED = {
     "_handlers",  # the program
     "_readers",  # the program
     "_unfreed_bytes",  # memory to be freed
+    "event_queue",  # for the server of this process
     "alarms",  # what this process saw; not replicated
 }
 KEYSPACE_IN_IMAGE = {
@@ -63,11 +64,11 @@ KEYSPACE_DERIVED = {
     *("_undo_room", "undo_intervals"),  # when `undo` is shortened, which is not observable
     "views",  # of this process
 }
-SYSTEM_IN_IMAGE = {"chunks", "scripts", "sessions", "users"}
+SYSTEM_IN_IMAGE = {"chunks", "scripts", "sessions", "settings", "users"}
 BATCH_DERIVED = {"copied_bytes", "random_state", "run_script", "usage"}
 LOCAL_DERIVED = {
     *("expired_count", "hits", "misses"),  # what happened on this node
-    *("awaited", "denied", "ready"),  # for the server of this process
+    *("awaited", "denied", "events", "ready"),  # for the server of this process
     *("at_checkpoint", "forward_markers"),  # of the last batch
 }
 

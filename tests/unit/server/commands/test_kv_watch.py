@@ -275,7 +275,7 @@ class TestKeyspaceNotifications:
             "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - "
         )
 
-    def test_events_name_the_effect_on_each_key(self) -> None:
+    def test_events_are_named_as_in_redis(self) -> None:
         node = Node()
         admin, client = node.client(), node.client()
         admin.ask("CONFIG SET notify-keyspace-events KEAn")
@@ -295,13 +295,13 @@ class TestKeyspaceNotifications:
             (b"s", b"new"), (b"s", b"set"), (b"s", b"expire"), (b"s", b"persist"),
             (b"s", b"set"), (b"s", b"expire"),
             (b"h", b"new"), (b"h", b"hset"), (b"h", b"hdel"),
-            (b"t", b"new"), (b"t", b"sadd"), (b"t", b"del"),
+            (b"t", b"new"), (b"t", b"sadd"), (b"t", b"srem"), (b"t", b"del"),
             (b"z", b"new"), (b"z", b"zadd"),
             (b"l", b"new"), (b"l", b"rpush"), (b"l", b"lpop"),
         ]  # fmt: skip
 
     def test_flags_choose_channels_and_classes(self) -> None:
-        node = Node("n2")
+        node = Node()
         admin, client = node.client(), node.client()
         admin.ask("CONFIG SET notify-keyspace-events Kx")
         client.send(pipeline("PSUBSCRIBE *"))

@@ -80,7 +80,7 @@ class TestSubscriptions:
         plain, sharded = listening(node, "SUBSCRIBE a"), listening(node, "SSUBSCRIBE a")
         publisher = node.client()
         assert publisher.ask("SPUBLISH a 1") == 1
-        assert publisher.ask("PUBLISH a 2") == 1
+        assert publisher.ask("PUBLISH a 2") == 3
         assert heard(plain) == [[b"message", b"a", b"2"]]
         assert heard(sharded) == [[b"smessage", b"a", b"1"]]
 
@@ -341,12 +341,12 @@ class TestSlowSubscribers:
 
 
 class TestBetweenNodes:
-    def test_every_node_hears_it_once_and_counts_its_own(self) -> None:
+    def test_every_node_hears_it_once_and_is_counted(self) -> None:
         cluster = Cluster()
         listeners = {name: listening(cluster[name], "SUBSCRIBE a") for name in cluster.nodes}
         publisher = cluster["n2"].client()
-        assert publisher.ask("PUBLISH a 1") == 1
-        assert publisher.ask("PUBLISH a 2") == 1
+        assert publisher.ask("PUBLISH a 1") == 3
+        assert publisher.ask("PUBLISH a 2") == 3
         settle(cluster)
         for client in listeners.values():
             assert heard(client) == [[b"message", b"a", b"1"], [b"message", b"a", b"2"]]
@@ -508,7 +508,7 @@ class TestInsideMulti:
         empty: Any = {} if protocol == 3 else []
         replies = client.replies()
         assert replies[0] == b"OK"
-        assert replies[-2:] == [[b"OK", 0, empty], b"1"]
+        assert replies[-2:] == [[b"OK", 1, empty], b"1"]
         settle(cluster)
         assert heard(listener) == [[b"message", b"a", b"0"]]
 

@@ -1,0 +1,81 @@
+"""Wraps command handlers so that they queue keyspace events.
+
+Each table of handlers has a recording twin, which is used only while `keyspace.local.events` is
+set. Commands therefore pay nothing while notifications are off.
+
+Invariant: recording changes neither state nor results, not even if a rule fails, because other
+nodes apply the same entry without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from raftkv.kv.apply.event_rules import RULES, Effect, Rule
+from raftkv.kv.catalog.opcodes import MACHINE_ERRORS, Command
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.entries import Entry
+from raftkv.kv.state.event_queue import EventQueue
+from raftkv.kv.state.history import BEFORE
+from raftkv.kv.state.keyspace import Keyspace
+
+
+def recording(handlers: Mapping[int, Handler]) -> dict[int, Handler]:
+    """Return the recording twin of a table of handlers."""
+    return {
+        opcode: _recording(handler, RULES[opcode]) if opcode in RULES else handler
+        for opcode, handler in handlers.items()
+    }
+
+
+def outermost(handler: Handler) -> Handler:
+    """Wrap the handler of a batch's own command, whose rollback must keep earlier events."""
+
+    def run(keyspace: Keyspace, command: Command) -> object:
+        assert keyspace.local.events is not None
+        keyspace.local.events.begin_command()
+        return handler(keyspace, command)
+
+    return run
+
+
+def record_set_run(keyspace: Keyspace, queue: EventQueue, count: int) -> None:
+    """Queue the events of the `count` commands that `hot_loops.set_run` has just executed."""
+    for change in keyspace.history.changes_after(keyspace.revision - count, count):
+        if change[BEFORE] is None:
+            queue.add("n", b"new", change[2])
+        queue.add("$", b"set", change[2])
+
+
+def _recording(handler: Handler, rule: Rule) -> Handler:
+    def run(keyspace: Keyspace, command: Command) -> object:
+        queue = keyspace.local.events
+        assert queue is not None
+        try:
+            keys = command[rule.keys] if isinstance(rule.keys, slice) else rule.keys(command)
+            before = _entries(keyspace, keys)
+        except (TypeError, IndexError):
+            # The command is malformed, and must fail as it does on the other nodes.
+            return handler(keyspace, command)
+        result = handler(keyspace, command)
+        try:
+            effects = list(map(Effect, keys, before, _entries(keyspace, keys)))
+            for event in rule.describe(command, result, effects):
+                queue.add(*event)
+        except MACHINE_ERRORS:
+            raise
+        except Exception as error:
+            queue.failure = error
+        return result
+
+    return run
+
+
+def _entries(keyspace: Keyspace, keys: Sequence[bytes]) -> list[Entry | None]:
+    """Look up live keys without counting hits and misses."""
+    local = keyspace.local
+    counts = local.hits, local.misses
+    try:
+        return list(map(keyspace.find, keys))
+    finally:
+        local.hits, local.misses = counts

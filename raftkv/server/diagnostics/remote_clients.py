@@ -1,0 +1,135 @@
+"""Asks the other nodes for their named clients, for CLIENT LIST.
+
+Libraries find their workers by the connection's name, whichever node it is on. One question is in
+flight at a time, and all requests that arrive meanwhile share the next. A peer that is down or does
+not answer in time is left out. Nothing is asked before cluster version 4.
+
+Runs only on the state thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import msgspec
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.seams import PEER_CLIENTS
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.ports import PeerLinks
+from raftkv.types import NodeId
+
+# A client's id, whether it has subscriptions, and its CLIENT LIST line.
+Row = tuple[int, bool, bytes]
+Waiter = Callable[[list[Row]], None]
+
+# Body of a frame: the number of the question, then nil to ask it or the rows to answer it.
+_BODY: Final = msgspec.msgpack.Decoder(tuple[int, list[Row] | None])
+TIMEOUT_MS: Final = 1000
+# Limit: the lines in one answer, enough for about 10,000 clients.
+_ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
+_QUEUE_SHARE: Final = 4
+# A multiple of this is added to the id of another node's client, so that CLIENT KILL with a listed
+# id never hits an unrelated local one.
+_ID_STEP: Final = 10**12
+
+
+class RemoteClients:
+    """Both sides of the exchange."""
+
+    def __init__(
+        self, context: PipelineContext, network: PeerLinks, named: Callable[[], Iterable[Row]]
+    ) -> None:
+        """Keep `named`, which yields this node's named clients."""
+        self._context = context
+        self._network = network
+        self._named = named
+        # Differs after a restart, so that an answer to an earlier process is not taken.
+        self._number = context.clock.now_ms()
+        self._deadline_ms = 0
+        self._awaited: dict[NodeId, int] = {}  # with the offset of their ids
+        self._rows: list[Row] = []
+        self._current: list[Waiter] = []
+        self._next: list[Waiter] = []
+
+    @property
+    def is_available(self) -> bool:
+        """Whether there is a peer to ask."""
+        context = self._context
+        is_known = context.replica.store.cluster_version >= cluster_version.VERSION_4
+        return is_known and bool(context.leader_tracker.linked)
+
+    def ask(self, waiter: Waiter) -> None:
+        """Call `waiter` with the named clients of the other nodes, within two timeouts."""
+        self._next.append(waiter)
+        self._advance()
+
+    def peer_down(self, node: NodeId) -> None:
+        if self._awaited.pop(node, None) is not None:
+            self._advance()
+
+    def tick(self, now_ms: int) -> None:
+        if self._awaited and now_ms >= self._deadline_ms:
+            self._awaited = {}
+            self._advance()
+
+    def _advance(self) -> None:
+        """Complete the current question if no answer is awaited, and send the next."""
+        while not self._awaited and (self._current or self._next):
+            waiters, rows = self._current, sorted(self._rows)
+            self._current, self._rows = [], []
+            for waiter in waiters:
+                waiter(rows)
+            if waiters:
+                self._context.flush_queue.flush_soon()
+            elif self._next:
+                self._send_question()
+
+    def _send_question(self) -> None:
+        context = self._context
+        self._current, self._next = self._next, []
+        self._number += 1
+        self._deadline_ms = context.clock.now_ms() + TIMEOUT_MS
+        self._awaited = {
+            member.id: position * _ID_STEP
+            for position, member in enumerate(context.replica.configuration.members, 1)
+            if member.id in context.leader_tracker.linked and self._room(member.id) > 0
+        }
+        for node in self._awaited:
+            self._network.send(node, PEER_CLIENTS, msgspec.msgpack.encode((self._number, None)))
+        self._network.flush()
+
+    def _room(self, node: NodeId) -> int:
+        """Return the bytes that may be queued for a peer without crowding out the log."""
+        share = self._context.config.limits.peer_queue_bytes_max // _QUEUE_SHARE
+        return share - self._network.queued_bytes(node)
+
+    def received(self, node: NodeId, body: bytes | memoryview) -> None:
+        """Answer a peer's question, or take its answer; log a malformed frame."""
+        try:
+            number, rows = _BODY.decode(body)
+        except msgspec.DecodeError as error:
+            self._context.observer.event("peer_protocol_error", peer=node, reason=str(error))
+            return
+        if rows is None:
+            self._answer(node, number)
+        elif number == self._number and node in self._awaited:
+            offset = self._awaited.pop(node)
+            for client_id, is_subscribed, line in rows:
+                fields = line.partition(b" ")[2].rstrip(b"\n")
+                shown = b"id=%d %b node=%b\n" % (offset + client_id, fields, node.encode())
+                self._rows.append((offset + client_id, is_subscribed, shown))
+            self._advance()
+
+    def _answer(self, node: NodeId, number: int) -> None:
+        frame_max = self._context.config.limits.peer_frame_bytes_max
+        room = min(_ANSWER_BYTES_MAX, frame_max // 2, self._room(node))
+        rows = []
+        for row in self._named():
+            room -= len(row[2])
+            if room < 0:
+                break
+            rows.append(row)
+        self._network.send(node, PEER_CLIENTS, msgspec.msgpack.encode((number, rows)))
+        self._network.flush()

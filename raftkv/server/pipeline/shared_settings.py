@@ -1,0 +1,77 @@
+"""CONFIG SET of a parameter that holds for the whole cluster.
+
+Clients send CONFIG SET to any node and expect no redirect, so the node submits RAFT CONFIG SET
+itself. It replies once it has applied the entry, so that CONFIG GET there shows the new value.
+Before cluster version 4, the log cannot hold settings, and the value holds for this node only.
+
+Runs only on the state thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.resp.encoder import OK_BYTES
+from raftkv.seams import Failure
+from raftkv.server.clients.runs import Run
+from raftkv.server.pipeline.internal_requests import InternalRequests
+from raftkv.server.ports import Replica
+
+
+class SharedSettings:
+    """Changes settings through the log."""
+
+    def __init__(self, replica: Replica, requests: InternalRequests) -> None:
+        self._replica = replica
+        self._requests = requests
+
+    @property
+    def is_available(self) -> bool:
+        """Whether the log can hold settings, or is about to."""
+        return not self._is_old or self._replica.is_raising_cluster_version
+
+    @property
+    def _is_old(self) -> bool:
+        return self._replica.store.cluster_version < cluster_version.VERSION_4
+
+    def change(
+        self, name: bytes, value: bytes, origin: str, run: Run, then: Callable[[bool], None]
+    ) -> None:
+        """Set a valid value, and complete the run.
+
+        Args:
+            name: The parameter.
+            value: Its new value.
+            origin: The client's address, for the audit log.
+            run: Receives the reply.
+            then: Called before a reply of OK, with whether the value is in the log.
+        """
+
+        def on_reply(parts: list[bytes]) -> None:
+            reply = b"".join(parts)
+            if reply == OK_BYTES:
+                then(True)
+                self._replica.take_token(_Applied(run), ask=not self._replica.is_leader)
+            elif reply.startswith(b"-ERR") and self._is_old:
+                # A member of an earlier release has appeared meanwhile.
+                then(False)
+                run.resolve(["OK"])
+            else:
+                run.relay(parts)
+
+        request = [b"RAFT", b"CONFIG", b"SET", name, value]
+        self._requests.submit(request, run.asker.session.user, origin, on_reply)
+
+
+class _Applied:
+    """Replies OK once this node has caught up. The change is committed even if that fails."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+
+    def resolve(self, _results: Sequence[object]) -> None:
+        self._run.resolve(["OK"])
+
+    def fail(self, _failure: Failure) -> None:
+        self._run.resolve(["OK"])

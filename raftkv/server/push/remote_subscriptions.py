@@ -1,0 +1,178 @@
+"""Shares subscriber counts between nodes, so that PUBLISH and PUBSUB count the whole cluster.
+
+Each node sends its peers the new count of every channel or pattern whose subscribers have changed,
+and all its counts when a link comes up. The counts of a peer are forgotten when its link breaks.
+They serve replies only: messages go to every peer regardless, so a stale count loses none. Nothing
+is sent before cluster version 4.
+
+Invariants:
+* A peer's counts take no more memory than `limits.uncommitted_bytes_max`, as local ones do.
+* The frames never fill more than a quarter of a peer's queue; changes wait instead.
+
+Runs only on the state thread.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.glob_match import Matcher, compile_pattern
+from raftkv.kv.catalog import cluster_version
+from raftkv.seams import PEER_SUBSCRIPTIONS
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.ports import PeerLinks
+from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
+from raftkv.types import NodeId
+
+# The position of its kind in `KINDS`, and the channel or pattern.
+_Name = tuple[int, bytes]
+# Body of a frame: whether it replaces all earlier counts, then rows of kind, name and count.
+_BODY: Final = msgspec.msgpack.Decoder(
+    tuple[
+        bool,
+        list[
+            tuple[
+                Annotated[int, msgspec.Meta(ge=0, lt=len(KINDS))],
+                bytes,
+                Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)],
+            ]
+        ],
+    ]
+)
+# Accounted size of a count besides its name.
+_COUNT_BYTES: Final = 64
+# A frame ends once its counts have this accounted size.
+_FRAME_BYTES: Final = 256 * 1024
+_QUEUE_SHARE: Final = 4
+# Limit: unsent changes beyond the number of local subscriptions; then the peer starts over.
+_BACKLOG_MAX: Final = 4096
+
+
+class _Peer:
+    """What this node has received from one peer, and what it still has to send."""
+
+    def __init__(self) -> None:
+        self.counts: dict[_Name, int] = {}
+        self.size_bytes = 0
+        # None until all counts have been queued.
+        self.unsent: dict[_Name, None] | None = None
+        self.must_reset = False
+
+
+class RemoteSubscriptions:
+    """The subscriber counts of the linked peers; implements `pubsub.Elsewhere`."""
+
+    def __init__(self, context: PipelineContext, local: Subscriptions, network: PeerLinks) -> None:
+        self._context = context
+        self._local = local
+        self._network = network
+        self._peers: dict[NodeId, _Peer] = {}
+        self._matchers: dict[bytes, Matcher] = {}
+        self._is_scheduled = False
+        self.totals: tuple[dict[bytes, int], ...] = tuple({} for _ in KINDS)
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether all members know the frames."""
+        return self._context.replica.store.cluster_version >= cluster_version.VERSION_4
+
+    def pattern_subscribers(self, channel: bytes) -> int:
+        """Return the number of subscriptions on other nodes whose pattern matches a channel."""
+        totals = self.totals[PATTERNS]
+        return sum(totals[name] for name, matches in self._matchers.items() if matches(channel))
+
+    # ------------------------------------------------------------ links
+
+    def peer_up(self, node: NodeId) -> None:
+        self.peer_down(node)
+        self._peers[node] = _Peer()
+        self.flush()
+
+    def peer_down(self, node: NodeId) -> None:
+        if (peer := self._peers.pop(node, None)) is not None:
+            self._forget(peer)
+
+    # ------------------------------------------------------------ sending
+
+    def changed(self, kind: int, name: bytes) -> None:
+        """Note that the number of local subscribers of a channel or pattern has changed."""
+        backlog_max = sum(map(len, self._local.by_kind)) + _BACKLOG_MAX
+        for peer in self._peers.values():
+            if peer.unsent is not None:
+                peer.unsent[kind, name] = None
+                if len(peer.unsent) > backlog_max:
+                    peer.unsent, peer.must_reset = None, True
+        if self._peers and not self._is_scheduled:
+            self._is_scheduled = True
+            self._context.flush_queue.call_soon(self.flush)
+
+    def flush(self) -> None:
+        """Send the changed counts to every peer whose queue has room; the tick sends the rest."""
+        self._is_scheduled = False
+        context, network = self._context, self._network
+        if not self.is_shared:
+            return
+        room = context.config.limits.peer_queue_bytes_max // _QUEUE_SHARE
+        has_sent = False
+        for node, peer in [*self._peers.items()]:
+            while network.queued_bytes(node) < room and (body := self._next_frame(peer)):
+                network.send(node, PEER_SUBSCRIPTIONS, body)
+                has_sent = True
+        if has_sent:
+            network.flush()
+
+    def _next_frame(self, peer: _Peer) -> bytes | None:
+        by_kind = self._local.by_kind
+        if peer.unsent is None:
+            peer.unsent = {(kind, name): None for kind, of in enumerate(by_kind) for name in of}
+        if not peer.unsent and not peer.must_reset:
+            return None
+        rows, size = [], 0
+        while peer.unsent and size < _FRAME_BYTES:
+            (kind, name), _ = peer.unsent.popitem()
+            rows.append((kind, name, len(by_kind[kind].get(name, ()))))
+            size += len(name) + _COUNT_BYTES
+        resets, peer.must_reset = peer.must_reset, False
+        return msgspec.msgpack.encode((resets, rows))
+
+    # ------------------------------------------------------------ receiving
+
+    def received(self, node: NodeId, body: bytes | memoryview) -> None:
+        """Adopt the counts in a peer's frame; log a malformed one."""
+        peer = self._peers.get(node)
+        if peer is None:
+            return
+        try:
+            resets, rows = _BODY.decode(body)
+            if resets:
+                self._forget(peer)
+            for kind, name, count in rows:
+                self._set(peer, kind, name, count)
+        except (msgspec.DecodeError, CommandError) as error:
+            self._context.observer.event("publication_malformed", peer=node, error=str(error))
+
+    def _forget(self, peer: _Peer) -> None:
+        for kind, name in [*peer.counts]:
+            self._set(peer, kind, name, 0)
+
+    def _set(self, peer: _Peer, kind: int, name: bytes, count: int) -> None:
+        """Replace one count of a peer, unless it is new and does not fit."""
+        before = peer.counts.get((kind, name), 0)
+        size = peer.size_bytes + (len(name) + _COUNT_BYTES) * (bool(count) - bool(before))
+        if count == before or size > self._context.config.limits.uncommitted_bytes_max:
+            return
+        totals = self.totals[kind]
+        if kind == PATTERNS and name not in totals:
+            self._matchers[name] = compile_pattern(name)
+        peer.size_bytes = size
+        peer.counts[kind, name] = count
+        totals[name] = totals.get(name, 0) + count - before
+        if not count:
+            del peer.counts[kind, name]
+        if not totals[name]:
+            del totals[name]
+            if kind == PATTERNS:
+                del self._matchers[name]

@@ -1,0 +1,146 @@
+"""PUBLISH, PUBSUB and CLIENT LIST cover the other nodes."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.seams import PEER_CLIENTS, PEER_SUBSCRIPTIONS
+from raftkv.server.diagnostics.remote_clients import TIMEOUT_MS
+from tests.support.server.harness import Cluster, encode
+
+
+def client_of(node, *lines):
+    client = node.client()
+    for line in lines:
+        client.ask(line)
+    return client
+
+
+def listed(client, line="CLIENT LIST"):
+    return [
+        dict(f.split("=") for f in one.split()) for one in client.ask(line).decode().splitlines()
+    ]
+
+
+def test_counts_cover_all_nodes():
+    cluster = Cluster()
+    for node in cluster.nodes.values():
+        client_of(node, "SUBSCRIBE news", "PSUBSCRIBE n*")
+    leaving = client_of(cluster["n3"], "SUBSCRIBE news", "SUBSCRIBE other", "SSUBSCRIBE news")
+    client = cluster["n2"].client()
+    assert client.ask("PUBSUB NUMSUB news other none") == [b"news", 4, b"other", 1, b"none", 0]
+    assert client.ask("PUBSUB CHANNELS") == [b"news", b"other"]
+    assert client.ask("PUBSUB NUMPAT") == client.ask("SPUBLISH news x") == 1
+    assert client.ask("PUBLISH news x") == 7
+    leaving.lose()
+    cluster["n3"].wait(1)
+    assert client.ask("PUBSUB CHANNELS") == [b"news"]
+    assert client.ask("PUBSUB SHARDNUMSUB news") == [b"news", 0]
+
+
+def test_a_script_gets_the_count_of_all_nodes():
+    cluster = Cluster()
+    cluster.lead("n3")
+    for node in cluster.nodes.values():
+        client_of(node, "SUBSCRIBE news", "PSUBSCRIBE n*")
+    script = "return {redis.call('publish','news','x'),redis.call('spublish','news','x')}"
+    assert cluster["n3"].client().ask(encode("EVAL", script, "0")) == [6, 0]
+
+
+def test_the_counts_that_a_cluster_client_adds_up_give_the_total():
+    cluster = Cluster()
+    for node in cluster.nodes.values():
+        client_of(node, "SUBSCRIBE news")
+    clients = [client_of(node, "READONLY") for node in cluster.nodes.values()]
+    assert [client.ask("PUBSUB NUMSUB news")[1] for client in clients] == [3, 0, 0]
+
+
+def test_a_peer_counts_only_while_it_is_linked():
+    cluster = Cluster()
+    client_of(cluster["n2"], "PSUBSCRIBE *")
+    client = cluster["n1"].client()
+    cluster["n1"].listener.peer_down("n2")
+    assert client.ask("PUBLISH news x") == 0
+    cluster["n1"].listener.peer_up("n2")
+    cluster["n2"].listener.peer_up("n1")
+    assert client.ask("PUBLISH news x") == 1
+
+
+def test_nothing_is_sent_before_cluster_version_4():
+    cluster = Cluster()
+    keyspace = cluster["n1"].shared.store._keyspace
+    keyspace.cluster_version = 3
+    cluster["n2"].network.is_holding = True
+    client_of(cluster["n2"], "CLIENT LIST", "SUBSCRIBE news")
+    cluster["n2"].wait(1)
+    assert not cluster["n2"].network.frames
+    keyspace.cluster_version, cluster["n2"].network.is_holding = 4, False
+    cluster["n2"].wait(1)
+    assert cluster["n1"].client().ask("PUBSUB NUMSUB news") == [b"news", 1]
+
+
+def test_changes_for_a_stalled_peer_are_bounded_and_then_replaced():
+    cluster = Cluster(limits=Limits(peer_queue_bytes_max=4))
+    node = cluster["n2"]
+    client = client_of(node, "SUBSCRIBE old")
+    node.network.is_holding = True
+    client_of(node, "SUBSCRIBE kept")
+    names = " ".join(f"c{number}" for number in range(4500))
+    client.send(f"SUBSCRIBE {names}")
+    client.send("UNSUBSCRIBE")
+    assert len(node.network.frames) == 2
+    assert all(peer.unsent is None for peer in node.service.remote_subscriptions._peers.values())
+    node.network.is_holding = False
+    node.network.deliver()
+    node.wait(1)
+    assert cluster["n1"].client().ask("PUBSUB CHANNELS") == [b"kept"]
+
+
+def test_the_counts_of_a_peer_are_bounded():
+    node = Cluster(limits=Limits(uncommitted_bytes_max=1000))["n1"]
+    rows = [(0, b"%036d" % number, 1) for number in range(50)]
+    node.listener.received("n2", PEER_SUBSCRIPTIONS, msgspec.msgpack.encode((False, rows)))
+    assert len(node.client().ask("PUBSUB CHANNELS")) == 10
+
+
+@pytest.mark.parametrize("kind", [PEER_SUBSCRIPTIONS, PEER_CLIENTS])
+@pytest.mark.parametrize("body", [b"", b"\xc1", msgspec.msgpack.encode((False, [(3, b"c", 1)]))])
+def test_a_malformed_frame_is_logged(kind, body):
+    node = Cluster()["n1"]
+    node.listener.received("n2", kind, body)
+    assert len(node.observer.events) == 1
+
+
+def test_client_list_adds_the_named_clients_of_other_nodes():
+    cluster = Cluster()
+    client_of(cluster["n2"], "CLIENT SETNAME worker")
+    client_of(cluster["n2"], "PING")
+    client_of(cluster["n3"], "CLIENT SETNAME listener", "SUBSCRIBE news")
+    bystander, client = cluster["n1"].client(), cluster["n1"].client()
+    rows = listed(client)
+    assert [(row["name"], row.get("node")) for row in rows] == [
+        *(("", None), ("", None), ("worker", "n2"), ("listener", "n3"))
+    ]
+    assert [row["name"] for row in listed(client, "CLIENT LIST TYPE pubsub")] == ["listener"]
+    assert client.ask(f"CLIENT KILL ID {rows[2]['id']}") == 0
+    assert not bystander.transport.closed
+
+
+def test_client_list_leaves_out_a_peer_that_is_silent_or_goes_down():
+    cluster = Cluster()
+    node = cluster["n1"]
+    client_of(cluster["n2"], "CLIENT SETNAME worker")
+    cluster["n3"].network.is_holding = True
+    first, second = node.client(), node.client()
+    first.send("CLIENT LIST")
+    second.send("CLIENT LIST")
+    node.wait(TIMEOUT_MS - 1)
+    assert first.replies() == []
+    node.wait(1)
+    assert b"name=worker" in first.replies()[0]
+    assert second.replies() == []
+    node.listener.peer_down("n3")
+    node.wait(1)
+    assert b"name=worker" in second.replies()[0]
