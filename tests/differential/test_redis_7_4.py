@@ -162,3 +162,17 @@ def test_every_command_is_here_or_has_a_reason(server, is_later):
     here.remove("command|getkeys")
     arities = {name: server.call(b"COMMAND", b"INFO", name.encode())[0][1] for name in here}
     assert is_later or {name: ALL[name].arity for name in here} == arities
+
+
+@pytest.mark.slow
+def test_scripts_have_a_clock_and_never_block(check):
+    check(b"EVAL", b"return {type(os.clock()), type(os.time)}", b"0")
+    pops = ("BLPOP l 0", "BLPOP l -1", "BLMOVE l to LEFT LEFT 0", "BZPOPMAX z 0")
+    for line in ("RPUSH l a b", "ZADD z 1.5 a", "XADD s 1-1 f v", "XGROUP CREATE s g 0"):
+        check(*words(line))
+    for line in 2 * (
+        *pops,
+        "XREAD BLOCK 0 STREAMS s $",
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
+    ):
+        check(b"EVAL", b"return redis.call(unpack(ARGV))", b"0", *words(line))

@@ -54,7 +54,7 @@ EXCEPTIONS = {
     "names": "ranges of names are compared among equal scores only, as Redis defines them",
     "negative zero": "a score of -0 becomes 0; Redis does so in small sorted sets only",
     "nul in order": "SORT ALPHA compares whole elements, Redis up to a NUL unless it stores them",
-    "keys in transactions": "KEYS and SCAN are refused inside MULTI: they would hold up every node",
+    "keys in transactions": "KEYS inside MULTI is sorted, so that all nodes agree",
     "watch of nothing": "a watched key that was absent and is absent again has not changed: EXEC "
     "is decided by the revisions of what is there",
     "cursors": "cursors are other numbers; whole scans are compared",

@@ -34,7 +34,7 @@ _NAMED = frozenset(
 # Parsing this number resets it.
 SORTS = frozenset(("sort", "sort_ro"))
 RESET_OF_SORTS = (b"CONFIG", b"SET", b"maxmemory", b"0")
-# Refused inside MULTI.
+# Inside MULTI, LCS is refused and the order of KEYS differs.
 NEVER_INSIDE = frozenset(("keys", "lcs"))
 # Excluded from scripts, which do not preserve the order of their replies.
 NOT_SCRIPTED = NEVER_INSIDE

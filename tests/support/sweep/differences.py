@@ -132,7 +132,7 @@ ACCEPTED = (
     Difference("a script calls no command that a node answers by itself", ANY,
                _NOT_IN_SCRIPT, None, _is_answered_locally),
     Difference("a script calls no KV commands", "KV .*", _NOT_IN_SCRIPT, None),
-    Difference("Redis 7.0 has no blocking commands in scripts", "B[LRZ].*|XREAD|XREADGROUP",
+    Difference("Redis 7.0 has no blocking commands in scripts", "B[LRZ].*|XREAD.*|WAIT",
                ANY, f"{_NOT_IN_SCRIPT}|ERR XREAD.* not allowed with BLOCK"),
     Difference("KV ONCE takes only writes that do not block", ANY, _NOT_ONCE, None, _is_no_write),
     Difference("without their options these are reads, which KV ONCE does not take",
