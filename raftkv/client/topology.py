@@ -58,7 +58,7 @@ class Route:
         login: Login | None = None,
     ) -> None:
         self.database = database
-        self.login = login
+        self.login = self._first_login = login
         self.addresses: tuple[str, ...] = tuple(addresses)
         self.leader: str | None = None
         self.pinned = False
@@ -81,6 +81,16 @@ class Route:
         route._parent = self
         route._failures = self._failures
         return route
+
+    def keep_state(self, arguments: Sequence[bytes]) -> None:
+        """Make new connections repeat a SELECT or AUTH that succeeded, until a RESET."""
+        name = arguments[0].upper()
+        if name == b"SELECT":
+            self.database = int(arguments[1])
+        elif name == b"AUTH":
+            self.login = Login(*(b"default", *arguments[1:])[-2:])
+        elif name == b"RESET":
+            self.database, self.login = 0, self._first_login
 
     def choose(self, now_s: float) -> str:
         """Return the node to try next: the leader, or a node not known to be down."""

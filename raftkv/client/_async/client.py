@@ -162,6 +162,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
                 cacert or files.get("cacert"), cert or files.get("cert"), key or files.get("key")
             )
         self._pool = AsyncPool(connections_max, keep_state=keep_state, tls=trusted)
+        self._keep_state = keep_state
         self._in_background = False
         self._reading: ReadOptions | None = None
         self._sessions: Sessions | None = None
@@ -379,7 +380,11 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
 
     async def execute(self, *arguments: Argument) -> Any:
         """Send any command and return its raw reply."""
-        return await self.run(commands.build_execute(*arguments))
+        call = commands.build_execute(*arguments)
+        reply = await self.run(call)
+        if self._keep_state and reply in (b"OK", "OK", b"RESET", "RESET"):
+            self._route.keep_state(call.request.arguments)
+        return reply
 
     async def scan_iter(
         self, *, match: commands.Text | None = None, count: int | None = None,

@@ -203,6 +203,9 @@ class Pool:
                 effect.payload, effect.reply_count, reply_s_max=end_s - time.monotonic()
             )
             if retry_policy.may_reuse(effect, exchanged, keep_state=self._keep_state):
+                if not effect.reusable:
+                    # The state of the others is out of date now.
+                    self._idle.close()
                 # No signal handler can run between these lines: `append` is a C function.
                 is_idle = True
                 idle.append(connection)

@@ -137,6 +137,27 @@ def test_the_database_of_a_url_counts(connect: Connect, address: str, url: str) 
     assert connect(address).get("k") is None
 
 
+def test_a_selected_database_outlasts_its_connection(connect: Connect, address: str) -> None:
+    client, other = connect(address, keep_state=True), connect(address)
+    other.flushall()
+    for words, value_in_0 in ((("SELECT", 3), None), (("RESET",), b"v")):
+        client.execute(*words)
+        client.execute("QUIT")
+        client.within(30).get("k")  # A read survives the closed connection.
+        client.set("k", "v")
+        assert other.get("k") == value_in_0
+
+
+def test_a_login_outlasts_its_connection(connect: Connect, address: str) -> None:
+    client = connect(address, keep_state=True)
+    client.execute("ACL", "SETUSER", "ann", "on", ">pw", "+@all", "~*")
+    for words, user in ((("AUTH", "ann", "pw"), b"ann"), (("RESET",), b"default")):
+        client.execute(*words)
+        client.execute("QUIT")
+        client.within(30).get("k")
+        assert client.execute("ACL", "WHOAMI") == user
+
+
 def test_an_unknown_parameter_of_a_url_gets_a_warning() -> None:
     with pytest.warns(UserWarning, match="'pasword' is ignored") as caught:
         Client(f"redis://{NOWHERE}?pasword=secret").close()
