@@ -292,16 +292,25 @@ def parse_parameters(nodes: str | Iterable[str]) -> tuple[dict[str, str], list[s
     return files, [f"URL parameter {name!r} is ignored; known are {known}" for name in ignored]
 
 
+def named_database(nodes: str | Iterable[str]) -> str:
+    """Return the database as the node URLs write it, or an empty string.
+
+    Raises:
+        ValueError: They select different databases.
+    """
+    named = {node.database for node in _parse_nodes(nodes)} - {""}
+    if len(named) > 1:
+        raise ValueError("all node URLs must select the same database")
+    return named.pop() if named else ""
+
+
 def parse_database(nodes: str | Iterable[str]) -> int:
     """Return the database that the node URLs select with `/3` or `?db=3`; 0 by default.
 
     Raises:
         ValueError: They select different databases, or one that is not from 0 to 15.
     """
-    named = {node.database for node in _parse_nodes(nodes)} - {""}
-    if len(named) > 1:
-        raise ValueError("all node URLs must select the same database")
-    text = named.pop() if named else "0"
+    text = named_database(nodes) or "0"
     if not text.isascii() or not text.isdigit() or int(text) >= DATABASES:
         raise ValueError(f"database must be from 0 to {DATABASES - 1}, got {text!r}")
     return int(text)

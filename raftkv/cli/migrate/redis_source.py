@@ -8,12 +8,13 @@ copied; keys created or deleted meanwhile may or may not be.
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
-from urllib.parse import parse_qsl, unquote, urlsplit
 from zlib import crc32
 
+from raftkv.cli import terminal
 from raftkv.cli.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
@@ -22,7 +23,16 @@ from raftkv.cli.migrate.redis_records import (
     wanted_databases,
 )
 from raftkv.client._sync.connection import Connection, open_connection
-from raftkv.client.protocol import encode_arguments, encode_request
+from raftkv.client.protocol import (
+    LONE_WORD,
+    credentials_in,
+    encode_arguments,
+    encode_request,
+    named_database,
+    parse_addresses,
+    parse_parameters,
+    uses_tls_urls,
+)
 from raftkv.client.retry_policy import ExchangeStatus
 from raftkv.errors import RaftKvError, RequestError
 from raftkv.kv.rdb.dump_restore import is_of_valkey
@@ -31,9 +41,6 @@ from raftkv.kv.rdb.reader import Reader, read_string
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
-_PORT_DEFAULT: Final = 6379
-# Maps redis-py's URL parameters to the parameters of `Tls`.
-_FILES: Final = {"ssl_ca_certs": "cacert", "ssl_certfile": "cert", "ssl_keyfile": "key"}
 _CONNECT_S_MAX: Final = 10.0
 # The server may be busy with slow commands of other clients.
 _REPLY_S_MAX: Final = 120.0
@@ -81,41 +88,33 @@ class Address(NamedTuple):
 
 
 def is_address(text: str) -> bool:
-    """Whether `text` is a Redis URL rather than a file name."""
-    return text.lower().startswith(("redis://", "rediss://"))
+    """Whether `text` is a URL rather than a file name."""
+    return re.match(r"[A-Za-z][\w+.-]*://", text) is not None
 
 
 def parse_address(text: str) -> Address:
-    """Parse `redis://[user:password@]host[:port][/database]`, or rediss:// for TLS.
+    """Parse a URL as the client does, and print a warning for each unknown parameter.
 
-    TLS files are query parameters, as in redis-py: `?ssl_ca_certs=FILE`. As in redis-cli, the
-    password defaults to REDISCLI_AUTH, because other users can see command-line arguments.
+    As in redis-cli, the password defaults to REDISCLI_AUTH, because other users can see
+    command-line arguments.
 
     Raises:
         ValueError: The URL is invalid.
     """
-    parts = urlsplit(text)
-    has_tls = parts.scheme.lower() == "rediss"
-    database = parts.path.strip("/")
-    query = dict(parse_qsl(parts.query, keep_blank_values=True))
-    known: dict[str, str] = _FILES if has_tls else {}
-    if (
-        not parts.hostname
-        or not query.keys() <= known.keys()
-        or (database and not database.isdecimal())
-    ):
-        raise ValueError(
-            "a Redis URL must be redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// "
-            f"with any of ?{'=FILE&'.join(_FILES)}=FILE"
-        )
-    host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
-    return Address(
-        f"{host}:{parts.port or _PORT_DEFAULT}",
-        unquote(parts.username or ""),
-        unquote(parts.password or "") or os.environ.get("REDISCLI_AUTH", ""),
-        int(database) if database else None,
-        {known[name]: path for name, path in query.items()} if has_tls else None,
-    )
+    urls = [text]
+    (place,) = parse_addresses(urls, allows_database=True)
+    user, password = credentials_in(urls)
+    password = password or os.environ.get("REDISCLI_AUTH", "")
+    if user and not password:
+        terminal.echo_warning(LONE_WORD)
+    database = named_database(urls).strip("/")
+    if database and not database.isdecimal():
+        raise ValueError(f"the database in a URL must be a number, got {database!r}")
+    files, ignored = parse_parameters(urls)
+    for warning in ignored:
+        terminal.echo_warning(warning)
+    tls_files = files if uses_tls_urls(urls) else None
+    return Address(place, user, password, int(database) if database else None, tls_files)
 
 
 class RedisSource:

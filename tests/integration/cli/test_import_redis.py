@@ -249,5 +249,5 @@ def test_an_append_only_directory_gives_what_redis_has(redis_server, address, ou
 def test_a_redis_that_is_not_there_is_named(port: int, address: str) -> None:
     result = run_command(["import", "redis://127.0.0.1:1", "-n", address])
     assert (result.exit_code, "127.0.0.1:1: Connection refused" in result.stderr) == (1, True)
-    for wrong in ("redis://", "rediss://h?x=1", "redis://h/x", "redis://h?db=1", "redis://h:99999"):
+    for wrong in ("redis://", "redis://h/x", "redis://h?db=x", "redis://h:99999"):
         assert run_command(["import", wrong, "-n", address]).exit_code == 2, wrong
