@@ -169,7 +169,11 @@ def _lost_options(before: dict[str, list[str]], after: dict[str, list[str]]) -> 
     for name, facts in before.items():
         if name not in after:
             yield f"{name} is gone"
-        elif after[name] not in (facts, [*facts[:2], ""]):  # It may become optional.
+            continue
+        kind, type_, need = after[name]
+        # It may become optional, and may accept a directory as well as a file.
+        has_type = type_ == facts[1] or (facts[1], type_) == ("file", "path")
+        if kind != facts[0] or not has_type or need not in (facts[2], ""):
             yield f"{name} was {' '.join(facts)}, is {' '.join(after[name])}"
     for name, facts in after.items():
         if name not in before and "required" in facts:
