@@ -143,8 +143,8 @@ last deadline as the key's.
 ## DUMP and RESTORE
 
 `RESTORE` reads dumps of Redis up to 8.8 and Valkey up to 9, except arrays and module values. It
-drops the ids of idempotent stream producers. Reading raftkv's `DUMP` needs Redis 5, 7.0 for streams, or
-7.4 for expiring fields.
+drops the ids of idempotent stream producers. Reading raftkv's `DUMP` needs Redis 5, 7.0 for
+streams, or 7.4 for expiring fields.
 
 * A restored consumer's `inactive` time equals its `idle` time: the log's form of a dump has only
   one of them.
