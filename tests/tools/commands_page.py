@@ -35,9 +35,13 @@ Expiry counts as a change; creating and then deleting a missing key does not. Wh
 watched, the connection's reads are linearizable.
 
 * Inside `MULTI`, a redirecting follower replies `MOVED`, then `EXECABORT`.
-* Of the `here` commands, only `PING`, `ECHO`, `SELECT` of the current database, `UNWATCH`,
-  `PUBLISH` and `SPUBLISH` may be queued. `KV EXEC`, `KV TXN` and session commands may not. Nor may
-  `KEYS`, `SCAN`, `KV GET ... REV`, `KV RANGE` and `KV HISTORY`, which could stall every node.
+* Of the `here` commands, only `PING`, `ECHO`, `TIME` (log time), `SELECT` of the current database
+  and `UNWATCH` run in the entry. `PUBLISH`, `SPUBLISH` and up to 100 of `INFO`, `CONFIG GET` and
+  `PUBSUB` may be queued too; the client's node executes them after the entry.
+* `KEYS` and `SCAN` run in the entry, so they occupy every node. After the first of them, one entry
+  may examine a million keys in all; further ones return an error.
+* `KV EXEC`, `KV TXN`, session commands, `KV GET ... REV`, `KV RANGE` and `KV HISTORY` may not be
+  queued.
 * A transaction holds at most `limits.transaction_commands_max` commands and, with its watched keys,
   must fit into one request.
 
@@ -217,8 +221,13 @@ loaded scripts, and the last 500 of `EVAL`.
   The replies of pipelined scripts may total `limits.output_buffer_bytes_max`. Inside `MULTI` and
   `KV ONCE`, each is limited to 1 MiB. A script past one of these limits fails without effect.
 * `redis.call` accepts no `KV` commands, and of the `here` commands only `PING`, `ECHO`, `TIME` (log
-  time), `PUBLISH` and `SPUBLISH`. Publishing counts the current subscribers, and happens after the
-  script takes effect.
+  time), `INFO`, `PUBSUB`, `WAIT`, `WAITAOF`, `PUBLISH` and `SPUBLISH`. Publishing counts the
+  current subscribers, and happens after the script takes effect.
+* Blocking commands try once. `os.clock` measures elapsed time, not CPU time.
+* `INFO`, `redis.log` and `MONITOR` use the node that runs the script: the leader, unless the script
+  is read-only and served by a follower. `redis.log` writes the events `script_debug` (also for
+  `LOG_VERBOSE`), `script_notice` and `script_warning`, each with up to 1000 bytes and rate-limited.
+* A node that cannot import `lupa` refuses scripts with the reason, and serves everything else.
 * A library's variables may be lost at any time. `FUNCTION RESTORE` is atomic.
 
 ## Databases
@@ -247,6 +256,7 @@ sessions, revisions and users are shared.
   `KV RANGE`, prefix watches and `BCAST` tracking need a rule covering every key they could reveal.
 * Changes affect open connections: they must log in once `default` needs a password, and close if
   they subscribe to something now forbidden. One forbidden command fails the whole `EXEC`.
+* Rules may name the commands of Redis, up to 8.8, that raftkv lacks.
 * `ACL LIST` and `ACL GETUSER` show command rules in the order given, and passwords as `$` and a
   salted hash. `ACL SETUSER` accepts both that and Redis' `#` hash.
 * `ACL LOG` is per node. Refusals in scripts, and of sessions and leases, appear on the leader,
@@ -319,6 +329,9 @@ Every node supports all modes of `CLIENT TRACKING`. Cached values may be as old 
   longest election timeout.
 * Unlike in Redis, databases are separate: `BCAST` covers those that the connection has selected
   since it turned tracking on.
+* A script's declared keys are tracked, and all keys that it reads on the client's node. A follower
+  that proxies runs read-only scripts of tracking clients itself, or else invalidates everything;
+  of other scripts, it tracks only the declared keys.
 * `NOLOOP` has no effect, because the log does not record which client made a change.
 * Above 64 MiB of tracked keys, a node invalidates the oldest.
 

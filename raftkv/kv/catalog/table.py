@@ -602,10 +602,10 @@ LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
     list 7.0.0 O(N+M); write movablekeys; keys RW access delete
 BLPOP key [key ...] seconds
     Pop the head of the first non-empty list, or wait for an element
-    list 2.0.0 O(N); write noscript blocking; keys RW access delete; log LIST_POP_FIRST
+    list 2.0.0 O(N); write blocking; keys RW access delete; log LIST_POP_FIRST
 BRPOP key [key ...] seconds
     Pop the tail of the first non-empty list, or wait for an element
-    list 2.0.0 O(N); write noscript blocking; keys RW access delete; log LIST_POP_FIRST
+    list 2.0.0 O(N); write blocking; keys RW access delete; log LIST_POP_FIRST
 BLMPOP seconds numkeys key [key ...] LEFT|RIGHT [COUNT count]
     Pop elements from the first non-empty list, or wait for some
     list 7.0.0 O(N+M); write blocking movablekeys; keys RW access delete; log LMPOP
@@ -638,10 +638,10 @@ RPOPLPUSH source destination
     list 1.2.0 O(1); write denyoom; keys RW access delete; log LMOVE
 BLMOVE source destination LEFT|RIGHT LEFT|RIGHT seconds
     Like LMOVE, but wait for an element if the source is empty
-    list 6.2.0 O(1); write denyoom noscript blocking; keys RW access delete; log LMOVE
+    list 6.2.0 O(1); write denyoom blocking; keys RW access delete; log LMOVE
 BRPOPLPUSH source destination seconds
     Like RPOPLPUSH, but wait for an element if the source is empty (old form of BLMOVE)
-    list 2.2.0 O(1); write denyoom noscript blocking; keys RW access delete; log LMOVE
+    list 2.2.0 O(1); write denyoom blocking; keys RW access delete; log LMOVE
 LPOS key element [RANK rank] [COUNT count] [MAXLEN length]
     Find the indexes at which an element occurs in a list
     list 6.0.6 O(N); readonly; keys RO access
@@ -769,10 +769,10 @@ ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
     sorted-set 7.0.0 O(K); write movablekeys; keys RW access delete
 BZPOPMIN key [key ...] seconds
     Pop the lowest-scored member of the first non-empty sorted set, or wait for one
-    sorted-set 5.0.0 O(log(N)); write noscript blocking fast; keys RW access delete; log ZPOP_FIRST
+    sorted-set 5.0.0 O(log(N)); write blocking fast; keys RW access delete; log ZPOP_FIRST
 BZPOPMAX key [key ...] seconds
     Pop the highest-scored member of the first non-empty sorted set, or wait for one
-    sorted-set 5.0.0 O(log(N)); write noscript blocking fast; keys RW access delete; log ZPOP_FIRST
+    sorted-set 5.0.0 O(log(N)); write blocking fast; keys RW access delete; log ZPOP_FIRST
 BZMPOP seconds numkeys key [key ...] MIN|MAX [COUNT count]
     Pop members from the first non-empty sorted set, or wait for some
     sorted-set 7.0.0 O(K)+O(M*log(N)); write blocking movablekeys; keys RW access delete; log ZMPOP
@@ -1192,10 +1192,10 @@ BGSAVE [SCHEDULE]
     server 1.0.0 O(1); admin noscript no_async_loading; own audited
 WAIT replicas timeout
     Return how many other nodes are guaranteed to have this connection's writes
-    connection 3.0.0 O(1); noscript; own ordered harmless
+    connection 3.0.0 O(1); ; own ordered harmless
 WAITAOF local replicas timeout
     Return how many nodes are guaranteed to have this connection's writes on disk
-    connection 7.2.0 O(1); noscript; own ordered harmless
+    connection 7.2.0 O(1); ; own ordered harmless
 LASTSAVE
     Return the Unix time at which this node's snapshot was last up to date
     server 1.0.0 O(1); loading stale fast; access admin dangerous; own harmless

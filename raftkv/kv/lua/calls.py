@@ -566,9 +566,7 @@ def _all_specs() -> dict[bytes, _CommandSpec]:
         name = row.name.encode()
         container = name.partition(b"|")[0]
         arity = shape_of(row).arity
-        # A blocking command tries once, as in a transaction.
-        is_refused = "noscript" in row.flags and "blocking" not in row.flags
-        is_refused = is_refused or name in _HANDLED_BY_SERVER
+        is_refused = "noscript" in row.flags or name in _HANDLED_BY_SERVER
         parse = None if is_refused else PARSERS.get(container)
         special = name in _LOCAL or name in _WHOLE
         spec = _CommandSpec(

@@ -45,7 +45,9 @@ def test_arity_flags_and_key_positions_are_those_of_redis(
     assert theirs is not None
     # These have had the option WITHSCORE since Redis 7.2.
     assert spec.arity == (-abs(theirs[1]) if name in ("zrank", "zrevrank") else theirs[1])
-    assert set(spec.flags) == words(theirs[2])
+    # Scripts may call these in Redis 7.4.
+    dropped = {"noscript"} if "blocking" in spec.flags or name == "wait" else set()
+    assert set(spec.flags) == words(theirs[2]) - dropped
     assert {f"@{category}" for category in spec.categories} == words(theirs[6])
     assert [spec.first_key, spec.last_key, spec.key_step] == theirs[3:6]
     if len(theirs[8]) == 1:

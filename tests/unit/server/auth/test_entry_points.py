@@ -52,7 +52,7 @@ OF_SCRIPTS: Final = [
     pytest.param(words, id=b" ".join(words).decode("latin-1")[:60])
     for spec in COMMANDS
     if spec.kind in (Kind.READ, Kind.WRITE, Kind.SLICED, Kind.ALONE, Kind.BLOCKING)
-    and ("noscript" not in spec.flags or spec.kind == Kind.BLOCKING)
+    and "noscript" not in spec.flags
     and not spec.name.startswith("kv|")
     for error, words in foreign(spec)
     if error is KEY
