@@ -40,7 +40,7 @@ _SIZES = (1, 3, 5)
 _SETTINGS = (
     "writes.on_follower=proxy",
     "limits.wal_segment_bytes=1310720",
-    "limits.snapshot_log_bytes=4194304",
+    "limits.snapshot_log_bytes=2097152",
     "limits.snapshot_keep_log_bytes=262144",
     "limits.disk_reserve_bytes_max=0",
 )
