@@ -43,7 +43,7 @@ from raftkv.deploy.processes import (
     save_record,
 )
 from raftkv.errors import RaftKvError
-from raftkv.lab.node import FAULT_FLAGS_VARIABLE
+from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE
 from raftkv.lab.nodes import ManagedNode, Process
 from raftkv.lab.proxies import ProxiedLinks, ProxyAddresses
 from raftkv.types import Member, NodeId

@@ -12,6 +12,8 @@ from __future__ import annotations
 import mmap
 from pathlib import Path
 
+# Tells a node the path of its flags file.
+FAULT_FLAGS_VARIABLE = "LAB_WISHES"
 _SIZE = 4096
 _FLAGS = (
     "sync_delay_us", "sync_fails", "write_fails", "wall_offset_ms", "boot_offset_ms", "disk_full",

@@ -19,11 +19,9 @@ from pathlib import Path
 import raftkv.node
 from raftkv.config.loader import load_config
 from raftkv.errors import DiskFailedError, DiskFullError
-from raftkv.lab.fault_flags import FaultFlags
+from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE, FaultFlags
 from raftkv.replica.event_loop import SystemClock
 from raftkv.storage.disk import RealDisk, RealFile
-
-FAULT_FLAGS_VARIABLE = "LAB_WISHES"
 
 
 class FaultyClock(SystemClock):

@@ -21,7 +21,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from raftkv.lab.node import FAULT_FLAGS_VARIABLE
+from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE
 from tests.support.chaos.script import Script
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import call
