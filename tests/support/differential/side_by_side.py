@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from tests.support.differential.compare import same, with_plain_zeros
-from tests.support.differential.draw import Words
+from tests.support.differential.draw import BLOCKING, Words
 from tests.support.differential.redis_process import RedisConnection
 from tests.support.differential.replies import Failed
 from tests.support.differential.store_under_test import StoreUnderTest
@@ -36,8 +36,9 @@ SORTS = frozenset(("sort", "sort_ro"))
 RESET_OF_SORTS = (b"CONFIG", b"SET", b"maxmemory", b"0")
 # Inside MULTI, LCS is refused and the order of KEYS differs.
 NEVER_INSIDE = frozenset(("keys", "lcs"))
-# Excluded from scripts, which do not preserve the order of their replies.
-NOT_SCRIPTED = NEVER_INSIDE
+# Excluded from scripts, which do not preserve the order of their replies. Redis 7.0 also refuses
+# blocking commands there.
+NOT_SCRIPTED = NEVER_INSIDE | {name.decode().lower() for name in BLOCKING}
 # Compared in `check_alone` only.
 ALONE = (
     _SCANS | set(_CHOICES) | {"spop", "randomkey", "dbsize", "object", "memory"} | _NAMED | SORTS
