@@ -147,5 +147,8 @@ class Draw:
         if self.chance(0.5):
             # A number could become a timeout, and 0 would make Redis wait for ever.
             extra = b"x" if request[0] in BLOCKING else self.element()
+            if request[0].upper() in (b"ZRANK", b"ZREVRANK"):
+                # Redis 7.0 has no room for WITHSCORE, so it words this error differently.
+                return request
             return [*request[:position], extra, *request[position:]]
         return request[: len(request) - 1]
