@@ -1,0 +1,119 @@
+"""Each setup of docs/howto/one-url.md, as it is written there, while every node is killed."""
+
+import itertools
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.support.cluster.one_url import Manual
+from tests.support.cluster.processes import WAIT_S
+from tests.support.programs import require_tool
+from tests.support.repo import ROOT
+
+pytestmark = [pytest.mark.long, pytest.mark.slow]
+
+APPLICATIONS = {"django": "settings.py", "fastapi": "web.py", "celery": "tasks.py", "rq": "jobs.py"}
+WORKERS = {"celery": "celery --app", "rq": "RQ_REDIS_URL"}
+
+
+@pytest.fixture
+def python_of_apps():
+    python = os.environ.get("PYTHON_OF_APPS", sys.executable)
+    code = "import sys, importlib.util as u; print(*filter(u.find_spec, sys.argv[1:]))"
+    found = subprocess.check_output([python, "-c", code, *APPLICATIONS], text=True).split()
+    if missing := {"django", "celery", "rq"} - set(found):
+        pytest.skip(f"not installed for PYTHON_OF_APPS: {', '.join(sorted(missing))}")
+    return python, found
+
+
+@pytest.fixture
+def manual(tmp_path):
+    with Manual(tmp_path) as manual:
+        yield manual
+
+
+def test_applications_keep_working_and_lose_no_job(python_of_apps, manual):
+    python, names = python_of_apps
+    manual.start_gateway()
+    manual.environment |= {
+        "REDIS_URL": manual.url,
+        "PATH": f"{Path(python).parent}:{os.environ['PATH']}",
+    }
+    for file in APPLICATIONS.values():
+        (manual.directory / file).write_text(manual.block(f"# {file}"))
+    load = ROOT / "tests" / "support" / "cluster" / "one_url_load.py"
+    running = {name: manual.run(name, f"{python} {load} {name}") for name in names}
+
+    def progress(name):
+        for other, process in running.items():
+            assert process.poll() is None, manual.log(other)
+        if name == "celery worker":
+            return len(store.keys("celery-task-meta-*"))
+        return manual.log(name).count("Job OK" if name == "rq worker" else "called")
+
+    def all_make_progress():
+        for name, before in [(name, progress(name)) for name in running]:
+            manual.cluster.wait_until(lambda n=name, b=before: progress(n) > b + 1, name)
+
+    with redis.Redis.from_url(manual.url) as store:
+        all_make_progress()
+        for name, start in WORKERS.items():
+            running[f"{name} worker"] = manual.run(f"{name} worker", manual.block(start))
+        all_make_progress()
+        manual.kill_each_node(all_make_progress)
+    (manual.directory / "stop").touch()
+    for name in names:
+        assert running.pop(name).wait(2 * WAIT_S) == 0, manual.log(name)
+    assert [name for name, worker in running.items() if worker.poll() is not None] == []
+
+
+def check_that_writes_survive(manual, url):
+    numbers = itertools.count()
+    with redis.Redis.from_url(url) as store:
+
+        def write():
+            # An election on a busy machine may outlast the time that a node holds a request.
+            try:
+                store.sadd("written", number := next(numbers))
+            except (redis.ConnectionError, redis.TimeoutError, redis.ResponseError):
+                return False
+            written.add(b"%d" % number)
+            return True
+
+        written = set()
+        manual.cluster.wait_until(write, "a write")
+        manual.kill_each_node(lambda: manual.cluster.wait_until(write, "a write"))
+        assert len(written) == 4
+        assert store.smembers("written") >= written
+
+
+def test_the_gateway_survives_every_node(manual):
+    manual.start_gateway()
+    check_that_writes_survive(manual, manual.url)
+    log = manual.log("gateway")
+    assert "the leader is" in log
+    assert "needs a login" not in log
+    assert "PASSWORD" not in log
+
+
+def test_haproxy_survives_every_node(manual):
+    manual.start_haproxy(require_tool("haproxy"))
+    check_that_writes_survive(manual, manual.url)
+
+
+def test_one_host_name_with_three_addresses_survives_every_node(manual, monkeypatch):
+    resolve = socket.getaddrinfo
+
+    def with_the_name(host, port, *arguments, **options):
+        if host != "raftkv.example":
+            return resolve(host, port, *arguments, **options)
+        nodes = [address.split(":") for address in manual.cluster.addresses]
+        return [found for node in nodes for found in resolve(*node, *arguments, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", with_the_name)
+    check_that_writes_survive(manual, manual.block("redis://app").strip())

@@ -1,0 +1,130 @@
+"""The setup of docs/howto/one-url.md: its code blocks, pointed at a test cluster."""
+
+import contextlib
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support.cluster.processes import Cluster, node_environment
+from tests.support.cluster.tls import address_of, encrypt, make_certificates
+from tests.support.cluster.wire import Wire
+from tests.support.free_ports import free_port
+from tests.support.repo import ROOT
+
+PAGE = ROOT / "docs" / "howto" / "one-url.md"
+# The longest allowed waits, because elections are slow on a busy machine.
+_SETTINGS = (
+    "writes.on_follower=proxy",
+    "timing.leader_wait_ms=4900",
+    "timing.request_timeout_ms=4999",
+)
+
+
+class Manual:
+    """Three nodes with TLS and the users of the page; a context manager.
+
+    Attributes:
+        port: Where the gateway or HAProxy listens.
+        environment: That of the programs which `run` starts.
+    """
+
+    def __init__(self, directory: Path):
+        self.directory = directory
+        self.port = free_port()
+        self.environment = node_environment()
+        self.cluster = Cluster(directory, overrides=_SETTINGS)
+        self._stack = contextlib.ExitStack()
+
+    def __enter__(self):
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self.cluster)
+            encrypt(self.cluster, make_certificates(self.directory / "etc"))
+            password = self.directory / "etc" / "gateway-password"
+            password.write_text("GATEWAY_PASSWORD\n")
+            password.chmod(0o600)
+            self.cluster.start()
+            self.cluster.wait_until_upgraded()
+            for line in self.block("ACL SETUSER").splitlines():
+                self.cluster.wait_until(lambda line=line: self._is_ok(line), line)
+            # A node's first check of a password may outlast a client's timeout on a busy machine.
+            for node in self.cluster.nodes:
+                for user in ("app", "gateway"):
+                    node.call("AUTH", user, f"{user.upper()}_PASSWORD")
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_):
+        self._stack.close()
+
+    def _is_ok(self, line):
+        with Wire(self.cluster.wait_for_leader().client) as wire:
+            return wire.call(*line.split()) in ("OK", b"OK")
+
+    def block(self, start):
+        """Return the code block that begins with `start`, with this cluster's paths and ports."""
+        blocks = re.findall(r"^```\w*\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+        (text,) = (one for one in blocks if one.startswith(start))
+        for host, node in zip("abc", self.cluster.nodes, strict=True):
+            text = text.replace(f"{host}.example:7301", address_of(node))
+        text = text.replace(":6379", f":{self.port}")
+        return text.replace("/etc/raftkv", str(self.directory / "etc"))
+
+    @property
+    def url(self):
+        return self.block("export REDIS_URL").split("'")[1]
+
+    def run(self, name, command):
+        """Start a shell command, which writes to `name`.log and ends with this object."""
+        with (self.directory / f"{name}.log").open("ab") as log:
+            process = subprocess.Popen(
+                ["sh", "-c", command], cwd=self.directory, env=self.environment,
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
+            )  # fmt: skip
+        self._stack.callback(_end, process)
+        return process
+
+    def log(self, name):
+        return (self.directory / f"{name}.log").read_text()
+
+    def start_gateway(self):
+        self._serve("gateway", f"{sys.executable} -m {self.block('raftkv gateway')}")
+
+    def start_haproxy(self, program):
+        (self.directory / "haproxy.cfg").write_text(self.block("listen raftkv"))
+        self._serve("haproxy", f"{program} -db -f haproxy.cfg")
+
+    def _serve(self, name, command):
+        process = self.run(name, f"exec {command}")
+
+        def listens():
+            assert process.poll() is None, self.log(name)
+            with socket.socket() as attempt:
+                return attempt.connect_ex(("127.0.0.1", self.port)) == 0
+
+        self.cluster.wait_until(listens, f"{name} listens")
+
+    def kill_each_node(self, work):
+        """Kill every node while it leads, and call `work` while it is down."""
+        for node in self.cluster.nodes:
+            self.cluster.wait_until(lambda node=node: self._leads(node), f"{node.id} leads")
+            node.kill()
+            work()
+            node.start()
+            self.cluster.wait_until_caught_up(node)
+
+    def _leads(self, node):
+        leader = self.cluster.wait_for_leader()
+        if leader is not node:
+            with contextlib.suppress(OSError):
+                leader.call("RAFT", "TRANSFER", node.id)
+        return leader is node
+
+
+def _end(process):
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()

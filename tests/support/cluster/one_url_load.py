@@ -1,0 +1,107 @@
+"""Uses the applications of docs/howto/one-url.md, whose modules are in the working directory.
+
+    python one_url_load.py django|fastapi|celery|rq
+
+Prints a line for each call, until a file named `stop` exists; then checks that nothing was lost.
+Start workers after the first line.
+Any error ends it. It needs the application's libraries, but not raftkv.
+"""
+
+import itertools
+import operator
+import os
+import subprocess
+import sys
+import time
+
+WAIT_S = 60.0
+
+
+def numbers():
+    for number in itertools.takewhile(lambda _: not os.path.exists("stop"), itertools.count()):
+        yield number
+        print("called", number, flush=True)
+        time.sleep(0.2)
+
+
+def wait_for(unfinished, recover):
+    end_s = time.monotonic() + WAIT_S
+    while left := unfinished():
+        assert time.monotonic() < end_s, f"lost: {left}"
+        recover()
+        time.sleep(0.2)
+
+
+def use_django():
+    os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+    from django.core.cache import cache
+
+    written = {}
+    for number in numbers():
+        cache.set(f"k{number}", [number])
+        written[f"k{number}"] = [number]
+        assert cache.get(f"k{number}") == [number]
+    assert cache.get_many(written) == written
+    cache.clear()
+    assert cache.get("k0") is None
+
+
+def use_fastapi():
+    from fastapi.testclient import TestClient
+    from web import app
+
+    with TestClient(app) as client:
+        for number in numbers():
+            assert client.put(f"/notes/{number}?text=t{number}").json() == f"t{number}"
+
+
+def use_celery():
+    from tasks import add, app
+
+    store = app.backend.client
+
+    def pass_the_visibility_timeout():
+        if store.llen("celery"):
+            return  # The worker is still busy.
+        for tag in store.zrange("unacked_index", 0, -1):
+            store.zadd("unacked_index", {tag: 1}, xx=True)
+        with app.connection_for_write() as connection:
+            connection.default_channel.qos.restore_visible(interval=1)
+
+    # Two pops whose replies are lost, as happens if a node dies at the wrong moment.
+    results = {-1: add.delay(-1, 1)}
+    assert store.rpop("celery")
+    pass_the_visibility_timeout()
+    assert store.rpop("celery")
+    results |= {number: add.delay(number, 1) for number in numbers()}
+    wait_for(
+        lambda: [n for n, one in results.items() if not one.ready()], pass_the_visibility_timeout
+    )
+    assert {n: one.result for n, one in results.items()} == {n: n + 1 for n in results}
+
+
+def use_rq():
+    from jobs import enqueue, queue
+
+    store = queue.connection
+    # A pop whose reply is lost, as for Celery.
+    jobs = {-1: enqueue(operator.add, -1, 1)}
+    assert store.lmove(queue.key, queue.intermediate_queue_key)
+    jobs |= {number: enqueue(operator.add, number, 1) for number in numbers()}
+
+    def pass_the_maintenance_interval():
+        for key in store.scan_iter(f"{queue.intermediate_queue_key}:first_seen:*", count=10_000):
+            store.set(key, 1)
+        # A worker does maintenance when it starts.
+        environment = os.environ | {"RQ_REDIS_URL": os.environ["REDIS_URL"]}
+        subprocess.run(["rq", "worker", "--burst", "--quiet"], env=environment, check=True)
+
+    wait_for(
+        lambda: [n for n, job in jobs.items() if job.return_value(refresh=True) != n + 1],
+        pass_the_maintenance_interval,
+    )
+
+
+if __name__ == "__main__":
+    sys.path[0] = os.getcwd()
+    globals()[f"use_{sys.argv[1]}"]()
