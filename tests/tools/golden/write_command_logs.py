@@ -6,6 +6,8 @@ Run it in a checkout of the release:
 
     PYTHONPATH=. python write_command_logs.py log-3-commands.bin
 
+Names of logs after the file select them; `log-4-commands.bin` holds only `new_in_version_4`.
+
 File format: a zlib-compressed MessagePack map from the name of a log to `[[[payload, state hash],
 ...], hash of the final snapshot, [index, snapshot at that index]]`.
 """
@@ -293,8 +295,26 @@ def large_collections():
     return log
 
 
-LOGS = (every_command, streams, databases, full_store, trimmed_history, large_collections)
+def new_in_version_4():
+    """The opcodes that cluster version 4 added, before and after a snapshot."""
+    log = Log()
+    for database in (0, 3):
+        log.send("HSET h a 1 b 2", "ZADD z 1 m 2.5 n", "XADD s * f v", database=database)
+        log.send(transaction("TIME", "KEYS *", "SCAN 0 MATCH h*"), database=database)
+        reads = ("HSCAN h 0 NOVALUES", "ZRANK z n WITHSCORE", "XREAD STREAMS s +")
+        log.send(*reads, transaction(*reads), database=database)
+        log.append([(int(Opcode.CONFIGURE), 1, b"notify-keyspace-events", b"KEA")])
+        if database == 0:
+            log.take_snapshot()
+    return log
+
+
+LOGS = (
+    every_command, streams, databases, full_store, trimmed_history, large_collections,
+    new_in_version_4,
+)  # fmt: skip
 
 if __name__ == "__main__":
-    logs = {make.__name__: make().finish() for make in LOGS}
+    names = sys.argv[2:] or [make.__name__ for make in LOGS]
+    logs = {make.__name__: make().finish() for make in LOGS if make.__name__ in names}
     Path(sys.argv[1]).write_bytes(zlib.compress(msgspec.msgpack.encode(logs), 9))

@@ -108,3 +108,21 @@ def test_the_logs_of_version_3_use_every_opcode_of_that_version():
     }
     # The log holds the effects of a script, never the script.
     assert known - used == {Opcode.EVAL, Opcode.EVAL_RO}
+
+
+def test_the_opcodes_of_version_4_keep_their_encoding_and_effects():
+    entries, final_hash, (_, snapshot) = logs("4-commands")["new_in_version_4"]
+    loader = SnapshotLoader()
+    loader.feed(snapshot)
+    for store in (KvStore(), loader.finish()):
+        replay(store, entries)
+        assert snapshot_hash(store) == final_hash
+    commands = [one for payload, _ in entries for one in decode_batch(payload).commands]
+    inner = [one for outer in commands if outer[0] == Opcode.EXEC for one in commands_inside(outer)]
+    added = {
+        opcode
+        for opcode, version in cluster_version.INTRODUCED_IN.items()
+        if version == cluster_version.VERSION_4
+    }
+    assert added
+    assert added <= {one[0] for one in (*commands, *inner)}
