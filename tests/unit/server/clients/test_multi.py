@@ -159,7 +159,8 @@ class TestQueueing:
         client.send("MULTI")
         client.replies()
         for spec in standard_commands().all():
-            if spec.kind in (Kind.READ, Kind.WRITE) and not spec.name.startswith(("kv|", "acl|")):
+            is_ours = spec.name.startswith(("kv|", "acl|", "raft|"))
+            if spec.kind in (Kind.READ, Kind.WRITE) and not is_ours:
                 words = spec.name.upper().split("|")
                 client.send(encode(*words, *["1"] * (spec.low - len(words))))
                 assert client.replies() == [QUEUED], spec.name

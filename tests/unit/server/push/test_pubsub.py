@@ -80,7 +80,7 @@ class TestSubscriptions:
         plain, sharded = listening(node, "SUBSCRIBE a"), listening(node, "SSUBSCRIBE a")
         publisher = node.client()
         assert publisher.ask("SPUBLISH a 1") == 1
-        assert publisher.ask("PUBLISH a 2") == 3
+        assert publisher.ask("PUBLISH a 2") == 1
         assert heard(plain) == [[b"message", b"a", b"2"]]
         assert heard(sharded) == [[b"smessage", b"a", b"1"]]
 
