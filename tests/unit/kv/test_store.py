@@ -363,7 +363,7 @@ def test_a_failure_of_the_machine_stops_the_store(error: type[BaseException]) ->
         store.skip(3)
 
 
-@pytest.mark.parametrize("opcode", [0, -1, 49, 299, 10**6, None, b"SET"])
+@pytest.mark.parametrize("opcode", [0, -1, 49, 999, 10**6, None, b"SET"])
 def test_an_unknown_opcode_stops_the_store(opcode: object) -> None:
     store = filled_store()
     with pytest.raises(ProtocolError, match="is not known to this version"):
@@ -411,7 +411,7 @@ def test_reads_come_back_in_order() -> None:
     ]
 
 
-@pytest.mark.parametrize("command", [(SET, b"k", b"v"), (int(Opcode.FLUSH),), (299,)])
+@pytest.mark.parametrize("command", [(SET, b"k", b"v"), (int(Opcode.FLUSH),), (999,)])
 def test_only_reads_are_executed_outside_the_log(command: Command) -> None:
     store = filled_store()
     before = content(store)
