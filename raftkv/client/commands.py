@@ -66,10 +66,17 @@ def unpacked(items: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _count(time: Duration | Moment, unit: timedelta) -> int:
-    """Return a time as a number of units, rounded up so that no key expires early."""
+    """Return a TTL as a number of units, rounded up so that no key expires early."""
     if isinstance(time, datetime):
-        time = time.astimezone(UTC) - _EPOCH
+        raise TypeError(f"a TTL must be an integer or a timedelta, got {time!r}")
     return -(-time // unit) if isinstance(time, timedelta) else time
+
+
+def _unix_time(time: Duration | Moment, unit: timedelta) -> int:
+    """Return a point in time as a number of units since 1970, rounded up."""
+    if isinstance(time, timedelta):
+        raise TypeError(f"an expiry time must be an integer or a datetime, got {time!r}")
+    return _count(time.astimezone(UTC) - _EPOCH, unit) if isinstance(time, datetime) else time
 
 
 def _keys(name: str, keys: tuple[Text, ...]) -> tuple[Argument, ...]:
@@ -122,7 +129,8 @@ def _expiry(
     options: list[Argument] = []
     for name, value in (("EX", ex), ("PX", px), ("EXAT", exat), ("PXAT", pxat)):
         if value is not None:
-            options += [name, _count(value, _MILLISECOND if name[0] == "P" else _SECOND)]
+            convert = _unix_time if name.endswith("AT") else _count
+            options += [name, convert(value, _MILLISECOND if name[0] == "P" else _SECOND)]
     return options
 
 
@@ -377,7 +385,7 @@ def build_expireat(
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
     """Make a key expire at a Unix time in seconds; see `expire` for the conditions."""
-    return _expire("EXPIREAT", key, _count(unix_seconds, _SECOND), (nx, xx, gt, lt))
+    return _expire("EXPIREAT", key, _unix_time(unix_seconds, _SECOND), (nx, xx, gt, lt))
 
 
 def build_pexpireat(
@@ -385,7 +393,7 @@ def build_pexpireat(
     nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False,
 ) -> Call[bool]:  # fmt: skip
     """Make a key expire at a Unix time in milliseconds; see `expire` for the conditions."""
-    return _expire("PEXPIREAT", key, _count(unix_milliseconds, _MILLISECOND), (nx, xx, gt, lt))
+    return _expire("PEXPIREAT", key, _unix_time(unix_milliseconds, _MILLISECOND), (nx, xx, gt, lt))
 
 
 def build_ttl(key: Text) -> Call[int]:

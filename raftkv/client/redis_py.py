@@ -55,8 +55,8 @@ _METHODS: Final = {
 
 
 def client_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options with the names that `Client` uses."""
-    return {_OPTIONS.get(name, name): value for name, value in options.items()}
+    """Return the options with the names that `Client` uses; None selects the default."""
+    return {_OPTIONS.get(name, name): value for name, value in options.items() if value is not None}
 
 
 def explain_arguments(

@@ -77,6 +77,27 @@ def test_a_wrong_call_says_what_to_write(connect: Connect, call: Any, advice: st
         call(connect(NOWHERE))
 
 
+@pytest.mark.parametrize(
+    "build",
+    [
+        lambda: b.build_expireat("k", timedelta(hours=1)),
+        lambda: b.build_pexpireat("k", timedelta(hours=1)),
+        lambda: b.build_set("k", "v", exat=timedelta(hours=1)),
+        lambda: b.build_getex("k", pxat=timedelta(hours=1)),
+        lambda: b.build_expire("k", MOMENT),
+        lambda: b.build_set("k", "v", ex=MOMENT),
+    ],
+)
+def test_a_duration_and_a_point_in_time_are_not_confused(build: Any) -> None:
+    with pytest.raises(TypeError, match="must be an integer or a"):
+        build()
+
+
+def test_an_option_of_redis_py_that_is_none_keeps_the_default(address: str) -> None:
+    with Client.from_url(f"redis://{address}", socket_timeout=None, max_connections=None) as client:
+        assert client.get("missing") is None
+
+
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
 def test_options_of_redis_py(kind: Any) -> None:
     client = kind.from_url(f"redis://{NOWHERE}", decode_responses=True, socket_timeout=3)
