@@ -39,7 +39,7 @@ _TOKEN = Request((b"RAFT", b"TOKEN"), reads=True, stateful=False)
 _LINEARIZABLE = encode_request((b"RAFT", b"READS", b"LINEARIZABLE"))
 _DEFAULT = (b"RAFT", b"READS", b"DEFAULT")
 _TOKEN_FORM = re.compile(rb"\d{1,19}/(\d{1,19})\Z")
-_TOO_EARLY = NotAppliedError("the command before was not executed")
+_TOO_EARLY = NotAppliedError("the previous command was not executed")
 # Do not wait for a lagging node much longer than a read from the leader would take.
 _TRY_S_MAX = 0.5
 

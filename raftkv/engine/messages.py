@@ -247,11 +247,11 @@ def decode(body: bytes | memoryview) -> Message:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise ProtocolError(f"not a Raft message: {error}") from None
     if message.term < 0:
-        raise ProtocolError("a Raft message with a negative term")
+        raise ProtocolError("Raft message has a negative term")
     if type(message) is Append:
         if message.prev_index < 0 or message.prev_term < 0 or message.commit < 0:
-            raise ProtocolError("an Append with a negative position")
+            raise ProtocolError("Append has a negative position")
         for term, command in message.entries:
             if not command or command[0] not in KINDS or not 0 < term <= message.term:
-                raise ProtocolError("an Append with an entry of an unknown kind or term")
+                raise ProtocolError("Append has an entry with an unknown kind or term")
     return message

@@ -292,7 +292,7 @@ class Wal:
         if self._failed:
             raise DiskFailedError("the WAL has failed and cannot be written")
         if sequence <= self._sequence:
-            raise ValueError(f"write {sequence} follows write {self._sequence}")
+            raise ValueError(f"write out of sequence: got {sequence} after {self._sequence}")
         limit = self._reserve_limit if reserve else self._entry_limit
         if self._position + size > limit:
             self._start_segment(size, reserve=reserve)

@@ -343,7 +343,9 @@ class Recovery:
             if records is None:
                 raise ValueError("unknown or malformed record")
             if frame.sequence <= replay.sequence:
-                raise ValueError(f"write {frame.sequence} follows write {replay.sequence}")
+                raise ValueError(
+                    f"write out of sequence: got {frame.sequence} after {replay.sequence}"
+                )
             replay.add(records, number, frame.position)
         except ValueError as error:
             # The checksum is valid, so neither a crash nor bit rot caused this.

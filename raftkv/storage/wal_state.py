@@ -56,7 +56,7 @@ class LogState:
             if type(record) is EntryRecord:
                 index, term, _ = record
                 if index != self.last_index + 1:
-                    raise ValueError(f"entry {index} follows entry {self.last_index}")
+                    raise ValueError(f"entry out of sequence: got {index} after {self.last_index}")
                 self.last_index = index
                 starts = self._term_starts
                 if not starts or starts[-1][1] != term:
@@ -72,7 +72,7 @@ class LogState:
     def _apply_hard_state(self, record: HardStateRecord) -> None:
         term, vote = self.hard_state
         if record.term < term:
-            raise ValueError(f"term {record.term} follows term {term}")
+            raise ValueError(f"term must not decrease: got {record.term} after {term}")
         # Raft, figure 2: at most one vote per term. Election safety depends on it.
         if record.term == term and vote is not None and record.vote not in (None, vote):
             raise ValueError(f"a second vote in term {term}")

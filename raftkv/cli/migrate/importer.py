@@ -405,7 +405,7 @@ def _count_part(part: Part, commands: list[Command], replies: list[object], coun
         if isinstance(reply, RequestError) and is_unsettled(reply):
             raise reply
         if isinstance(reply, RaftKvError):
-            raise RaftKvError(f"the key {part.key!r:.200}: {reply}")
+            raise RaftKvError(f"cannot import key {part.key!r:.200}: {reply}")
         kept = kept or (command[0] == b"RENAMENX" and reply == 0)
     if not part.more:
         # SET NX replies nil if the key already exists.

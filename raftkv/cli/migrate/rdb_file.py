@@ -205,7 +205,9 @@ class RdbFile:
                     skip_value(code, reader, of_valkey=self.of_valkey)
                 except ProtocolError as error:
                     if str(error).startswith(UNKNOWN_TYPE):
-                        raise ProtocolError(f"the key {key!r:.200}: {error}; {_ADVICE}") from None
+                        raise ProtocolError(
+                            f"cannot read key {key!r:.200}: {error}; {_ADVICE}"
+                        ) from None
                     raise
                 value = reader.taken()
                 yield Record(key, bytes((code,)) + value, expires_at_ms, self._selected)

@@ -229,7 +229,7 @@ class RedisImporter:
             reasons = (why for begin, why in _REASONS.items() if text.startswith(begin))
             reason = next(reasons, None)
             if reason is None:
-                raise RaftKvError(f"the key {record.key!r:.200}: {reply}")
+                raise RaftKvError(f"cannot import key {record.key!r:.200}: {reply}")
             self.left_out.add(record.key, reason)
             self._has_rejected = True
 

@@ -351,7 +351,7 @@ class RedisSource:
                 continue
             for reply in (ttl_ms, payload):
                 if isinstance(reply, RequestError):
-                    raise RaftKvError(f"{self._place}: the key {key!r:.200}: {reply}")
+                    raise RaftKvError(f"{self._place}: cannot read key {key!r:.200}: {reply}")
             if payload is None:
                 continue
             expires_at_ms = 0 if ttl_ms == _NO_DEADLINE else now_ms + max(ttl_ms, 0)

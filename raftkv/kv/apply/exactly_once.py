@@ -90,7 +90,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     if handler is None:
         raise _opcode_error(inner[0])
     if not 0 < lowest <= number:
-        raise TypeError("a number below the lowest unfinished one")
+        raise TypeError("write number must not be below the lowest unfinished one")
     sessions = keyspace.system.sessions
     session = _renewed(keyspace, command[1])
     sessions.free_below(session, lowest)
@@ -166,7 +166,7 @@ def outcome(keyspace: Keyspace, command: Command) -> object:
     """(session, number; from cluster version 4, the client's database unless it is 0)"""
     number = command[2]
     if number < 1:
-        raise TypeError("no number of a write")
+        raise TypeError("write number must be a positive integer")
     sessions = keyspace.system.sessions
     session = _renewed(keyspace, command[1])
     kept = _answer_of(session, number)
@@ -240,7 +240,7 @@ def open_session(keyspace: Keyspace, command: Command) -> object:
     """(ttl in ms; from cluster version 4, the owner's user number)"""
     ttl_ms, owner = command[1], command[2] if len(command) > 2 else None
     if type(ttl_ms) is not int or ttl_ms < 1:
-        raise TypeError("no time to live")
+        raise TypeError("session TTL must be positive")
     session = keyspace.system.sessions.open(ttl_ms, keyspace.lease_time_ms, owner)
     if session is None:
         raise CommandError(TOO_MANY_SESSIONS)

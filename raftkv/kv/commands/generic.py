@@ -279,7 +279,7 @@ def _move(keyspace: Keyspace, source: bytes, target: bytes) -> None:
     keyspace.find_for_write(target)
     entry = keyspace.find(source)
     if entry is None:
-        raise AssertionError("the source of a move is gone")
+        raise AssertionError("the source key of a move no longer exists")
     revision = keyspace.revision + 1
     lease_id = keyspace.lease_of(source)
     keyspace.remove(source, keeps_value=True)

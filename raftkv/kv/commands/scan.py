@@ -286,7 +286,7 @@ def _key_at(keyspace: Keyspace, position: int) -> bytes:
         if position < len(bucket):
             return keyspace.scan_order(number)[1][position]
         position -= len(bucket)
-    raise AssertionError("there are fewer keys than counted")
+    raise AssertionError("the keyspace has fewer keys than its key count")
 
 
 def _parse_no_arguments(opcode: Opcode) -> Parser:

@@ -244,4 +244,4 @@ def _spread(function: Callable[..., Any], arguments: Any, count: int) -> Any:
 
 def _deny_attribute(_owner: object, _name: object, _is_setting: bool) -> object:
     """Deny Lua access to every attribute of every Python object."""
-    raise AttributeError("not for scripts")
+    raise AttributeError("scripts cannot access attributes of Python objects")

@@ -55,7 +55,7 @@ def run(keyspace: Keyspace, command: Command) -> object:
         TypeError: The script is in the log, where no node may run it.
     """
     if keyspace.batch.run_script is None:
-        raise TypeError("a script in the log")
+        raise TypeError("the log must hold a script's effects, not the script")
     return keyspace.batch.run_script(keyspace, command)
 
 

@@ -344,7 +344,7 @@ class Keyspace:
             TypeError: A faulty leader logged an argument of the wrong type.
         """
         if value is None or value.__class__ is int or deadline_ms.__class__ is not int:
-            raise TypeError("a value or deadline of a wrong type")
+            raise TypeError("value or deadline has an invalid type")
         number = bucket_of(key)
         bucket = self.buckets[number]
         old = bucket.get(key)

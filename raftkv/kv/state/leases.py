@@ -239,9 +239,9 @@ class Leases:
             TypeError: A faulty leader logged invalid arguments.
         """
         if {*map(type, (lease_id, *lease))} != {int} or not lease.deadline_ms:
-            raise TypeError("a lease of a wrong type")
+            raise TypeError("lease field has an invalid type")
         if not fits_snapshot(lease_id, lease):
-            raise TypeError("a lease that cannot be")
+            raise TypeError("lease has an invalid id, TTL or deadline")
         self._change(lease_id, lease)
 
     def load(self, lease_id: int, lease: Lease) -> None:

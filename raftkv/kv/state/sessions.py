@@ -339,7 +339,7 @@ def size_of(result: Any) -> int:
     kind = type(result)
     if kind is int and not -(1 << 63) <= result < 1 << 64:
         # No snapshot could hold it.
-        raise TypeError("a result of more than 64 bits")
+        raise TypeError("result does not fit into 64 bits")
     if kind in _PLAIN:
         return 0
     if kind is bytes or kind is str:
@@ -348,7 +348,7 @@ def size_of(result: Any) -> int:
         return len(result.message)
     if kind in _LIST_CODES:
         return sum(map(size_of, result)) + _ELEMENT_BYTES * len(result)
-    raise TypeError(f"a result of type {kind.__name__}")
+    raise TypeError(f"cannot store a result of type {kind.__name__}")
 
 
 def pack_result(result: Any) -> Any:
@@ -381,5 +381,5 @@ def _unpacked(packed: Any) -> Any:
         return ErrorReply(packed[1])
     kind = _LIST_KINDS.get(packed[0]) if packed and type(packed[0]) is int else None
     if kind is None:
-        raise ValueError("a result of an unknown kind")
+        raise ValueError("stored result has an unknown kind")
     return kind(map(_unpacked, packed[1:]))

@@ -93,15 +93,13 @@ def decode(body: bytes) -> StateReport:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise ProtocolError(f"not a state report: {error}") from None
     if report.commit_index < 0:
-        raise ProtocolError("a state report with a negative commit index")
+        raise ProtocolError("state report has a negative commit index")
     for index, value in (
         (report.index, report.state_hash),
         (report.image_index, report.image_hash),
     ):
         if index < 0 or len(value) != (_HASH_BYTES if index else 0):
-            raise ProtocolError(
-                "a state report with a negative index or a hash of the wrong length"
-            )
+            raise ProtocolError("state report has a negative index or a hash of the wrong length")
     return report
 
 

@@ -72,7 +72,7 @@ def decode(body: bytes) -> SnapshotChunk | SnapshotAnswer:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise ProtocolError(f"not a snapshot message: {error}") from None
     if message.offset < 0 or message.term < 0:
-        raise ProtocolError("a snapshot message with a negative number")
+        raise ProtocolError("snapshot message has a negative number")
     return message
 
 
@@ -242,7 +242,7 @@ class SnapshotInbox:
             return
         check_snapshot_offer(chunk.content_id, chunk.size)
         if chunk.offset + len(chunk.data) > chunk.size:
-            raise ProtocolError("a snapshot chunk beyond the announced size")
+            raise ProtocolError("snapshot chunk exceeds the announced size")
         receiver = self._receiver
         if receiver is None or receiver.content_id != chunk.content_id:
             self._open(node, chunk)

@@ -87,11 +87,11 @@ def test_one_step_is_one_write_in_one_frame() -> None:
 @pytest.mark.parametrize(
     ("records", "complaint"),
     [
-        ([entry(3)], "entry 3 follows entry 1"),
-        ([entry(2), entry(2)], "entry 2 follows entry 2"),
+        ([entry(3)], "got 3 after 1"),
+        ([entry(2), entry(2)], "got 2 after 2"),
         ([TruncateRecord(Index(3))], "truncation at 3"),
         ([TruncateRecord(Index(0))], "truncation at 0"),
-        ([hard_state(4, "n1")], "term 4 follows term 5"),
+        ([hard_state(4, "n1")], "got 4 after 5"),
         ([hard_state(5, "n2")], "a second vote in term 5"),
     ],
 )
@@ -110,7 +110,7 @@ def test_a_write_sequence_number_is_never_used_twice() -> None:
     wal, _ = recover(CrashingDisk())
     wal.append(WriteSequence(3), [entry(1)], Index(0))
     for sequence in (3, 2, 0):
-        with pytest.raises(ValueError, match="follows write 3"):
+        with pytest.raises(ValueError, match="after 3"):
             wal.append(WriteSequence(sequence), [entry(2)], Index(0))
 
 

@@ -460,7 +460,7 @@ def test_an_intact_frame_that_does_not_continue_the_log_is_damage() -> None:
     append(wal, entry(7))
     error = refused(disk.kill())
     assert error.position == position
-    assert "entry 7 follows entry 2" in error.detail
+    assert "got 7 after 2" in error.detail
 
 
 # ------------------------------------------------------------ leftover files
