@@ -88,6 +88,9 @@ def open_source(
         return _open_redis(name, choices, target, stack)
     if name == "-":
         return _open_file(sys.stdin.buffer, name, choices, target, stack)
+    if "@" in name and ":" in name and not Path(name).exists():
+        # Probably a mistyped URL, whose password must not appear in the error.
+        raise click.UsageError("FILE does not exist, and a URL must begin with redis://.")
     if manifest := manifest_at(Path(name)):
         return _open_manifest(manifest, choices, target, stack)
     return _open_file(stack.enter_context(Path(name).open("rb")), name, choices, target, stack)

@@ -24,6 +24,8 @@ def test_the_password_of_a_user_may_be_in_the_environment(monkeypatch: pytest.Mo
     [
         ("redis://secret@127.0.0.1:1", "is a user name"),
         ("keydb://:secret@127.0.0.1:1", "is neither host:port nor redis://"),
+        ("redis:/:secret@127.0.0.1:1", "redis://"),
+        (" redis://:secret@127.0.0.1:1", "redis://"),
         ("valkey://:secret@127.0.0.1:1", "Connection refused"),
     ],
 )
