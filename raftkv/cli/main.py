@@ -136,7 +136,7 @@ class LazyGroup(click.Group):
         if name.upper() in _ONLY_BY_EXEC:
             raise click.UsageError(f"To send {name.upper()}, write `raftkv exec {name}`.", context)
         if name.lower() in of_redis:
-            return super().resolve_command(context, ["exec", *arguments])
+            return name, self.get_command(context, "exec"), arguments
         near = difflib.get_close_matches(name.lower(), _COMMANDS, n=1, cutoff=0.75)
         near = near or difflib.get_close_matches(name.lower(), of_redis, n=1, cutoff=0.75)
         advice = f"Did you mean {near[0]!r}?" if near else "`raftkv help` lists the commands."

@@ -207,12 +207,12 @@ def target_options(function: Function) -> Function:
         help="One or more nodes of the cluster (RAFTKV_NODES).",
     )  # fmt: skip
     @click.option(
-        "--host", metavar="HOST", show_default=_HOST_DEFAULT,
-        help="One node to contact, instead of --nodes.",
+        "--host", metavar="HOST",
+        help=f"One node to contact, instead of --nodes; {_HOST_DEFAULT} if only --port is given.",
     )  # fmt: skip
     @click.option(
-        "--port", type=click.IntRange(1, 65535), metavar="PORT", show_default=str(_PORT_DEFAULT),
-        help="Port of that node.",
+        "--port", type=click.IntRange(1, 65535), metavar="PORT",
+        help=f"Port of that node; {_PORT_DEFAULT} if only --host is given.",
     )  # fmt: skip
     @click.option("--json", "json_output", is_flag=True, help="Write JSON, one value per line.")
     @click.option(

@@ -86,6 +86,13 @@ def test_host_and_port_override_the_environment(cluster: FakeCluster) -> None:
         assert run_command(words.split(), env={"RAFTKV_NODES": "127.0.0.1:1"}).stdout == "OK\n"
 
 
+def test_host_and_port_after_a_command_of_exec_are_its_arguments(cluster: FakeCluster) -> None:
+    port = cluster.addresses[0].split(":")[1]
+    for value in ("--port", "--host=db"):
+        assert run_command(["exec", "--port", port, "SET", "k", value]).stdout == "OK\n"
+        assert run_command(["GET", "k", "--port", port]).stdout == f"{value}\n"
+
+
 def test_an_unknown_parameter_of_a_url_gets_a_warning(run: Run, cluster: FakeCluster) -> None:
     result = run("set", "k", "v", "-n", f"valkey://{cluster.addresses[0]}?protocol=3")
     assert result.stdout == "OK\n"
