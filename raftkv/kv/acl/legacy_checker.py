@@ -1,12 +1,13 @@
 """The ACL check of release 0.2.0, kept for ACL DRYRUN before cluster version 4.
 
 A DRYRUN that is pipelined with writes enters the log, so its result is part of the state hash and
-must replay unchanged, bugs included. This checker never admits a real request. Do not change it.
+must replay unchanged, bugs included. This checker never admits a real request. Keep its results.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclChecker, KeyRules, Refusal
@@ -17,6 +18,13 @@ from raftkv.kv.acl.users import User
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import bare
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
+
+# Where the command table of 0.2.0 differs: the arity that it had, or None for a later command.
+LEGACY_ARITIES: Final[dict[bytes, int | None]] = {
+    **dict.fromkeys((b"CLUSTER|MYSHARDID", b"RAFT|CONFIG", b"WAITAOF")),
+    **dict.fromkeys((b"ZRANK", b"ZREVRANK"), 3),
+}
+_LATER_COMMANDS: Final = frozenset(name for name, arity in LEGACY_ARITIES.items() if arity is None)
 
 
 def _key_uses(name: bytes, args: Sequence[bytes]) -> Iterable[KeyUse]:
@@ -54,6 +62,9 @@ class LegacyAclChecker(AclChecker):
 
     def __init__(self, user: User) -> None:
         super().__init__(user, KeyRules(_key_uses, _wide_reads, bare))
+        self._plain -= _LATER_COMMANDS
+        for selector in self._selectors:
+            selector.commands -= _LATER_COMMANDS
 
     def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> Refusal | None:
         if name == MALFORMED:

@@ -11,7 +11,7 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclChecker
-from raftkv.kv.acl.legacy_checker import LegacyAclChecker
+from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LegacyAclChecker
 from raftkv.kv.acl.selectors import Selector
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import Parser
@@ -107,17 +107,16 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     user = keyspace.system.users.by_name.get(name)
     if user is None:
         raise CommandError(f"ERR User '{quoted(name, keyspace.cluster_version)}' not found")
+    is_legacy = keyspace.cluster_version < cluster_version.VERSION_4
     arity = _ARITIES.get(name_of(args))
+    if is_legacy:
+        arity = LEGACY_ARITIES.get(name_of(args), arity)
     if arity is None:
         raise CommandError(f"ERR Command '{quoted(args[0], keyspace.cluster_version)}' not found")
     if len(args) != arity if arity > 0 else len(args) < -arity:
         known = name_of(args).lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
-    checker = (
-        AclChecker(user)
-        if keyspace.cluster_version >= cluster_version.VERSION_4
-        else LegacyAclChecker(user)
-    )
+    checker = LegacyAclChecker(user) if is_legacy else AclChecker(user)
     refusal = checker.refusal(args)
     return "OK" if refusal is None else refusal.explanation
 

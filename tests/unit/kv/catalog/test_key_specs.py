@@ -114,3 +114,22 @@ def test_a_dryrun_in_the_log_changes_its_answer_only_with_version_4(line, before
             (int(Opcode.ACL_DRYRUN), b"app", *request),
         ])  # fmt: skip
         assert (result if expected is INTERNAL_ERROR else result == "OK") == expected
+
+
+@pytest.mark.parametrize(
+    ("line", "before"),
+    [
+        ("WAITAOF 0 0 0", "ERR Command 'WAITAOF' not found"),
+        ("CLUSTER MYSHARDID", "ERR Command 'CLUSTER' not found"),
+        ("RAFT CONFIG RESET name", "ERR Command 'RAFT' not found"),
+        ("ZRANK k m WITHSCORE", "ERR wrong number of arguments for 'zrank' command"),
+        ("ZREVRANK k m WITHSCORE", "ERR wrong number of arguments for 'zrevrank' command"),
+        ("KV EXEC 0 1 1 WAITAOF", b"This user has no permissions to run the 'waitaof' command"),
+    ],
+)
+def test_a_dryrun_in_the_log_knows_new_commands_only_from_version_4(line, before):
+    store = KvStore()
+    for level, expected in ((cluster_version.VERSION_3, before), (cluster_version.VERSION_4, "OK")):
+        dry_run = (int(Opcode.ACL_DRYRUN), b"default", *words(line))
+        _, result = apply(store, [(int(Opcode.SET_LEVEL), level), dry_run])
+        assert getattr(result, "message", result) == expected
