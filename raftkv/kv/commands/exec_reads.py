@@ -40,7 +40,7 @@ def time(keyspace: Keyspace, _command: Command) -> object:
 
 def keys(keyspace: Keyspace, command: Command) -> object:
     """Operands: pattern, then optionally a user name."""
-    _charge(keyspace, keyspace.key_count())
+    _charge(keyspace, keyspace.entry_count())
     steps = scan.keys(keyspace, (*command[:2], *_filters(keyspace, b"KEYS", command[2:])))
     while True:
         try:
@@ -52,13 +52,13 @@ def keys(keyspace: Keyspace, command: Command) -> object:
 def scan_page(keyspace: Keyspace, command: Command) -> object:
     """Operands: those of SCAN, then optionally a user name."""
     # A page ends in the bucket in which it reaches this many keys.
-    _charge(keyspace, scan.SCAN_HASHED_KEYS_MAX + keyspace.key_count() // BUCKET_COUNT)
+    _charge(keyspace, scan.SCAN_HASHED_KEYS_MAX + keyspace.entry_count() // BUCKET_COUNT)
     filters = _filters(keyspace, b"SCAN", command[5:])
     return scan.scan(keyspace, (*command[:5], *filters), is_logged=True)
 
 
 def _charge(keyspace: Keyspace, key_count: int) -> None:
-    """Count the keys and buckets that a command examines.
+    """Count the keys and buckets that a command examines, expired keys included.
 
     Raises:
         CommandError: The entry has examined too many.

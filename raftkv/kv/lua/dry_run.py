@@ -176,6 +176,14 @@ class DryRun:
             command: A command from a client or from the leader itself.
             logs_reply: Also log the reply of a script.
         """
+        performed = self._perform(command, logs_reply=logs_reply)
+        if self._keyspace.batch.usage.examined:
+            # KEYS and SCAN may return more in apply, and a session rolls back a transaction whose
+            # result is too large. So no script may follow.
+            return msgspec.structs.replace(performed, size=_FILLS_ENTRY)
+        return performed
+
+    def _perform(self, command: Command, *, logs_reply: bool) -> DryRunResult:
         opcode = command[0]
         if opcode == _COMPACT:
             # Compaction cannot be rolled back, and scripts cannot observe it.

@@ -22,12 +22,12 @@ all clients fit in one shared memory budget.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final, NamedTuple
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.key_specs import name_of, transaction_parts
+from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.table import ROWS
 from raftkv.resp.elements import join_array, split_array, split_values
 from raftkv.resp.encoder import OK_BYTES, encode, encode_error
@@ -46,8 +46,10 @@ _REPORTING: Final = frozenset(
 _LOCAL: Final = frozenset(name.upper().encode() for name in _PUBLISHING | _REPORTING)
 # Limit: reporting commands per transaction. Their results may be large, and are all held at once.
 REPORTS_MAX: Final = 100
-# The position of each local command in a transaction, and a function that returns its result.
-_Insertions = list[tuple[int, Callable[[], object]]]
+# The position and the arguments of each local command in a transaction.
+_Insertions = list[tuple[int, list[bytes]]]
+# Returns the result of a local command.
+Executor = Callable[[list[bytes]], object]
 # Memory overhead per queued argument.
 _ARGUMENT_OVERHEAD_BYTES: Final = 64
 # Number and maximum total size of the fixed arguments of KV EXEC.
@@ -270,25 +272,49 @@ class WatchRun(Run):
         return "OK"
 
 
+def with_report_limit(execute: Executor, bytes_max: int) -> Executor:
+    """Return an executor that refuses further reports once their results exceed `bytes_max`."""
+    room = bytes_max
+
+    def limited(args: list[bytes]) -> object:
+        nonlocal room
+        if publishes(args):
+            return execute(args)
+        if room >= 0:
+            result = execute(args)
+            room -= len(encode(result, 2))
+            if room >= 0:
+                return result
+        return ErrorReply(
+            "ERR the replies of INFO, CONFIG GET and PUBSUB in transactions exceed "
+            f"limits.output_buffer_bytes_max ({bytes_max} bytes)"
+        )
+
+    return limited
+
+
 class LocalCommands:
     """The local commands of one pipeline's in-flight transactions."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_max: int) -> None:
+        """Keep `bytes_max`, which limits the size of the reports in one run."""
+        self._bytes_max = bytes_max
         # By id(request); the request is kept so that its id is not reused.
-        self._pending: dict[int, tuple[list[bytes], _Insertions]] = {}
+        self._pending: dict[int, tuple[list[bytes], _Insertions, Executor]] = {}
 
     def separate(
         self,
         queue: list[list[bytes]],
         watched: dict[bytes, int],
         noted: list[list[bytes]],
-        execute: Callable[[list[bytes]], object],
+        execute: Executor,
     ) -> list[bytes]:
         """Build a transaction's request without its local commands, and save those for later."""
         request = request_of([args for args in queue if not is_local(args)], watched, noted)
         self._pending[id(request)] = (
             request,
-            [(at, partial(execute, args)) for at, args in enumerate(queue) if is_local(args)],
+            [(at, args) for at, args in enumerate(queue) if is_local(args)],
+            execute,
         )
         return request
 
@@ -300,38 +326,45 @@ class LocalCommands:
             failure is not None and failure.reason == NOT_LEADER.reason
         ):
             return
+        execute: Executor | None = None
         for number, request in enumerate(run.requests[run.first : run.end]):
-            _, insertions = self._pending.pop(id(request), (None, None))
-            if insertions is None or failure is not None:
+            pending = self._pending.pop(id(request), None)
+            if pending is None or failure is not None:
                 continue
+            _, insertions, unlimited = pending
+            execute = execute or with_report_limit(unlimited, self._bytes_max)
             if run.results is not None:
                 results = list(run.results)
-                results[number] = _completed(results[number], insertions)
+                results[number] = _completed(results[number], insertions, execute)
                 run.results = results
             elif run.replies is not None:
                 replies = split_values(b"".join(run.replies))
-                replies[number] = _completed_encoded(replies[number], insertions, run.protocol)
+                replies[number] = _completed_encoded(
+                    replies[number], insertions, execute, run.protocol
+                )
                 run.replies = replies
 
 
-def _completed(result: object, insertions: _Insertions) -> object:
+def _completed(result: object, insertions: _Insertions, execute: Executor) -> object:
     """Execute the local commands and insert their results, if the transaction was executed."""
     if not isinstance(result, list) or isinstance(result, NullArray):
         return result
     # Copy the list: the original may be cached for a retry.
     replies = list(result)
-    for position, execute in insertions:
-        replies.insert(position, execute())
+    for position, args in insertions:
+        replies.insert(position, execute(args))
     return replies
 
 
-def _completed_encoded(reply: bytes, insertions: _Insertions, protocol: int) -> bytes:
+def _completed_encoded(
+    reply: bytes, insertions: _Insertions, execute: Executor, protocol: int
+) -> bytes:
     """Like `_completed`, for another node's encoded reply: an array, an error or a null."""
     if not reply.startswith(b"*") or reply.startswith(b"*-"):
         return reply
     replies = split_array(reply)
-    for position, execute in insertions:
-        replies.insert(position, encode(execute(), protocol))
+    for position, args in insertions:
+        replies.insert(position, encode(execute(args), protocol))
     return join_array(replies)
 
 

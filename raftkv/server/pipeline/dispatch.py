@@ -38,6 +38,7 @@ from raftkv.server.clients.multi import (
     is_local,
     publishes,
     request_of,
+    with_report_limit,
 )
 from raftkv.server.clients.redirect_close import RedirectedClients
 from raftkv.server.clients.reply_queue import NO_LEADER_REPLY, NOT_LEADER_REPLY
@@ -549,13 +550,14 @@ class RequestDispatcher:
         for args in local:
             # The other commands are checked again as part of the combined request.
             self._acl_check.check(pipeline.session, args)
+        bytes_max = self._limits.output_buffer_bytes_max
         if has_failed:
             self._table.count_failure(requests[position])
             pipeline.reply_error(CommandError(ABORTED))
         elif len(local) == len(queue) and not watched and not any(map(publishes, local)):
             # Nothing needs the leader, or has to follow the client's earlier writes.
             self._table.count(queue)
-            results = [*map(self._executor_for(pipeline), queue)]
+            results = [*map(with_report_limit(self._executor_for(pipeline), bytes_max), queue)]
             pipeline.replies.add(encode(results, pipeline.session.protocol))
         elif (leader := self._redirects_to(pipeline)) is not None:
             first = queue[0] if queue else [b"WATCH", *watched]
@@ -565,7 +567,7 @@ class RequestDispatcher:
             noted = [args for args in queue if self._table.resolve(args).is_audited]
             if local:
                 if pipeline.local_commands is None:
-                    pipeline.local_commands = LocalCommands()
+                    pipeline.local_commands = LocalCommands(bytes_max)
                 execute = self._executor_for(pipeline)
                 request = pipeline.local_commands.separate(queue, watched, noted, execute)
             else:

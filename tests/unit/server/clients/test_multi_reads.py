@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from raftkv.config.schema import Limits
+from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands import exec_reads
 from raftkv.kv.store import KvStore
 from raftkv.server.clients.multi import ABORTED, REPORTS_MAX
-from tests.support.kv.driver import apply, reload
+from tests.support.kv.driver import apply, reload, scripting, words
 from tests.support.server.databases import Session, cluster_at
-from tests.support.server.harness import Node, pipeline
+from tests.support.server.harness import Cluster, Node, pipeline
 
 PAGE = (int(Opcode.EXEC_SCAN), 0, None, 10_000, None)
 ALL_KEYS = (int(Opcode.EXEC_KEYS), b"*")
@@ -24,6 +26,11 @@ def executed(client, *lines):
 def transaction(*commands):
     fields = [field for one in commands for field in (len(one), *one)]
     return (int(Opcode.EXEC), 0, len(commands), *fields)
+
+
+def parse(line):
+    args = words(line)
+    return PARSERS[args[0]](args, Limits())
 
 
 def store_with(count):
@@ -101,6 +108,38 @@ def test_the_keys_that_one_entry_examines_are_limited(monkeypatch):
     for _ in range(2):
         results = apply(store, [transaction(ALL_KEYS, ALL_KEYS), transaction(PAGE)])
         assert results == [[[b"k0"], refusal], [refusal]]
+
+
+def test_expired_keys_count_as_examined(monkeypatch):
+    monkeypatch.setattr(exec_reads, "EXAMINED_KEYS_MAX", 4000)
+    store = store_with(3000)
+    apply(store, [parse(f"PEXPIRE k{number} 1") for number in range(3000)])
+    results = apply(store, [transaction(ALL_KEYS, ALL_KEYS)], at_ms=2)
+    assert results == [[[], ErrorReply(exec_reads.TOO_MANY_EXAMINED)]]
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_no_script_follows_a_listing_in_its_entry(is_refused):
+    """Apply may list more than the dry run, and then roll back a write that the script saw."""
+    store = store_with(0)
+    apply(store, [(int(Opcode.SET), bytes([n]) * 60_000, b"") for n in range(20 * is_refused)])
+    (session,) = apply(store, [(int(Opcode.SESSION_OPEN), 60_000, 0)])
+    once = (int(Opcode.ONCE), session, 1, 1, *transaction(parse("SET a 1"), PAGE))
+    dry_run = store.start_dry_run(scripting(), (0, 0, 0), cluster_version.VERSION_4)
+    performed = dry_run.perform(once)
+    dry_run.close()
+    assert (performed.command != once) == is_refused
+    assert performed.size > Limits().batch_bytes_max
+
+
+@pytest.mark.parametrize(("node", "writes"), [("n1", []), ("n1", ["SET a 1"]), ("n2", ["SET a 1"])])
+def test_the_size_of_reports_is_limited(node, writes):
+    cluster = Cluster(on_follower="proxy", limits=Limits(output_buffer_bytes_max=25_000))
+    cluster["n1"].client().ask("SUBSCRIBE " + "c" * 10_000)
+    client = Session(cluster, node=node)
+    results = executed(client, *writes, *["PUBSUB CHANNELS"] * 9)[len(writes) :]
+    assert results[0] == [b"c" * 10_000]
+    assert "limits.output_buffer_bytes_max" in results[-1]
 
 
 def test_they_need_cluster_version_4():
