@@ -6,8 +6,10 @@ import msgspec
 import pytest
 
 from raftkv.config.schema import Limits
+from raftkv.encoding.framing import encode_frame
 from raftkv.seams import PEER_CLIENTS, PEER_SUBSCRIPTIONS
-from raftkv.server.diagnostics.remote_clients import TIMEOUT_MS
+from raftkv.server.diagnostics.remote_clients import TIMEOUT_MS, RemoteClients
+from tests.support.repo import GOLDEN
 from tests.support.server.harness import Cluster, encode
 
 
@@ -111,6 +113,55 @@ def test_a_malformed_frame_is_logged(kind, body):
     node = Cluster()["n1"]
     node.listener.received("n2", kind, body)
     assert len(node.observer.events) == 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        (PEER_SUBSCRIPTIONS, (True,)),
+        (PEER_SUBSCRIPTIONS, (True, [(-1, b"c", 1)])),
+        (PEER_SUBSCRIPTIONS, (True, [(0, b"c", -1)])),
+        (PEER_SUBSCRIPTIONS, (True, [(0, b"c", 1 << 32)])),
+        (PEER_SUBSCRIPTIONS, (True, [(0, 7, 1)])),
+        (PEER_SUBSCRIPTIONS, (False, [(2, b"*" * 2000, 1)])),
+        (PEER_CLIENTS, (1,)),
+        (PEER_CLIENTS, (None, None)),
+        (PEER_CLIENTS, (1, [(1, True)])),
+        (PEER_CLIENTS, (1, [(b"1", True, b"")])),
+    ],
+)
+def test_a_frame_with_invalid_fields_changes_nothing(kind, fields):
+    cluster = Cluster()
+    node = cluster["n1"]
+    client_of(cluster["n2"], "SUBSCRIBE news")
+    node.listener.received("n2", kind, msgspec.msgpack.encode(fields))
+    assert len(node.observer.events) == 1
+    assert node.service.remote_subscriptions.totals == ({b"news": 1}, {}, {})
+
+
+def golden_frames(name):
+    return (GOLDEN / name).read_text(encoding="ascii").splitlines()[1:]
+
+
+def sent_frames(node, peer):
+    return [encode_frame(kind, body).hex() for to, kind, body in node.network.frames if to == peer]
+
+
+def test_the_bytes_of_subscriber_counts_never_change():
+    node = Cluster()["n1"]
+    node.network.is_holding = True
+    client_of(node, "SUBSCRIBE news", "SSUBSCRIBE shard", "PSUBSCRIBE n*", "UNSUBSCRIBE news")
+    node.wait(1)
+    assert sent_frames(node, "n2") == golden_frames("peer-subscriptions-v5.txt")
+
+
+def test_the_bytes_of_a_question_for_clients_and_its_answer_never_change():
+    node = Cluster()["n1"]
+    node.network.is_holding, node.clock.ms = True, 6
+    clients = RemoteClients(node.service._context, node.network, lambda: [(3, True, b"id=3\n")])
+    clients.ask(list)
+    clients.received("n2", node.network.frames[0][2])
+    assert sent_frames(node, "n2") == golden_frames("peer-clients-v5.txt")
 
 
 def test_client_list_adds_the_named_clients_of_other_nodes():
