@@ -37,7 +37,8 @@ watched, the connection's reads are linearizable.
 * Inside `MULTI`, a redirecting follower replies `MOVED`, then `EXECABORT`.
 * Of the `here` commands, only `PING`, `ECHO`, `TIME` (log time), `SELECT` of the current database
   and `UNWATCH` run in the entry. `PUBLISH`, `SPUBLISH` and up to 100 of `INFO`, `CONFIG GET` and
-  `PUBSUB` may be queued too; the client's node executes them after the entry.
+  `PUBSUB` may be queued too; the client's node executes them after the entry. Once their replies
+  exceed `limits.output_buffer_bytes_max`, further ones of the last three return an error.
 * `KEYS` and `SCAN` run in the entry, so they occupy every node. After the first of them, one entry
   may examine a million keys in all; further ones return an error.
 * `KV EXEC`, `KV TXN`, session commands, `KV GET ... REV`, `KV RANGE` and `KV HISTORY` may not be
