@@ -166,7 +166,7 @@ class DamagedDataError(StorageError):
 
 
 class DiskFailedError(StorageError):
-    """A write or fsync failed. It is never retried: the kernel may have dropped the page."""
+    """A write or fsync failed. Never retried, since the kernel may have dropped the dirty page."""
 
 
 class NoSpaceAtSyncError(DiskFailedError):

@@ -15,7 +15,7 @@ PRIVATE: Final = 0o600
 
 
 def link_target(path: str | Path) -> Path:
-    """Return the file that a symbolic link points to, existing or not; other paths unchanged."""
+    """Resolve a symbolic link, even a dangling one; return any other path unchanged."""
     return Path(os.path.realpath(path) if os.path.islink(path) else path)
 
 

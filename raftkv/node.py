@@ -80,7 +80,7 @@ EXIT_REFUSED = 7
 # microseconds, four or five times per snapshot piece and once per sync. With Python's default of 5
 # ms, snapshots on a busy node took seconds longer.
 _SWITCH_INTERVAL_S = 0.001
-# Running a turn right after a larger socket read would block the event loop for too long.
+# After a larger socket read, an immediate replica iteration would block the event loop too long.
 _HURRY_BYTES_MAX = 1 << 14
 # Time limits for the phases of a shutdown, which takes at most five seconds in total.
 _TRANSFER_S = 1.0
@@ -183,7 +183,7 @@ class Node:
         self._early_page_requests: dict[NodeId, bytes] = {}
 
     async def run(self) -> int:
-        """Start, serve, stop; return the exit code."""
+        """Start the node, serve until it stops, and return the exit code."""
         try:
             self._disk = RealDisk(self._config.node.data_dir)
             self._disk.lock()
@@ -491,7 +491,7 @@ class Node:
         self._ended.set()
 
     def _on_uncaught(self, _loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """Log an uncaught exception. Turns and worker callbacks handle their own."""
+        """Log an uncaught exception. Replica iterations and worker callbacks catch their own."""
         self._observer.event(
             "unexpected_error",
             message=context.get("message", ""),
@@ -509,7 +509,8 @@ class Node:
         await _open("listen.client_tls", listen.client_tls, self.listener.start_encrypted)
         await _open("listen.admin", listen.admin, self._admin_listener.bind)
         loop.call_soon(self._tick)
-        # Before the first turn, whose garbage collection would scan everything just loaded.
+        # Start before the first replica iteration, whose garbage collection would scan everything
+        # just loaded.
         self._collector.start()
         self._loop_lag.start()
         self._scheduler.start(self.replica)

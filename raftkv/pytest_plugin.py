@@ -50,7 +50,7 @@ def raftkv_url(_raftkv_node: LocalCluster) -> str:
 
 @pytest.fixture
 def raftkv_cluster() -> Iterator[LocalCluster]:
-    """A new raftkv.testing.LocalCluster of three nodes, to kill, pause and partition."""
+    """A new three-node raftkv.testing.LocalCluster that the test can kill, pause and partition."""
     from raftkv.testing import LocalCluster
 
     with LocalCluster(nodes=3) as cluster:

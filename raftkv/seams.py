@@ -1,6 +1,6 @@
-"""Interfaces to the outside: clock, disk, network, workers and observer.
+"""Interfaces to the clock, disk, network, worker threads and event reporting.
 
-Code that runs both in production and in the simulator takes these seams as arguments. The real
+Code that runs both in production and in the simulator takes them as arguments. The real
 implementations are in `storage.disk`, `transport.mesh`, `replica.event_loop` and `observe`; the
 simulated ones are in `tests/support/sim`.
 
@@ -149,7 +149,7 @@ class DataKeys(Protocol):
         ...
 
     def hide(self, name: str) -> str:
-        """Return a substitute for a name that would reveal something about the data."""
+        """Return an opaque substitute for a file name that could reveal the stored data."""
         ...
 
 
@@ -205,7 +205,7 @@ class Disk(Protocol):
 
 
 class Network(Protocol):
-    """Links to the other members. Messages are lost only when a connection is."""
+    """Connections to the other members. Messages are lost only if a connection drops."""
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
         """Queue one frame for a peer, or drop it silently if no link is up."""
@@ -225,7 +225,7 @@ class Network(Protocol):
 
 
 class Worker(Protocol):
-    """Runs blocking jobs one at a time, off the owning thread."""
+    """Runs blocking jobs one at a time, off the main thread."""
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Run `job` on the worker, then call `done` with its result on the owning thread.
@@ -244,19 +244,19 @@ class Observer(Protocol):
 
 
 class Completion(Protocol):
-    """Receives the outcome of one run of commands. Completed exactly once."""
+    """Callback for the outcome of consecutive commands from one connection; called exactly once."""
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Complete with one result per command, in order."""
+        """Deliver one result per command, in order."""
         ...
 
     def fail(self, failure: Failure) -> None:
-        """Complete with a failure that applies to the whole run."""
+        """Report a failure that applies to all of the commands."""
         ...
 
 
 class Failure:
-    """The reason why a run of commands has no result.
+    """The reason why a request's commands produced no results.
 
     Attributes:
         definite: True if the commands were certainly not executed.

@@ -1,4 +1,4 @@
-"""The one reader of secret files: peer secret, passwords, data keys and TLS keys.
+"""Reads all secret files: the peer secret, passwords, data keys and TLS keys.
 
 A node's secret file is a regular file that only its owner may write and that its group may at
 most read, which is how Kubernetes mounts a secret. Text is UTF-8, or UTF-16 or UTF-32 with a
@@ -81,7 +81,7 @@ class SecretFile(NamedTuple):
 
 
 def is_comment(line: bytes) -> bool:
-    """Whether a line is a comment, in a file of several lines."""
+    """Whether a line counts as a comment when the file has several lines."""
     return line.lstrip().startswith(b"#")
 
 

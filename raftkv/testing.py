@@ -1,6 +1,6 @@
 """`LocalCluster`: real nodes for the tests of other programs; see docs/howto/testing.md.
 
-A blocking front for the lab's cluster. The peer links and the gateway run on an event loop in a
+A synchronous wrapper around `LabCluster`. The peer links and the gateway run on an event loop in a
 background thread, so the caller may use an event loop of its own or none.
 
 Invariants: every wait has a deadline; no process or file outlives the cluster or its owner.
@@ -36,7 +36,8 @@ __all__ = ["LocalCluster", "LocalClusterError"]
 T = TypeVar("T")
 
 _SIZES = (1, 3, 5)
-# Every port serves plain clients, and a node needs little disk. No request limit changes.
+# Followers proxy writes, so clients need no cluster support, and nodes use little disk. Request
+# limits keep their defaults.
 _SETTINGS = (
     "writes.on_follower=proxy",
     "limits.wal_segment_bytes=1310720",
@@ -45,7 +46,7 @@ _SETTINGS = (
     "limits.disk_reserve_bytes_max=0",
 )
 _FLUSHES = (("FLUSHALL",), ("SCRIPT", "FLUSH"), ("FUNCTION", "FLUSH"))
-# These show what the flushes leave behind.
+# Commands that reveal any state that the flush commands do not clear.
 _INSPECTIONS = (
     ("ACL", "LIST"),
     ("CONFIG", "GET", "*"),
@@ -121,7 +122,7 @@ class LocalCluster:
 
     @property
     def url(self) -> str:
-        """A `redis://` URL that works while a majority of the nodes does."""
+        """A `redis://` URL that works as long as a majority of the nodes is available."""
         lab = self._lab
         address = lab.clients[0] if self._count == 1 else self._gateway.address
         login = "" if self._password is None else f"default:{quote(self._password, safe='')}@"
@@ -154,7 +155,7 @@ class LocalCluster:
         return leader
 
     def restart(self, *nodes: str) -> None:
-        """Start these nodes again, killing them first if they run; by default, all killed ones.
+        """Restart the given nodes, killing any that are running; by default, all killed nodes.
 
         Waits until they answer and, if they can reach a majority, have caught up.
         """
@@ -174,13 +175,13 @@ class LocalCluster:
         return chosen.id
 
     def resume(self) -> None:
-        """Let all frozen nodes continue, and wait as `restart` does."""
+        """Resume all paused nodes, and wait for them to catch up, as `restart` does."""
         for node in self._lab.nodes:
             node.resume()
         self._settle()
 
     def partition(self, *nodes: str) -> list[str]:
-        """Cut these nodes, by default the leader, off from the others, and return their names.
+        """Isolate the given nodes (default: the leader) from the others; return their names.
 
         Clients still reach every node.
         """
@@ -193,7 +194,7 @@ class LocalCluster:
         return inside
 
     def heal(self) -> None:
-        """End all partitions, and wait as `restart` does."""
+        """Remove all network partitions, and wait for the nodes to catch up, as `restart` does."""
         self._call(self._lab.links.restore)
         self._settle()
 
@@ -221,7 +222,7 @@ class LocalCluster:
         check_shared(self._settings)
         self._loop = self._cleanup.enter_context(_background_loop())
         self._running = lab = self._await(self._claim_ports())
-        # Registered first, so that the watchdog is the last to go.
+        # Registered first, so that the watchdog is stopped last.
         watching = self._cleanup.enter_context(contextlib.ExitStack())
         self._cleanup.callback(lambda: self._await(lab.close()))
         watching.enter_context(_watchdog(lab.directory))
@@ -242,7 +243,7 @@ class LocalCluster:
             self._cleanup.callback(lambda: self._await(self._gateway.close()))
 
     async def _claim_ports(self) -> LabCluster:
-        """Return a cluster whose proxies listen, which keeps other processes off its ports."""
+        """Return a cluster whose proxies already listen, so no other process can take its ports."""
         for _ in range(_PORT_ATTEMPTS):
             lab = LabCluster(self._count, settings=self._settings)
             try:
@@ -259,7 +260,7 @@ class LocalCluster:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     def _call(self, action: Callable[[], None]) -> None:
-        """Run `action` on the background loop, which owns the links."""
+        """Run `action` on the background event loop, which owns the peer connections."""
 
         async def call() -> None:
             action()
@@ -290,7 +291,7 @@ class LocalCluster:
         return None
 
     def _wait_for(self, problem: str, look: Callable[[], T | None]) -> T:
-        """Refresh the nodes' statuses until `look` returns a true value, and return that."""
+        """Poll the nodes' statuses until `look` returns a truthy value, and return that value."""
         lab = self._lab
         end_s = time.monotonic() + self._timeout_s
         while not lab.failure:
@@ -318,7 +319,7 @@ class LocalCluster:
         ]
 
     def _followers_of(self, leader: LabNode) -> list[LabNode]:
-        """Return the nodes that reach this one and take it for the leader, including itself."""
+        """Return the nodes that can reach this one and consider it the leader, itself included."""
         return [
             node
             for node in self._reached_by(leader)
@@ -382,7 +383,7 @@ def _background_loop() -> Iterator[asyncio.AbstractEventLoop]:
 
 
 async def _finish_tasks() -> None:
-    """Cancel what is left on the loop, and let closed transports release their sockets."""
+    """Cancel the loop's remaining tasks, and let closed transports release their sockets."""
     tasks = asyncio.all_tasks() - {asyncio.current_task()}
     for task in tasks:
         task.cancel()

@@ -46,7 +46,7 @@ class Decimals(list[bytes]):
 
 
 class Table(list[object]):
-    """Alternating names and values: a map in RESP3, an array of pairs in RESP2."""
+    """A reply of alternating names and values: a map in RESP3, an array of pairs in RESP2."""
 
     __slots__ = ()
 
@@ -67,7 +67,7 @@ class Role(enum.StrEnum):
 
 
 class HardState(NamedTuple):
-    """Term and vote, which must be durable before a message reveals them (Raft, figure 2)."""
+    """Term and vote, which must be durable before they are sent to a peer (Raft, figure 2)."""
 
     term: Term
     vote: NodeId | None
@@ -198,7 +198,7 @@ CLOCK_ERROR_MS_MAX = 1000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotStats:
-    """Snapshot statistics, reported where Redis reports on RDB saves.
+    """Snapshot statistics, shown in place of Redis' RDB save statistics.
 
     Attributes:
         in_progress: Whether a snapshot is being taken.

@@ -1,8 +1,8 @@
 """Incremental assembly of a large byte string that arrives in pieces.
 
 Joining several megabytes at the end would block the event loop for tens of milliseconds, mostly on
-page faults. Instead, the buffer is allocated once half of the data has arrived, and each further
-byte pays for copying two. A client that only announces a large size causes no allocation.
+page faults. Instead, the buffer is allocated once half of the data has arrived, and two bytes
+are copied for each further byte received. Merely announcing a large size causes no allocation.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Configuration entries: their encoding, and which one is current.
+"""Encodes cluster membership log entries, and tracks the current configuration.
 
 An entry holds the complete member list (voters, learners, addresses, disk ids) rather than a delta,
 so each entry stands alone. The current configuration is the last one in the log, committed or not;
@@ -84,10 +84,10 @@ class ConfigurationHistory:
         return len(self._stack) != count
 
     def compact(self, index: Index) -> None:
-        """Make the newest configuration at or below `index` the base."""
+        """Discard the configurations that are superseded as of log index `index`."""
         while len(self._stack) > 1 and self._stack[1][0] <= index:
             self._stack.pop(0)
 
     def reset(self, index: Index, base: Configuration) -> None:
-        """Restart from a snapshot's configuration."""
+        """Replace the whole history with a snapshot's configuration."""
         self._stack = [(index, base)]

@@ -204,7 +204,7 @@ class RaftCore:
 
     @property
     def admitted(self) -> bool:
-        """Whether this node's votes and acknowledgements count."""
+        """Whether this node's votes and acknowledgements count towards a quorum."""
         return self._engine.admitted
 
     @property
@@ -219,7 +219,7 @@ class RaftCore:
 
     @property
     def quorum_log_time_ms(self) -> int:
-        """Median log time estimate of the quorum that elected this leader; 0 if unknown."""
+        """Median of the log time estimates sent with this leader's votes; 0 if unknown."""
         return self._engine.quorum_log_time_ms()
 
     @property
@@ -294,7 +294,7 @@ class RaftCore:
 
     @property
     def leader_silent_ms(self) -> int:
-        """Time since the last message from a leader, as of the last step."""
+        """Time since the last message from a leader, as of the last Raft step."""
         return self._engine.now_ms - self._engine.leader_contact_ms
 
     def peer_statuses(self) -> tuple[PeerStatus, ...]:
@@ -340,7 +340,7 @@ class RaftCore:
         return Index(min(matches)) if matches else None
 
     def expects_replies(self) -> bool:
-        """Whether a follower's reply could make progress immediately.
+        """Whether a reply from a follower would let the leader make progress immediately.
 
         False if the leader has sent its whole log to every linked peer, all of it is committed, and
         no read, transfer or membership change is waiting.
@@ -383,7 +383,7 @@ class RaftCore:
         log_time_ms: int = 0,
         stalled_ms: int = 0,
     ) -> Ready:
-        """Process the input and the timers once.
+        """Advance Raft by one step: process the pending input and the timers.
 
         Args:
             now_ms: Monotonic time; never earlier than in the previous step.
@@ -445,16 +445,16 @@ class RaftCore:
         return self._engine.log.allocate_sequence()
 
     def has_backlog(self) -> bool:
-        """Whether another step would have work to do immediately."""
+        """Whether another call to `step` would have work to do immediately."""
         engine = self._engine
         return engine.apply_backlog or (engine.is_leader and engine.has_backlog())
 
     def pace_applying(self, *, slowly: bool) -> None:
-        """Limit each step to one committed entry while entries are slow to apply."""
+        """Limit each Raft step to one committed entry while entries are slow to apply."""
         self._engine.applies_slowly = slowly
 
     def next_deadline_ms(self) -> int:
-        """Return when a step is due even if nothing arrives."""
+        """Return the time at which `step` must next be called, even if no input arrives."""
         engine = self._engine
         if engine.is_leader:
             return engine.heartbeat_due_ms

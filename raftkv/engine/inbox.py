@@ -1,4 +1,4 @@
-"""Dispatches each input of a step to the part of the engine that handles it.
+"""Dispatches each input of a Raft step to the part of the engine that handles it.
 
 Inputs are peer messages, link changes, completed syncs and disk reads, and new snapshots.
 """
@@ -25,7 +25,7 @@ from raftkv.types import Index, NodeId
 
 
 def take(engine: SnapshotOverrides, item: Inbound) -> None:
-    """Handle one input. A message that violates the protocol is only reported."""
+    """Handle one input. A message that violates the protocol is reported and otherwise ignored."""
     if type(item) is PeerMessage:
         if item.node not in engine.peers:
             return

@@ -36,7 +36,7 @@ _BASE_COMMAND = bytes((KIND_NOOP,))
 
 
 class RaftLog:
-    """The entries after a base index, and the records produced by the current step.
+    """The Raft log after a base index, plus the WAL records that the current step produced.
 
     Attributes:
         base_index: Index before the first entry.
@@ -107,21 +107,21 @@ class RaftLog:
 
     @property
     def hard_state_sequence(self) -> WriteSequence:
-        """Sequence number of the write that contains the latest hard state."""
+        """Sequence number of the WAL write that contains the latest term and vote."""
         return WriteSequence(self._hard_state_sequence)
 
     @property
     def synced(self) -> WriteSequence:
-        """Every write up to this one is durable."""
+        """Sequence number up to which all WAL writes are durable."""
         return WriteSequence(self._synced)
 
     @property
     def last_sequence(self) -> WriteSequence:
-        """Sequence number of the latest write that a step has requested."""
+        """Sequence number of the latest WAL write that the engine has requested."""
         return WriteSequence(self._last_sequence)
 
     def term_at(self, index: int) -> int | None:
-        """Return the term at `index`, the base included; None outside the log."""
+        """Return the term at `index`, which may be the base index; None outside the log."""
         position = index - self._entries[0][1]
         if 0 <= position < len(self._entries):
             return self._entries[position][2]
@@ -159,7 +159,7 @@ class RaftLog:
         return Index(self._entries[position][1]) if position >= 0 else self.base_index
 
     def acknowledgement_depends(self, index: int) -> WriteSequence:
-        """Return the write that must be synced before `index` may be acknowledged."""
+        """Return the WAL write that must be synced before `index` may be acknowledged."""
         # Evicted entries are durable, so the write of the last one covers them all.
         position = max(0, index - self._entries[0][1])
         return WriteSequence(
@@ -171,7 +171,7 @@ class RaftLog:
         self._synced = max(self._synced, sequence)
 
     def take_records(self) -> list[WalRecord]:
-        """Return this step's records. Later changes belong to the next write."""
+        """Return and clear the pending WAL records. Later changes go into the next write."""
         records = self._records
         if records:
             self._records = []
@@ -179,7 +179,7 @@ class RaftLog:
         return records
 
     def allocate_sequence(self) -> WriteSequence:
-        """Return a sequence number for a write without records, that is, a sync mark."""
+        """Return a sequence number for a WAL write without records, that is, a sync mark."""
         self._last_sequence += 1
         return WriteSequence(self._last_sequence)
 
@@ -198,7 +198,7 @@ class RaftLog:
             self.memory_bytes -= memory_bytes(dropped)
 
     def _drop_first(self, count: int) -> None:
-        """Make the entry at position `count` the one before the first in memory."""
+        """Drop the first `count` entries from memory; the last of them becomes the placeholder."""
         _, index, term = self._entries[count]
         self.evicted_index = Index(index)
         self._entries[: count + 1] = [(_BASE_COMMAND, index, term)]
@@ -244,7 +244,7 @@ class RaftLog:
     # -------------------------------------------------- called by PySyncObj
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Append one entry (PySyncObj's name and order of arguments)."""
+        """Append one entry. PySyncObj dictates the name and the argument order."""
         if idx != self._entries[-1][1] + 1:
             raise AssertionError(f"entry {idx} does not follow {self._entries[-1][1]}")
         self._entries.append((command, idx, term))
@@ -253,7 +253,7 @@ class RaftLog:
         self.memory_bytes += len(command) + ENTRY_OVERHEAD_BYTES
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - library's name
-        """Drop the entries from a list position on (PySyncObj's name)."""
+        """Truncate the log from the given list position on. Called by PySyncObj."""
         if entryFrom <= 0:
             raise AssertionError("the base of the log cannot be truncated")
         if entryFrom >= len(self._entries):
@@ -265,7 +265,7 @@ class RaftLog:
         self._truncate_sequence = self._last_sequence + 1
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
-        """Record term and vote (PySyncObj's name)."""
+        """Record the term and vote. Called by PySyncObj."""
         hard_state = HardState(
             Term(term), None if votedForNodeId is None else NodeId(votedForNodeId)
         )
@@ -278,11 +278,11 @@ class RaftLog:
         self._records.append(HardStateRecord(*hard_state))
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        """Keep the commit index as a hint for recovery (PySyncObj's name)."""
+        """Store the commit index as a hint for recovery. Called by PySyncObj."""
         self._commit = Index(raftCommitIndex)
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
-        """Return the newest commit index (PySyncObj's name)."""
+        """Return the latest commit index. Called by PySyncObj."""
         return self._commit
 
     def __len__(self) -> int:

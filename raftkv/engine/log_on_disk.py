@@ -100,7 +100,7 @@ class EvictedEntries:
         self.last_index += len(entries)
 
     def term_at(self, index: int) -> int | None:
-        """Return the term at `index`, the base included; None outside."""
+        """Return the term at `index`, which may be the base index; None if it is out of range."""
         if not self.base_index <= index <= self.last_index:
             return None
         return self._run_terms[bisect_right(self._run_firsts, index) - 1]

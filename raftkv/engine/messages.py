@@ -45,7 +45,7 @@ class Append(msgspec.Struct, tag=1, array_like=True, frozen=True, gc=False):
 
 
 class Heartbeat(msgspec.Struct, tag=2, array_like=True, frozen=True, gc=False):
-    """Asserts leadership without verifying anything about the receiver's log."""
+    """A leader's heartbeat. Unlike an Append, it does not check the receiver's log."""
 
     term: int
     round: int
@@ -70,7 +70,7 @@ class AppendReply(msgspec.Struct, tag=3, array_like=True, frozen=True, gc=False)
 
 
 class RoundReply(msgspec.Struct, tag=4, array_like=True, frozen=True, gc=False):
-    """Confirms that the sender followed the leader of `term` when `round` arrived."""
+    """Confirms that the sender still followed the leader of `term` at broadcast `round`."""
 
     term: int
     round: int
@@ -134,7 +134,7 @@ class ReadIndexReply(msgspec.Struct, tag=9, array_like=True, frozen=True, gc=Fal
 
 
 class Freshness(msgspec.Struct, tag=10, array_like=True, frozen=True, gc=False):
-    """Lets a follower bound the staleness of its store, based on a confirmed round.
+    """Lets a follower bound its staleness, based on a broadcast round that a quorum confirmed.
 
     Attributes:
         round: Latest round that the leader had the receiver's reply to when the confirmed round

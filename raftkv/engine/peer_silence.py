@@ -15,18 +15,18 @@ EXCUSED_MAX: Final = 3
 
 
 class OwnStalls:
-    """The latest stalls that this node has announced to its peers."""
+    """Recent periods in which this node was blocked and had told its peers that it was busy."""
 
     def __init__(self) -> None:
         # For each stall: the time of the step that followed it, and its length.
         self._latest: deque[tuple[int, int]] = deque(maxlen=EXCUSED_MAX)
 
     def add(self, now_ms: int, stalled_ms: int) -> None:
-        """Record a stall between the previous step and the one at `now_ms`."""
+        """Record that this node was blocked between the previous Raft step and `now_ms`."""
         self._latest.append((now_ms, stalled_ms))
 
     def excuses_another(self, heard_ms: int) -> bool:
-        """Whether one more stall may be subtracted from the silence since `heard_ms`."""
+        """Whether another local stall may be subtracted from a peer's silence since `heard_ms`."""
         return len(self._latest) < EXCUSED_MAX or self._latest[0][0] <= heard_ms
 
     def silence_ms(self, heard_ms: int, now_ms: int) -> int:

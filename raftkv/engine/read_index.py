@@ -1,4 +1,4 @@
-"""Tickets of linearizable reads that wait for a quorum to confirm the leader.
+"""Tracks linearizable reads that wait for a quorum to confirm the leader (ReadIndex).
 
 A read may be served once three things hold (Raft thesis, 6.4): the leader's no-op of this term is
 committed; a quorum has replied, in the same term, to a broadcast that *began after the read
@@ -15,22 +15,22 @@ from raftkv.types import Index
 
 
 class ReadIndex:
-    """Read tickets of the current term, in the order of their rounds."""
+    """Pending linearizable reads of the current term, ordered by broadcast round (their ticket)."""
 
     def __init__(self) -> None:
         self._waiting: deque[ReadsReady] = deque()
 
     @property
     def pending(self) -> bool:
-        """Whether a ticket waits for its round."""
+        """Whether any read is waiting for a quorum to confirm its broadcast round."""
         return bool(self._waiting)
 
     def register(self, ticket: int, index: Index) -> None:
-        """Register reads that need round `ticket` confirmed and `index` applied."""
+        """Register reads that wait until round `ticket` is confirmed and `index` is applied."""
         self._waiting.append(ReadsReady(ticket, index))
 
     def confirm(self, confirmed_round: int) -> ReadsReady | None:
-        """Release every ticket whose round a quorum has confirmed.
+        """Release the reads whose broadcast round a quorum has confirmed.
 
         Returns:
             The newest released ticket. It has the highest index, so it covers the others.
@@ -41,7 +41,7 @@ class ReadIndex:
         return released
 
     def clear(self) -> bool:
-        """Drop all tickets, and return whether there were any."""
+        """Drop all pending reads, and return whether there were any."""
         had = bool(self._waiting)
         self._waiting.clear()
         return had

@@ -107,7 +107,7 @@ class RecoveredLog:
     configurations: tuple[LogEntry, ...] = ()
 
     def term_at(self, index: int) -> int | None:
-        """Return the term at `index`, the base included; None outside the log."""
+        """Return the term at `index`, which may be the base index; None outside the log."""
         first = self.entries[0][1] if self.entries else None
         if first is not None and index >= first:
             position = index - first
@@ -153,14 +153,14 @@ class PeerHello(NamedTuple):
 
 
 class PeerUp(NamedTuple):
-    """A link was established."""
+    """Engine input: a connection to a peer was established."""
 
     node: NodeId
     hello: PeerHello
 
 
 class PeerDown(NamedTuple):
-    """A link was lost."""
+    """Engine input: the connection to a peer was lost."""
 
     node: NodeId
 
@@ -200,7 +200,7 @@ class DiskSpace(NamedTuple):
 
 
 class SnapshotTaken(NamedTuple):
-    """A durable snapshot covers the log up to `meta.index`; drop up to `keep_from - 1`."""
+    """A durable snapshot covers the log up to `meta.index`; drop entries below `keep_from`."""
 
     meta: SnapshotMeta
     keep_from: Index
@@ -283,7 +283,7 @@ class CommittedEntry(NamedTuple):
 
 
 class ProposalOutcome(NamedTuple):
-    """The outcome of a proposal that this node will not hand out as a committed entry.
+    """The outcome of a local proposal that will not be returned as a `CommittedEntry`.
 
     Attributes:
         token: The proposal's token.
@@ -299,7 +299,7 @@ class ProposalOutcome(NamedTuple):
 
 
 class OutgoingMessage(NamedTuple):
-    """An encoded message, and the write sequence that must be synced before it is sent."""
+    """An encoded Raft message, and the WAL write that must be synced before it is sent."""
 
     node: NodeId
     body: bytes
@@ -307,7 +307,7 @@ class OutgoingMessage(NamedTuple):
 
 
 class ReadsReady(NamedTuple):
-    """Reads with a ticket up to this one may be served once applied >= index."""
+    """Reads up to round `ticket` are confirmed, and may be served once `index` is applied."""
 
     ticket: int
     index: Index  # type: ignore[assignment]  # hides tuple.index
@@ -341,7 +341,7 @@ class LogRegression(NamedTuple):
 
 @dataclass(slots=True)
 class Ready:
-    """The effects of one step, in the order in which to perform them."""
+    """The I/O that one Raft step requires, in the order in which it must be performed."""
 
     sequence: WriteSequence
     records: list[WalRecord] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""Hands out each committed entry exactly once, and reports one outcome for every proposal.
+"""Returns each committed entry exactly once, and reports one outcome for every proposal.
 
 The letters are the findings in docs/internals/engine.md.
 
@@ -33,7 +33,7 @@ _COMMANDS_PREFIX = bytes((KIND_COMMANDS,))
 
 
 class ApplyOverrides(ConfChangeOverrides):
-    """Appends proposals, and hands out committed entries.
+    """Appends proposals to the log, and passes committed entries to the replica to apply.
 
     Attributes:
         has_undecided_proposals: Another leader may still commit entries that this node proposed.
@@ -43,7 +43,7 @@ class ApplyOverrides(ConfChangeOverrides):
     _lost_ms = 0
 
     def propose(self, proposal: Proposal) -> None:
-        """Append one proposal, or reject it with a definite outcome."""
+        """Append one proposal to the log, or report that it was definitely not executed."""
         if not self.is_leader or (
             proposal.behind is not None and proposal.behind != (self.term, self.log.last_index)
         ):
@@ -64,7 +64,7 @@ class ApplyOverrides(ConfChangeOverrides):
         return None
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
-        """Hand out committed entries: at least one, and more up to the limit of a step."""
+        """Add committed entries to `Ready`: at least one, and more up to the per-step limit."""
         size = 0
         size_max = 0 if self.applies_slowly else self.settings.apply_bytes_max
         waiting = self._SyncObj__commandsWaitingCommit

@@ -30,7 +30,7 @@ REMOVAL_NOTICE_MS = 10_000
 
 @dataclass(slots=True)
 class _CatchUp:
-    """One round in which a learner catches up to a recent end of the leader's log.
+    """One round of a learner's catch-up, whose goal is the leader's last index at its start.
 
     Attributes:
         goal: Index to reach.
@@ -44,7 +44,7 @@ class _CatchUp:
 
 
 class ConfChangeOverrides(TransferOverrides):
-    """The leader's checks before a membership change, and its duties afterwards."""
+    """Validates membership changes on the leader, and follows up on learners and removals."""
 
     _catch_ups_term = -1
     _leave_term = -1
@@ -52,7 +52,7 @@ class ConfChangeOverrides(TransferOverrides):
     # ---------------------------------------------------------------- requests
 
     def propose_change(self, request: ChangeRequest) -> None:
-        """Append the resulting configuration, or reject the change with a definite outcome."""
+        """Append the resulting configuration, or report that the change was definitely not made."""
         change = request.change
         lasting = self.permanent_refusal(change) if self.is_leader else ""
         refusal = lasting or self.temporary_refusal(change)
@@ -160,7 +160,7 @@ class ConfChangeOverrides(TransferOverrides):
                 catch_up.kept_up = False
 
     def record_learner_disk(self) -> None:
-        """Record a new learner's disk in the configuration once the learner is linked."""
+        """Add a new learner's disk id to the configuration once the learner has connected."""
         configuration = self.configurations.in_force
         for member in configuration.members:
             if member.voter or member.disk_id or member.id == self.node_id:

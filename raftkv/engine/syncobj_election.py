@@ -204,7 +204,7 @@ class ElectionOverrides(ReplicationOverrides):
         self.sync_progress_ms = self.now_ms
 
     def quorum_log_time_ms(self) -> int:
-        """Return the median log time estimate of the electing quorum; 0 if no voter had one."""
+        """Return the median of the log time estimates sent with the votes; 0 if there were none."""
         offsets = self.voter_log_offsets_ms
         return _lower_median(offsets) + self.now_ms if offsets else 0
 
@@ -237,7 +237,7 @@ class ElectionOverrides(ReplicationOverrides):
     # ------------------------------------------------------------------ timers
 
     def tick(self) -> None:
-        """Start a pre-vote if the leader is silent; step down if the quorum or the disk is."""
+        """Start a pre-vote if the leader is silent; step down on quorum loss or a stalled disk."""
         if self.is_leader:
             if not self._hears_quorum() or self._disk_stalled():
                 self.step_down()
@@ -245,7 +245,7 @@ class ElectionOverrides(ReplicationOverrides):
             self._ask_for_prevotes()
 
     def on_busy(self, item: PeerBusy) -> None:
-        """Extend the timeout for a busy leader or, on the leader, a busy follower of this term."""
+        """Extend the failure timeout for a leader or follower of this term that reports busy."""
         if item.term != self.term or item.node not in self.peers:
             return
         # A leader that has stepped down keeps its term, and must not delay its successor.
@@ -253,14 +253,14 @@ class ElectionOverrides(ReplicationOverrides):
             self.hold(item.node, item.hold_ms)
 
     def hold(self, node_id: NodeId, hold_ms: int) -> None:
-        """Count a peer's silence starting `hold_ms` from now."""
+        """Give a busy peer `hold_ms` of extra time before it counts as unresponsive."""
         self.peers[node_id].busy_until_ms = self.now_ms + hold_ms
         if node_id == self.leader_id:
             self.leader_contact_ms = self.now_ms
             self.postpone_election()
 
     def excuse_stall(self, stalled_ms: int) -> None:
-        """Exclude a stall that this node announced from the failure detection timers."""
+        """Exclude the time that this node reported as busy from the failure detection timers."""
         if self.own_stalls.excuses_another(self.leader_contact_ms):
             self._SyncObj__raftElectionDeadline += stalled_ms / 1000
         self.own_stalls.add(self.now_ms, stalled_ms)
@@ -274,7 +274,7 @@ class ElectionOverrides(ReplicationOverrides):
         )
 
     def step_down_if_stalled(self) -> None:
-        """Step down if no step ran for an election timeout, since another node may now lead."""
+        """Step down if blocked for an election timeout, since another node may now be leader."""
         if not self.is_leader or not self._is_overdue(self.last_step_ms):
             return
         # With a single voter, no other node can have been elected.

@@ -1,4 +1,4 @@
-"""Leadership transfer, without an election timeout or a lost proposal (Raft thesis, 3.10).
+"""Leadership transfer that avoids an election timeout and loses no proposal (Raft thesis, 3.10).
 
 The leader stops taking proposals, brings one follower up to its last index, and tells it to start
 an election immediately. That election skips the pre-vote and bypasses leader stickiness. If it does
@@ -16,7 +16,7 @@ from raftkv.types import NodeId
 
 
 class TransferOverrides(ElectionOverrides):
-    """The leader's and the target's side of a transfer."""
+    """Implements leadership transfer on both the leader and the target node."""
 
     _transfer_deadline_ms = 0
 

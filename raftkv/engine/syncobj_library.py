@@ -91,7 +91,7 @@ class RandomSource(Protocol):
 
 
 class _StepEnvironment:
-    """The clock and random generator that library code sees during a step."""
+    """The clock and random generator that PySyncObj uses during a Raft step."""
 
     def __init__(self) -> None:
         self.now_s = 0.0

@@ -96,12 +96,12 @@ class MembershipOverrides(EngineState):
 
     @property
     def may_vote(self) -> bool:
-        """Whether this node may vote, campaign and count itself."""
+        """Whether this node may vote, campaign and count itself towards a quorum."""
         mine = self.member
         return self.admitted and mine is not None and mine.voter
 
     def is_named(self, node_id: NodeId, state: PeerState) -> bool:
-        """Whether the current configuration names the peer's disk as a voter.
+        """Whether the current configuration lists this peer as a voter with its current disk id.
 
         This is enough to count a vote, because a disk that is not admitted never votes.
         """
@@ -111,14 +111,14 @@ class MembershipOverrides(EngineState):
         return member.disk_id in ("", state.hello.disk_id)
 
     def is_other_disk(self, node_id: NodeId, state: PeerState) -> bool:
-        """Whether the current configuration names a different disk for this peer."""
+        """Whether the current configuration lists this peer with a different disk id."""
         member = self.configurations.in_force.member(node_id)
         if member is None or not member.disk_id or state.hello is None:
             return False
         return member.disk_id != state.hello.disk_id
 
     def counts(self, node_id: NodeId, state: PeerState) -> bool:
-        """Whether a peer's acknowledgements and round replies count."""
+        """Whether a peer's append and heartbeat replies count towards a quorum."""
         # The current configuration is not enough. A candidate may hold the lost disk's vote in a
         # newer term, and win once its requests reach a node that lacks this configuration. So the
         # other nodes must commit it first. See tests/unit/engine/test_membership.py.
@@ -142,11 +142,14 @@ class MembershipOverrides(EngineState):
         return quorum_view
 
     def counted_peers(self) -> list[PeerState]:
-        """Return the peers that count, connected or not. Callers must not modify the list."""
+        """Return the peers that count towards a quorum, connected or not.
+
+        Do not modify the list.
+        """
         return self.quorum_view().peers
 
     def _is_settled(self) -> bool:
-        """Whether no member is a learner or is waiting for the admission of a new disk."""
+        """Whether all members are voters, and none waits for a replaced disk to be admitted."""
         for member in self.configurations.in_force.members:
             state = self.peers.get(member.id)
             if not member.voter or not member.disk_id:
@@ -242,7 +245,7 @@ class MembershipOverrides(EngineState):
         return member.disk_id if hello is None else hello.disk_id
 
     def admit_new_disk(self) -> None:
-        """Propose the new disk of a wiped member that has caught up.
+        """Propose a configuration with the new disk id of a wiped member that has caught up.
 
         The entry commits without that disk (see `counts`), and every node that receives it stops
         counting the old disk.
@@ -261,7 +264,7 @@ class MembershipOverrides(EngineState):
             return
 
     def confirmed_round(self) -> int:
-        """Return the latest round of this term that a quorum has replied to."""
+        """Return the latest broadcast round of this term that a quorum has replied to."""
         rounds = [state.confirmed_round for state in self.counted_peers()]
         return self.quorum_value(rounds, self.round)
 

@@ -47,21 +47,21 @@ _PROOFS_KEPT = 16
 
 
 class _ReceivedRound(NamedTuple):
-    """When a follower received a round. It had received no later round before then."""
+    """The time at which a follower received a broadcast round newer than all it had seen."""
 
     round: int
     at_ms: int
 
 
 class _Proof(NamedTuple):
-    """Every write acknowledged before `since_ms` is at or below `index`."""
+    """A freshness proof: all writes acknowledged before `since_ms` are at or below `index`."""
 
     since_ms: int
     index: int  # type: ignore[assignment]  # hides tuple.index
 
 
 class _ProofBegun(NamedTuple):
-    """A round that gives each peer a freshness proof once it is confirmed.
+    """A broadcast round that gives each peer a freshness proof once a quorum confirms it.
 
     Attributes:
         answered: For each peer, the latest round that it had replied to when this one began.
@@ -139,7 +139,7 @@ class ReadOverrides(MembershipOverrides):
         return begun_ms + min(state.hello.refusal_ms, REFUSAL_MS) * _LEASE_TENTHS // 10
 
     def note_round_begun(self) -> None:
-        """Record the start time of this round, before any of its messages is sent."""
+        """Record the start time of a broadcast round, before any of its messages is sent."""
         self.round_begun_ms[self.round % _ROUNDS_KEPT] = self.now_ms
 
     # ------------------------------------------------------------ follower reads
@@ -164,20 +164,20 @@ class ReadOverrides(MembershipOverrides):
         return self._asked
 
     def on_read_index_request(self, node_id: NodeId, message: ReadIndexRequest) -> None:
-        """Add a follower's request to this step's round."""
+        """Queue a follower's read index request for the next broadcast round."""
         if self.is_leader and message.term == self.term:
             self.index_requests.append((node_id, message.ticket))
         else:
             self.send(node_id, ReadIndexReply(term=self.term, ticket=message.ticket, index=0))
 
     def begin_index_round(self, round_: int, index: Index) -> None:
-        """Schedule the replies to this step's requests for when `round_` is confirmed."""
+        """Schedule the replies to the queued read index requests for when `round_` is confirmed."""
         if self.index_requests:
             self._index_rounds.append((round_, index, self.index_requests))
             self.index_requests = []
 
     def answer_index_requests(self, confirmed_round: int) -> None:
-        """Send the read index for every request whose round is confirmed."""
+        """Reply to every read index request whose broadcast round a quorum has confirmed."""
         while self._index_rounds and self._index_rounds[0][0] <= confirmed_round:
             _, index, requests = self._index_rounds.popleft()
             for node_id, ticket in requests:
@@ -202,7 +202,7 @@ class ReadOverrides(MembershipOverrides):
     # ---------------------------------------------------------------- freshness
 
     def note_round_received(self, round_: int) -> None:
-        """Record when a round first arrived, at most once every few milliseconds."""
+        """Record when a broadcast round first arrived, at most once every few milliseconds."""
         heard = self._heard
         if self.term != self._heard_term:
             self._heard_term = self.term
@@ -215,7 +215,7 @@ class ReadOverrides(MembershipOverrides):
             heard.append(_ReceivedRound(round_, self.now_ms))
 
     def prove_freshness(self) -> None:
-        """Send the previous freshness proof once its round is confirmed, and start the next."""
+        """Send followers a staleness bound once its round is confirmed, and start the next one."""
         self.proof_due_ms = self.now_ms + self.settings.heartbeat_ms
         begun = self._proof_begun
         if begun is not None and begun.term == self.term:
@@ -234,7 +234,7 @@ class ReadOverrides(MembershipOverrides):
         self._proof_begun = _ProofBegun(self.term, self.round, _Proof(self.now_ms, index), answered)
 
     def on_freshness(self, node_id: NodeId, message: Freshness) -> None:
-        """Convert the leader's proof to a time on this node's own clock."""
+        """Convert the leader's staleness bound to a time on this node's own clock."""
         if message.term != self.term or self.leader_id != node_id:
             return
         for heard in reversed(self._heard):

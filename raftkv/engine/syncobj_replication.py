@@ -208,7 +208,7 @@ class ReplicationOverrides(ReadOverrides):
             self.rewind(state, max(match + 1, min(message.index, self.log.last_index + 1)))
 
     def on_round_reply(self, node_id: NodeId, message: RoundReply) -> None:
-        """Record that a follower still accepted this leader when the round arrived."""
+        """Record that a follower still accepted this leader as of a broadcast round."""
         if self.is_leader and message.term == self.term:
             self._note_round(self.peers[node_id], message.round)
 
@@ -246,7 +246,7 @@ class ReplicationOverrides(ReadOverrides):
         return own + sum(not state.full for state in peers) >= quorum
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """Defer a broadcast that the library requests to the end of the step."""
+        """Defer a broadcast requested by PySyncObj to the end of the Raft step."""
         self.broadcast_requested = True
 
     def broadcast(self) -> None:
@@ -310,7 +310,7 @@ class ReplicationOverrides(ReadOverrides):
         )
 
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
-        """Return an empty append for each follower, without changing any state.
+        """Return an empty append with the commit index for each follower; changes no state.
 
         It repeats the last round, because a reply to a new round would confirm reads that arrive
         later.
@@ -326,7 +326,7 @@ class ReplicationOverrides(ReadOverrides):
     # ------------------------------------------------------ evicted entries
 
     def _from_disk(self, state: PeerState, next_index: int) -> list[LogEntry]:
-        """Return the next entries if they were read for this step; otherwise request them."""
+        """Return a peer's next entries if they were just read from the WAL; else request them."""
         for entries in self.loaded:
             position = next_index - entries[0][1]
             if 0 <= position < len(entries):

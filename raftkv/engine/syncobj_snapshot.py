@@ -20,7 +20,7 @@ from raftkv.types import Index, NodeId, SnapshotMeta
 
 
 class SnapshotOverrides(ApplyOverrides):
-    """Updates the log for durable snapshots. The last class of the chain: the complete engine."""
+    """Updates the log for durable snapshots. As the last subclass, it is the complete engine."""
 
     def on_snapshot_taken(self, keep_from: Index) -> None:
         """Drop the entries below `keep_from`, but never an entry that is not yet applied."""

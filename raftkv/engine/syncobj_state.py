@@ -5,7 +5,7 @@ The library starts with an in-memory journal and an inert transport. The constru
 match indexes stay in the library's private attributes; the properties here are aliases. `PeerState`
 holds the per-peer state that PySyncObj lacks.
 
-Each of the other `syncobj_*` modules extends `EngineState` with one duty.
+Each of the other `syncobj_*` modules extends `EngineState` with one responsibility.
 """
 
 from __future__ import annotations
@@ -137,7 +137,7 @@ class PeerState:
 
 
 class _InertTransport(Transport):  # type: ignore[misc]
-    """Passes the messages that unmodified library methods send to the engine."""
+    """A PySyncObj transport without I/O, which passes the library's messages to the engine."""
 
     def __init__(self) -> None:
         super().__init__(None, None, [])
@@ -163,7 +163,7 @@ class _InertPoller:
 
 
 class EngineState(SyncObj):  # type: ignore[misc]
-    """A PySyncObj object on our log, with readable names for its private attributes."""
+    """A PySyncObj object backed by `RaftLog`, with readable names for its private attributes."""
 
     def __init__(
         self,
@@ -190,8 +190,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.started_ms = now_ms
         self.last_step_ms = now_ms
         self.leader_contact_ms = now_ms - settings.election_timeout_max_ms
-        # Last time that a candidate with an older log asked this node for a vote that it does not
-        # have.
+        # Last time that a candidate with an older log requested a vote that this node may not cast.
         self.counted_ms = self.leader_contact_ms
         self.sync_progress_ms = now_ms
         self.own_stalls = OwnStalls()
@@ -265,7 +264,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
 
     @property
     def applied_index(self) -> Index:
-        """Highest index handed out for applying."""
+        """Highest index passed to the replica to apply."""
         return self._SyncObj__raftLastApplied
 
     @property
@@ -306,7 +305,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
     def send(
         self, node_id: NodeId, message: messages.Message, depends: WriteSequence | None = None
     ) -> None:
-        """Queue a message. It always waits at least until the latest hard state is durable."""
+        """Queue a message, to be sent no earlier than the latest term and vote are durable."""
         hard_state = self.log.hard_state_sequence
         needed = hard_state if depends is None or depends < hard_state else depends
         self.ready.messages.append(OutgoingMessage(node_id, messages.encode(message), needed))

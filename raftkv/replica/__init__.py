@@ -1,1 +1,1 @@
-"""Drives the engine and performs its effects: persist, send, apply, reply."""
+"""Drives the Raft engine and performs its I/O: persist, send, apply, reply."""

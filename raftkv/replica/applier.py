@@ -23,12 +23,12 @@ from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.seams import Clock, Observer
 from raftkv.types import Term
 
-# The garbage collector is notified of a turn that applies at least this many bytes of entries.
+# The garbage collector is notified when a replica iteration applies at least this many bytes.
 BULK_BYTES_MIN = 1 << 14
 
 
 class Applier:
-    """Applies the entries that a step has committed.
+    """Applies newly committed log entries to the store.
 
     Attributes:
         applied_term: Term of the last entry applied since the node started.

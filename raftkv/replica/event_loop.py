@@ -1,4 +1,4 @@
-"""The asyncio side of a replica: turn scheduling, the system clock and worker threads.
+"""The asyncio side of a replica: scheduling its iterations, the system clock and worker threads.
 
 `TurnScheduler` calls `Replica.turn` after each pass of the event loop in which input arrived, when
 a deadline passes, and immediately if there is nothing to wait for. `ThreadWorker` runs blocking
@@ -91,7 +91,7 @@ class ThreadWorker:
 
     @property
     def busy(self) -> bool:
-        """Whether a submitted job has not yet been reported."""
+        """Whether a submitted job's callback has not run yet."""
         return self._unfinished > 0
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
@@ -209,7 +209,7 @@ class SyncWorker(ThreadWorker):
             self._leave_loop()
 
     def _leave_loop(self) -> None:
-        """Move the next syncs to the thread, and reset the statistics."""
+        """Run the next fsyncs on the worker thread, and reset the timing statistics."""
         self._slow_left = _SYNC_PENALTY
         self._average_s = 0.0
         self._fastest_s = math.inf
@@ -250,14 +250,14 @@ class TurnScheduler:
             self._timer = None
 
     def wake(self) -> None:
-        """Schedule a turn for the end of this pass of the loop, after all input has been read."""
+        """Schedule `Replica.turn` for the end of this event loop pass, after all input is read."""
         self._wanted = True
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._end_pass)
 
     def hurry(self) -> None:
-        """Run the requested turn now. Must not be called from a turn.
+        """Run the scheduled `Replica.turn` now. Must not be called from inside it.
 
         Other sockets must still be read, so this works once per pass of the loop, and not while the
         replica works through a backlog.

@@ -1,7 +1,7 @@
-"""Long work on the main thread, split into slices so that it does not block other clients.
+"""Runs long operations on the main thread incrementally, so that they do not block other clients.
 
-Reads that visit every key, and the freeing of a replaced store, each run one bounded slice per
-turn. Several reads take turns.
+Reads that visit every key, and the freeing of a replaced store, each do a bounded amount of work
+per replica iteration. Concurrent reads are served round-robin.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from raftkv.seams import Completion, Failure
 
 
 class IncrementalWork:
-    """Queues of unfinished sliced reads and of stores to free."""
+    """Queues of unfinished incremental reads, and of replaced stores to free."""
 
     def __init__(self) -> None:
         self._reads: deque[tuple[Generator[None, None, object], Completion]] = deque()
@@ -23,11 +23,11 @@ class IncrementalWork:
 
     @property
     def pending(self) -> bool:
-        """Whether there is another slice to run."""
+        """Whether any incremental work remains."""
         return bool(self._reads or self._retired)
 
     def add(self, generator: Generator[None, None, object], completion: Completion) -> None:
-        """Run a read one slice at a time, and complete with its one result."""
+        """Queue a read to run incrementally; `completion` receives its single result."""
         self._reads.append((generator, completion))
 
     def retire(self, store: KvStore) -> None:
@@ -36,7 +36,7 @@ class IncrementalWork:
         self._retired.append(store)
 
     def run_one(self) -> None:
-        """Run one slice of the next read, and one of freeing."""
+        """Do a bounded amount of work on the next read, and on freeing a replaced store."""
         if self._reads:
             generator, completion = self._reads.popleft()
             try:

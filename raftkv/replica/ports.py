@@ -37,7 +37,7 @@ class ReplicaListener(Protocol):
         ...
 
     def turn_ended(self) -> None:
-        """Called at the end of a turn, after all of its completions."""
+        """Called at the end of a replica iteration, after all of its results are delivered."""
         ...
 
     def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
@@ -57,7 +57,7 @@ class Collector(Protocol):
         ...
 
     def after_bulk(self) -> None:
-        """Called after they have been allocated."""
+        """Called after the bulk allocation that `before_bulk` announced."""
         ...
 
 

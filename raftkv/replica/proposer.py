@@ -1,4 +1,4 @@
-"""Decides what the leader proposes in a turn, and stamps each batch with its times and seed.
+"""Decides what the leader proposes next, and gives each batch its timestamps and random seed.
 
 Queued writes are held back during a leadership transfer, until the leader knows the log time, and
 while a script waits for its barrier. If nothing is queued, an empty batch advances log time when
@@ -27,7 +27,7 @@ from raftkv.seams import NOT_LEADER
 
 
 class Proposer:
-    """Turns the queued writes into the proposals of one step."""
+    """Converts the queued client writes into Raft proposals."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class Proposer:
         self._random = random
 
     def take(self, now_ms: int, store: KvStore) -> list[Proposal]:
-        """Return the proposals for this step. On a follower, fail the queued writes instead."""
+        """Return the proposals for the next Raft step. On a follower, fail the queued writes."""
         core, batches = self._core, self._batches
         can_stamp = not core.is_leader or self._batch_clock.begin(now_ms, store)
         if self._leader_transfer.pending or not can_stamp:

@@ -1,4 +1,4 @@
-"""Reads that need no round of their own on the leader, and the tokens that order them.
+"""Lease reads, follower reads and bounded-staleness reads, and the tokens that order them.
 
 `engine.syncobj_reads` explains what each read level proves. Here the proof is checked first,
 against a fresh clock reading, and the read is executed immediately. The store cannot change in
@@ -29,7 +29,7 @@ class ReadLevels(ReplicaRequests):
     _follower_reads: FollowerReads
 
     def read_leased(self, commands: Sequence[Command], completion: Completion) -> None:
-        """Evaluate reads linearizably on the leader: at once under a lease, else like `read`."""
+        """Serve linearizable reads at once while the leader lease is valid; else use `read`."""
         core = self._core
         # Another node may already have served entries that are committed but not applied here.
         is_current = self.stopped is None and self.store.applied_index >= core.commit_index
@@ -40,7 +40,7 @@ class ReadLevels(ReplicaRequests):
 
     @property
     def can_read_by_index(self) -> bool:
-        """Whether the leader can be asked for a read index, and this node's store keeps up."""
+        """Whether the leader can be asked for a read index, and this node is not lagging."""
         staleness_ms = self.staleness_ms()
         return staleness_ms is not None and staleness_ms <= _KEEPS_UP_MS and self._core.can_ask
 
@@ -91,7 +91,7 @@ class ReadLevels(ReplicaRequests):
     # ------------------------------------------------------------------- tokens
 
     def take_token(self, completion: Completion, *, ask: bool) -> None:
-        """Complete with a token: a log position at or after everything replied to so far.
+        """Produce a consistency token: a log position that covers every reply sent so far.
 
         Args:
             completion: Receives one result, `term/index` as bytes.
@@ -106,12 +106,12 @@ class ReadLevels(ReplicaRequests):
             self.read_by_index([], _TokenCompletion(self, completion))
 
     def token(self) -> bytes:
-        """Return the position that this node's store has reached."""
+        """Return the log position that this node has applied, as a consistency token."""
         index = Index(self.store.applied_index)
         return b"%d/%d" % (self._core.log.term_at(index) or 0, index)
 
     def await_token(self, term: Term, index: Index, completion: Completion) -> None:
-        """Complete once the store has reached a token; fail with a definite error on timeout."""
+        """Wait until this node has applied a token's log position; fail definitely on timeout."""
         held = self._core.log.term_at(index)
         if held is not None and term and index <= self.store.applied_index and held != term:
             completion.resolve(
@@ -125,7 +125,7 @@ class ReadLevels(ReplicaRequests):
 
 
 class _TokenCompletion:
-    """Completion that returns a token for the moment at which a read would be served."""
+    """Completion that replies with the applied log position once a linearizable read is allowed."""
 
     def __init__(self, replica: ReadLevels, completion: Completion) -> None:
         self._replica = replica

@@ -88,7 +88,7 @@ def recover(
     random: RandomSource,
     core_class: type[RaftCore] = RaftCore,
 ) -> Recovered:
-    """Read, verify and join everything in a data directory.
+    """Load and verify a data directory's identity, snapshot and WAL, and rebuild the state.
 
     Args:
         config: Validated settings.
@@ -196,7 +196,7 @@ def _identity(config: Config, disk: Disk, random: RandomSource, observer: Observ
 
 
 def _join(disk: Disk, wal: Wal, log: RecoveredLog, newest: SnapshotMeta | None) -> RecoveredLog:
-    """Join the log with the snapshot, and record in the WAL if the log must restart."""
+    """Reconcile the log with the snapshot; if the log must restart, record that in the WAL."""
     snapshot_index = newest.index if newest else 0
     if log.base_index > snapshot_index:
         raise damaged(
@@ -241,7 +241,7 @@ def _apply_evicted(
                 configurations.append((command, index, term))
             size += len(command) - 1
         while store.free_slice():
-            pass  # No turns are running yet to do this.
+            pass  # The replica's main loop, which normally does this, is not running yet.
         if not entries:
             raise damaged(disk, DIRECTORY, 0, f"entry {first} is not in the WAL")
     return replace(log, configurations=tuple(configurations)), size

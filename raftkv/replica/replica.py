@@ -1,4 +1,4 @@
-"""The replica's turn: one engine step for everything that has arrived, followed by its effects.
+"""The replica's main loop: each iteration (a "turn") runs one Raft step and performs its I/O.
 
 `Replica` owns one node's term, log, commit index and store, through `RaftCore` and `KvStore`. It is
 a plain synchronous class used by one thread; the asyncio event loop and the simulator call the same
@@ -106,7 +106,7 @@ from raftkv.types import (
     WriteSequence,
 )
 
-# Interval between checks for rarely due work. Heartbeats provide the turns for it.
+# Interval between checks for infrequent periodic work. Heartbeats wake the replica often enough.
 UPKEEP_INTERVAL_MS = 20
 # A stall is long if it exceeds the shortest election timeout divided by this. Timers tolerate
 # shorter ones.
@@ -116,7 +116,7 @@ _LEADER_CHANGED = (NOT_LEADER.reason, DISCARDED.reason)
 
 
 class Replica(ReadLevels):
-    """One node's part of the cluster, without sockets, threads or clocks of its own."""
+    """One node's Raft state and store. Network, threads and clock are passed in."""
 
     def __init__(
         self,
@@ -149,12 +149,12 @@ class Replica(ReadLevels):
             background: Runs all other blocking jobs, one at a time.
             observer: Receives log events.
             random: Source of batch seeds; the engine has its own reference to it.
-            wake: Requests a turn soon.
+            wake: Schedules a call to `turn`.
             on_stop: Called once if this replica stops itself.
             on_configuration: Called with the nodes to keep links with, whenever they change.
             group_commit_clients_min: Number of clients in flight from which group commit delays new
                 requests.
-            inbox_bytes_max: Bytes of peer messages per turn, not counting the last message.
+            inbox_bytes_max: Bytes of peer messages per iteration, not counting the last message.
             collector: Notified before and after large batches are applied.
             newest_cluster_version: Newest cluster version that this node claims to support.
             stopwatches: Receive latency measurements.
@@ -332,7 +332,7 @@ class Replica(ReadLevels):
         self._wake()
 
     def _adopt_skipped(self, node: NodeId, hello: PeerHello) -> None:
-        """Adopt a peer's skipped entries.
+        """Adopt a peer's list of skipped log entries.
 
         The handshake lets the lists differ only on a new node.
         """
@@ -370,8 +370,8 @@ class Replica(ReadLevels):
         """
         if kind == PEER_RAFT:
             self._inbox.add(PeerMessage(node, body))
-            # Nothing waits for the last follower's reply, so it needs no turn of its own. The next
-            # heartbeat will bring one soon.
+            # Nothing waits for the last follower's reply, so it need not wake the replica. The next
+            # heartbeat will do that soon.
             core = self._core
             if not (core.is_leader and messages.is_reply(body)) or core.expects_replies():
                 self._wake()
@@ -394,7 +394,7 @@ class Replica(ReadLevels):
     # -------------------------------------------------------------------- turn
 
     def awaits_more(self) -> bool:
-        """Whether to delay the turn by one pass of the event loop, to collect more requests.
+        """Whether to delay `turn` by one pass of the event loop, to collect more requests.
 
         The delay is always short, and never applies while input from a member is waiting.
         """
@@ -406,14 +406,14 @@ class Replica(ReadLevels):
         ) or self._read_group_commit.grows(now_ms, self._reads.new_count)
 
     def turn(self) -> None:
-        """Run one step and its effects. Must not be called from a completion."""
+        """Run one Raft step and perform its I/O. Must not be called from a completion callback."""
         if self.stopped is not None:
             return
         try:
             self._turn()
         except Exception as error:
-            # The engine assumes that all effects of a step happen, so an interrupted turn must stop
-            # the node, whatever the cause.
+            # The engine assumes that all effects of a step happen, so an interrupted iteration must
+            # stop the node, whatever the cause.
             self.fail(error)
 
     def _turn(self) -> None:
@@ -472,7 +472,7 @@ class Replica(ReadLevels):
         return self.stalls.waited_ms
 
     def _end_stall(self) -> int:
-        """End the current stall and return its length.
+        """End the period in which a long command blocked this node, and return its length.
 
         A long stall extends deadlines and leases.
         """
@@ -484,7 +484,7 @@ class Replica(ReadLevels):
         return stalled_ms
 
     def _step(self, now_ms: int, proposals: list[Proposal], stalled_ms: int) -> Ready:
-        """Pass everything that has arrived to the engine."""
+        """Pass all pending input to the Raft engine."""
         if self._tracer.followed:
             self._tracer.batched(proposals)
         inbox = self._take_inbox(proposals)
@@ -508,14 +508,17 @@ class Replica(ReadLevels):
         return ready
 
     def _takes_reads(self, now_ms: int, proposals: list[Proposal]) -> bool:
-        """Whether this step starts a read round. A step that proposes gets one for free."""
+        """Whether to confirm new reads in this Raft step.
+
+        With proposals, that costs no messages.
+        """
         if not self._reads.has_new:
             return False
         waits = self._read_group_commit.keeps_waiting(now_ms, in_flight=self._reads.waits_for_round)
         return bool(proposals) or not waits
 
     def _end_group_commit(self, now_ms: int) -> None:
-        """Request another turn for the requests that waited for a batch or round that has ended."""
+        """Wake the replica for requests that group commit delayed, once their wait has ended."""
         batches, reads = self._batches, self._reads
         if batches.has_scripts and self._scripts.may_run(self.store):
             # Clients that just got a reply often send again at once; let them join the batch.
@@ -548,7 +551,7 @@ class Replica(ReadLevels):
         self._admission.note_durable(self._outbox.synced)
 
     def _report_synced(self, sequence: WriteSequence) -> None:
-        """Send the messages that waited for this write, and notify the engine."""
+        """Send the messages that waited for this WAL write to be synced, and notify the engine."""
         if self.stopped is not None:
             return
         try:
@@ -562,7 +565,7 @@ class Replica(ReadLevels):
         self._outbox.release(sequence)
         self._inbox.add(Synced(sequence))
         self._network.flush()
-        # Otherwise the engine can learn of it in the next turn: the waiting messages are sent.
+        # Otherwise the engine can learn of it in the next iteration: the waiting messages are sent.
         if self._core.sync_may_commit():
             self._wake()
 
@@ -635,7 +638,7 @@ class Replica(ReadLevels):
     # ------------------------------------------------------------- housekeeping
 
     def _housekeeping(self, ready: Ready, now_ms: int) -> None:
-        """Continue background work; most turns have none."""
+        """Advance any background work that is in progress; usually there is none."""
         if ready.wanted:
             self._reader.start(ready.wanted)
         self._space.prepare()
@@ -686,7 +689,7 @@ class Replica(ReadLevels):
         self._wake()
 
     def _step_now(self, item: Inbound) -> bool:
-        """Run a turn with `item` as its first input; return False if the node has stopped."""
+        """Call `turn` now with `item` as its first input; return False if the node has stopped."""
         self._inbox.add_first(item)
         self.turn()
         return self.stopped is None
@@ -703,7 +706,7 @@ class Replica(ReadLevels):
         listener.turn_ended()
 
     def next_deadline_ms(self) -> int:
-        """Return when a turn is due even if nothing arrives."""
+        """Return the time at which `turn` must next be called, even if no input arrives."""
         leads = self._core.is_leader
         deadline = self._core.next_deadline_ms()
         for other in (

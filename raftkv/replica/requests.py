@@ -1,6 +1,6 @@
 """The replica's interface for client requests: writes, reads and cluster administration.
 
-A request that can be rejected immediately is; all others wait for the next turn
+Requests are rejected immediately where possible; all others wait for the next replica iteration
 (`replica.replica`).
 """
 
@@ -50,9 +50,9 @@ class ReplicaRequests(ReplicaViews):
     stopped: Stopped | None
 
     def propose(self, commands: Sequence[Command], completion: Completion) -> None:
-        """Propose a run of commands, to be executed in order through the log.
+        """Propose consecutive commands from one connection, to be executed in order via the log.
 
-        Reads in the run are evaluated at their position. The completion is called exactly once.
+        Reads among them are evaluated at their position. The completion is called exactly once.
         `NOT_LEADER`, `OVERLOADED` and `SHUTTING_DOWN` are reported immediately, and mean that
         nothing was proposed.
         """
@@ -69,12 +69,13 @@ class ReplicaRequests(ReplicaViews):
         else:
             self._batches.add(list(commands), completion)
             if not self._batch_group_commit.active:
-                # While a script waits for its barrier, a turn could not propose anything.
+                # While a script waits for its barrier, waking the replica would not propose
+                # anything.
                 if not self._batches.has_scripts or self._scripts.may_run(self.store):
                     self._wake()
 
     def follow(self, asker: object, on_stage: Callable[[str, str], None] | None) -> None:
-        """Trace a client's requests: `on_stage` gets each stage and a detail. None stops it."""
+        """Trace a client's requests through `on_stage(stage, detail)`; pass None to stop."""
         self._tracer.follow(asker, on_stage)
 
     def host_scripts(self, host: ScriptHost) -> None:
@@ -103,10 +104,11 @@ class ReplicaRequests(ReplicaViews):
 
     def read(self, commands: Sequence[Command], completion: Completion) -> None:
         """Evaluate reads linearizably on the leader. The caller must not modify `commands`."""
-        self._add_read(Read(commands, completion, False))  # a keyword takes twice as long
+        # Positional, because a keyword argument takes twice as long.
+        self._add_read(Read(commands, completion, False))
 
     def read_sliced(self, command: Command, completion: Completion, *, linearizable: bool) -> None:
-        """Evaluate a read of the whole store in slices, and complete with its one result."""
+        """Read the whole store incrementally; `completion` receives the single result."""
         read = Read([command], completion, sliced=True)
         if linearizable:
             self._add_read(read)
@@ -118,16 +120,16 @@ class ReplicaRequests(ReplicaViews):
         return self.store.execute(command)
 
     def await_keys(self, keys: Collection[bytes]) -> None:
-        """Start recording which of these keys receive or lose a collection."""
+        """Watch `keys` for blocked clients, recording when a collection is created or removed."""
         self._awaited = keys
         self.store.await_keys(keys)
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return the awaited keys that were recorded since the last call."""
+        """Return the watched keys whose collection was created or removed since the last call."""
         return self.store.take_ready()
 
     def take_snapshot(self, completion: Completion) -> None:
-        """Write a snapshot of this node's store, and complete with its index."""
+        """Write a snapshot of this node's store; `completion` receives its log index."""
         if self.stopped is not None:
             completion.fail(SHUTTING_DOWN)
             return
@@ -135,7 +137,7 @@ class ReplicaRequests(ReplicaViews):
         self._wake()
 
     def transfer_leadership(self, target: NodeId | None, completion: Completion) -> None:
-        """Transfer leadership to another voter, and complete with the new leader's id.
+        """Transfer leadership to another voter; `completion` receives the new leader's id.
 
         Proposals wait during the transfer, so it never loses one or leaves its outcome unknown.
         """
@@ -143,7 +145,7 @@ class ReplicaRequests(ReplicaViews):
         self._wake()
 
     def change_membership(self, change: MembershipChange, completion: Completion) -> None:
-        """Change one member, and complete with `["OK"]` once the change is committed.
+        """Change one member; `completion` receives `["OK"]` once the change is committed.
 
         An invalid change completes with an `ErrorReply`. One that cannot be made yet fails with a
         definite error.
@@ -165,7 +167,7 @@ class ReplicaRequests(ReplicaViews):
                 self._wake()
 
     def _execute(self, reads: Sequence[Read]) -> None:
-        """Evaluate the reads of a round. Single GETs share one call into the store."""
+        """Evaluate reads that a quorum has confirmed. Single GETs share one call into the store."""
         gets: list[Command] = []
         completions: list[Completion] = []
         others: list[Read] = []
@@ -190,7 +192,7 @@ class ReplicaRequests(ReplicaViews):
 
 
 class _Refusal:
-    """Completion that delivers version errors once the rejected numbered writes are fenced."""
+    """Completion that delivers version errors once the rejected exactly-once writes are fenced."""
 
     def __init__(
         self, commands: Sequence[Command], refusals: list[ErrorReply], completion: Completion

@@ -1,8 +1,7 @@
-"""Wires together the parts that take, confirm, send and receive snapshots.
+"""Wires together the components that take, confirm, send and receive snapshots.
 
-The engine learns of a new snapshot in a turn of its own, run as soon as the worker reports.
-That turn makes the engine's decision, so the WAL is cut or the loaded store is discarded only
-after it.
+A new snapshot is passed to the engine in a separate replica iteration, as soon as the worker
+reports it. The WAL is compacted, or the loaded store discarded, only after the engine's decision.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from raftkv.types import NodeId, SnapshotMeta
 
 
 class SnapshotManager:
-    """Owns a node's snapshot parts, and a received store until the engine accepts or rejects it."""
+    """Owns the snapshot components, and a received store until the engine accepts or rejects it."""
 
     def __init__(
         self,
@@ -42,7 +41,7 @@ class SnapshotManager:
         wake: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
-        """Build the parts.
+        """Build the snapshot components.
 
         Args:
             config: Validated settings of this node.
@@ -53,9 +52,9 @@ class SnapshotManager:
             observer: Receives log events.
             corruption_check: Confirms that a quorum has the same data as a new snapshot.
             space: Reports a full disk, which makes a snapshot due.
-            step_now: Runs a turn with this input first; returns False if the node has stopped.
+            step_now: Calls `Replica.turn` with this input first; returns False if it has stopped.
             discard: Frees a loaded store that the engine rejected.
-            wake: Requests a turn.
+            wake: Schedules a replica iteration.
             fail: Stops the node.
         """
         self._core: RaftCore = recovered.core

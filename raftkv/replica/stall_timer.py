@@ -66,7 +66,7 @@ def ticking(loop: asyncio.AbstractEventLoop, announcer: stalls.Stalls) -> Iterat
 
 
 def may_interrupt(frame: FrameType | None) -> bool:
-    """Whether a frame may be sent to peers while this code is suspended."""
+    """Whether a busy frame may be sent to peers from a signal that interrupted this code."""
     while frame is not None:
         module = frame.f_globals.get("__name__", "")
         if module.startswith(_PROTECTED):

@@ -1,6 +1,6 @@
 """Reports the stages of a traced client's request as it passes through the replica.
 
-Tracing never changes what happens to a request, and a turn calls it only while a client is traced.
+Tracing never changes what happens to a request, and runs only while a client is traced.
 It reads no clock; the callback records the time.
 """
 
@@ -24,7 +24,7 @@ OnStage = Callable[[str, str], None]
 
 @dataclass(slots=True)
 class _Trace:
-    """What one traced request is waiting for; None if it is not."""
+    """The progress of one traced request. A field is None unless the request waits for it."""
 
     on_stage: OnStage
     batch: Batch | None = None
@@ -57,7 +57,7 @@ class Tracer:
         return [self.followed[asker] for asker in self.followed.keys() & map(asker_of, completions)]
 
     def batched(self, proposals: list[Proposal]) -> None:
-        """Called with the proposals of the next step."""
+        """Called with the proposals for the next Raft step."""
         for proposal in proposals:
             batch = cast(Batch | None, proposal.token)
             if batch is not None:
@@ -66,13 +66,13 @@ class Tracer:
                     trace.on_stage("batched", str(sum(count for _, count in batch.runs)))
 
     def asked(self, reads: Iterable[Read], ticket: int) -> None:
-        """Called when a round has begun for these reads."""
+        """Called when the leader starts a broadcast round to confirm these reads."""
         for trace in self._of(read.completion for read in reads):
             trace.ticket = ticket
             trace.on_stage("asked", "")
 
     def stepped(self, ready: Ready) -> None:
-        """Called after a step's records are written, before its committed entries are applied."""
+        """Called after a Raft step's WAL write, before its committed entries are applied."""
         for trace in self.followed.values():
             if trace.batch is not None:
                 self._follow_entry(trace, ready)
@@ -103,7 +103,7 @@ class Tracer:
                 trace.on_stage("synced", "")
 
     def applied(self, ready: Ready) -> None:
-        """Called after a step's committed entries are applied."""
+        """Called after newly committed entries are applied."""
         for trace in self.followed.values():
             if _is_committed(trace, ready):
                 trace.batch = None

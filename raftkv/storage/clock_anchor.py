@@ -42,7 +42,7 @@ class ClockAnchor(NamedTuple):
 
 
 def load_anchor(disk: Disk) -> ClockAnchor | None:
-    """Read the last anchor; return None if it is missing or unusable."""
+    """Read the saved clock readings; return None if they are missing or unusable."""
     try:
         file = disk.open(ANCHOR_NAME)
     except OSError:
@@ -64,7 +64,7 @@ def load_anchor(disk: Disk) -> ClockAnchor | None:
 
 
 def save_anchor(disk: Disk, anchor: ClockAnchor) -> None:
-    """Replace the anchor without syncing. Blocks.
+    """Replace the saved clock readings without syncing. Blocks.
 
     Raises:
         DiskFullError: The old anchor may be lost.

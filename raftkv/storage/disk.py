@@ -41,7 +41,7 @@ def _translate(error: OSError, action: str, path: str) -> StorageError:
 
 
 def _sync_failed(error: OSError, path: str) -> DiskFailedError:
-    """Translate a sync error. It is never a mere `DiskFullError`, even for ENOSPC."""
+    """Translate an fsync error. Even ENOSPC never becomes the recoverable `DiskFullError`."""
     text = f"cannot sync {path}: {error.strerror or error}"
     if error.errno not in _NO_SPACE:
         return DiskFailedError(text)

@@ -21,7 +21,7 @@ STEP_BYTES = 64 * 1024 * 1024
 
 
 class DiskReserve:
-    """The reserve file of one data directory."""
+    """A preallocated file that reserves disk space for the next snapshot."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -92,13 +92,13 @@ class DiskReserve:
         return True
 
     def reclaim_unused(self) -> None:
-        """Immediately reserve the lent space that the snapshot did not use."""
+        """Immediately re-reserve the part of the reserve that the snapshot did not use."""
         goal = min(self._lent_bytes, self._disk.free_bytes())
         if goal > 0:
             self._extend(0, goal)
 
     def restore(self, left_bytes: int) -> None:
-        """Reserve the lent space again after the snapshot has freed some. Blocks.
+        """Regrow the reserve that a snapshot used, once compaction has freed space. Blocks.
 
         Args:
             left_bytes: Space to leave for the log.

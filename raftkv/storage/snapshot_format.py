@@ -311,7 +311,7 @@ def read_footer(file: DiskFile, size: int) -> tuple[Footer, bytes]:
 
 
 def walk(file: DiskFile, size: int) -> Iterator[list[bytes]]:
-    """Yield the pieces of each chunk in order, verifying every checksum.
+    """Yield the decompressed data of each chunk, in order, verifying every checksum.
 
     The final checks run after the last chunk, so the snapshot is known to be intact only once the
     generator is exhausted.

@@ -269,7 +269,7 @@ def _rewrite(file: DiskFile, end: int) -> None:
 
 
 class SnapshotReader:
-    """Iterates over the pieces of a snapshot, verifying each chunk before yielding from it.
+    """Iterates over a snapshot's data, verifying each chunk before yielding from it.
 
     Attributes:
         meta: The snapshot's metadata.
@@ -282,7 +282,7 @@ class SnapshotReader:
         self.meta = meta
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yield the pieces in order. Blocks while reading.
+        """Yield the pieces of snapshot data in order. Blocks while reading.
 
         Do not use the loaded data until the iterator is exhausted: the digest of the whole file is
         checked last.

@@ -210,7 +210,7 @@ class Wal:
         *,
         reserve: bool = False,
     ) -> None:
-        """Write the records of one step as one frame, without making them durable.
+        """Write the records of one Raft step as one frame, without making them durable.
 
         Until a sync job covers `sequence`, a crash may lose the frame. It is then lost as a whole,
         together with all later frames.
@@ -400,7 +400,7 @@ class Wal:
             self._prepared = self._grown(prepared, needed)
 
     def _kept_bytes(self, *, reserve: bool) -> int:
-        """Bytes at the end of a segment that a frame may not use."""
+        """Bytes reserved at the end of a segment, which a frame may not use."""
         if reserve:
             return MARK_SIZE
         return MARK_SIZE + min(RESERVE_BYTES, self.segment_bytes // 8)

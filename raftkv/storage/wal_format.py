@@ -240,7 +240,7 @@ def segment_tag(header_frame: bytes) -> bytes:
 def encode_mark(
     tag: bytes, position: int, sequence: int, synced: SyncedEnd, commit_hint: int
 ) -> bytes:
-    """Encode a sync mark, which has the layout of an empty batch and its own frame kind."""
+    """Encode a sync mark: an empty batch with a distinct frame kind."""
     body = BATCH_HEAD.pack(
         tag, position, sequence, synced.segment, synced.position, commit_hint, 0, 0
     )

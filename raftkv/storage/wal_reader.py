@@ -33,7 +33,7 @@ class Sample(NamedTuple):
 
 
 class Extent(NamedTuple):
-    """A byte range of one segment that holds the live entries in [first, end)."""
+    """A byte range of one segment that holds the untruncated entries in [first, end)."""
 
     segment: int
     tag: bytes

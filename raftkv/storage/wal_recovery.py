@@ -69,7 +69,7 @@ class _Header(NamedTuple):
 
 
 class _Point(NamedTuple):
-    """The first byte that cannot be trusted."""
+    """The position of the first WAL byte that cannot be trusted."""
 
     segment: int
     position: int
@@ -358,7 +358,7 @@ class Recovery:
         self._last_mark = frame.position if frame.kind == KIND_MARK else -1
 
     def _read_closing_mark(self, segment: Segment, data: bytes) -> None:
-        """Check the closing mark after the last frame of a segment that has a successor."""
+        """Verify the sync mark that ends a segment once the next segment exists."""
         mark = decode_frame(data, segment.end, len(data), segment.tag)
         if mark is not None and mark.kind == KIND_MARK:
             self._proof = max(self._proof, mark.synced)
@@ -369,7 +369,7 @@ class Recovery:
             raise self._damaged(_Point(segment.number, rest, "unexpected data after the end"))
 
     def _note(self, synced: SyncedEnd) -> None:
-        """Record the synced end that a log frame claims.
+        """Record the position up to which a frame says that the WAL was synced.
 
         A closing mark claims the next segment before its own sync has finished. Any other frame
         claims only what a complete sync, including all its marks, has covered.
@@ -403,7 +403,7 @@ class Recovery:
         self._drop(point)
 
     def _search(self, point: _Point, replay: _Replay) -> None:
-        """Collect the synced ends claimed by frames after the unreadable position."""
+        """Scan the frames after the unreadable position for how far the WAL had been synced."""
         for number, found in self._headers.items():
             if number < point.segment:
                 continue
@@ -422,7 +422,7 @@ class Recovery:
                     position = frame.end
 
     def _drop(self, point: _Point) -> None:
-        """Remove everything from `point` on; no sync had covered it."""
+        """Remove the torn tail: everything from `point` on, which was never synced."""
         last = self._segments[-1]
         dropped = sorted(number for number in self._headers if number > last.number)
         for number in reversed(dropped):

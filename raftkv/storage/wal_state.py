@@ -42,7 +42,7 @@ class LogState:
 
     @property
     def last_term(self) -> int | None:
-        """Term at `last_index`; None when a truncation went below the first base."""
+        """Term at `last_index`; None if the log was truncated below its initial base index."""
         return self._term_starts[-1][1] if self._term_starts else None
 
     def apply(self, records: Sequence[WalRecord]) -> None:

@@ -117,7 +117,7 @@ class CredentialReloader:
         return f"the certificate {path} expires in {left}: replace the file"
 
     def counters(self) -> dict[str, int]:
-        """Return this object's share of `TLS_METRICS`."""
+        """Return the values of the `TLS_METRICS` that this object tracks."""
         counts = {"files_refused": int(bool(self.refusal))}
         if self.certificates is not None:
             counts["certificate_ends_seconds"] = self.certificates.validity.ends_s

@@ -46,7 +46,7 @@ class Backoff:
         self._delay_s = self.FIRST_S
 
     def next_delay_s(self, *, refused: bool) -> float:
-        """Return the next delay in seconds: between half and all of the current step."""
+        """Return the next delay in seconds, a random 50-100 % of the current backoff."""
         bound = self.REFUSED_S_MAX if refused else self.UNREACHABLE_S_MAX
         delay = min(self._delay_s, bound)
         self._delay_s = min(self._delay_s * 2, self.REFUSED_S_MAX)

@@ -52,7 +52,7 @@ class FrameDecoder:
         return len(self._head) + header_size + self._body_bytes
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Decode the next piece of the stream.
+        """Decode the next bytes received on the connection.
 
         Returns:
             The frames that are now complete and have a valid checksum, in order, as (kind, body).
@@ -139,7 +139,7 @@ class FrameDecoder:
         self._body_bytes = 0
 
     def _take_header(self, data: bytes, position: int) -> FrameHeader | None:
-        """Return the header if it is valid and within the limit; otherwise break the stream."""
+        """Return the header if it is valid and within the size limit; otherwise set `broken`."""
         header = decode_frame_header(data, position)
         if header is None:
             self._break("not a frame")
@@ -149,7 +149,7 @@ class FrameDecoder:
         return header
 
     def _keep_head(self, head: bytes) -> None:
-        """Buffer a partial header, or break the stream now if its magic is wrong."""
+        """Buffer a partial header, or set `broken` immediately if its magic is wrong."""
         if MAGIC.startswith(head[: len(MAGIC)]):
             self._head = head
         else:

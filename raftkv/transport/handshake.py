@@ -75,7 +75,7 @@ _NO_PROOF = bytes(PROOF_SIZE)
 
 
 class Side(enum.StrEnum):
-    """Which end of the connection a node is."""
+    """Whether a node dialed or accepted the connection."""
 
     DIALER = "dialer"
     ACCEPTOR = "acceptor"
@@ -259,7 +259,7 @@ class Handshake:
 
     @property
     def allows_side_link(self) -> bool:
-        """Whether both sides support side links."""
+        """Whether both nodes support a second connection for urgent frames (a side link)."""
         return self._version >= _VERSION_WITH_SIDE_LINKS
 
     def start(self) -> bytes:
@@ -389,7 +389,7 @@ class Handshake:
         return encode_frame(KIND_HELLO, body)
 
     def _verify_proof(self, proof: bytes, side: Side, payload: bytes) -> bool:
-        """Verify a proof. An acceptor tries all its secrets, and keeps the one that matches."""
+        """Verify the peer's HMAC. An acceptor tries all its secrets, and keeps the matching one."""
         if hmac.compare_digest(proof, self._proof(side, payload)):
             return True
         if self.side is Side.ACCEPTOR:
@@ -428,7 +428,7 @@ def _digest(data: bytes) -> bytes:
 
 
 def _same_skips(own: LocalHello, hello: _Hello) -> bool:
-    """Whether two nodes skip the same entries, or one is new and will adopt the other's list."""
+    """Whether two nodes skip the same log entries, or one is new and adopts the other's list."""
     peer = hello.identity.hello
     if own.skipped == peer.skipped:
         return True

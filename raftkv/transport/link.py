@@ -177,7 +177,7 @@ class PeerLink(asyncio.Protocol):
 
     @property
     def side(self) -> Side:
-        """Which end this node is."""
+        """Whether this node dialed or accepted the connection."""
         return self.handshake.side
 
     @property
@@ -381,7 +381,7 @@ class PeerLink(asyncio.Protocol):
     # -------------------------------------------------------- closing
 
     def note_alive(self) -> None:
-        """Reset the silence counter, because the peer sent data on its side link."""
+        """Reset the idle timer, because the peer sent data on its second connection (side link)."""
         self._silent_ticks = 0
 
     def tick(self) -> None:

@@ -122,7 +122,7 @@ class TlsContexts:
 
 
 class _Waiting:
-    """An authenticated dialer that waits while the existing link with its id is probed."""
+    """An authenticated connection that waits while the existing link to that node is probed."""
 
     __slots__ = ("link", "ticks_left", "token")
 
@@ -293,7 +293,7 @@ class PeerMesh:
         self._renew([link for link in self._up.values() if link.handshake.secret not in accepted])
 
     def _follow_cluster_version(self) -> None:
-        """Accept comment lines as secrets only while the cluster is at 0.2.0's version."""
+        """Accept the secret file's comment lines as secrets only at 0.2.0's cluster version."""
         if self._secrets.comments:
             accepted = self._secrets.accepted_at(self._local.hello().required_cluster_version)
             if accepted[1:] != self._local.other_secrets:
@@ -508,7 +508,7 @@ class PeerMesh:
     # --------------------------------------------------------- internals
 
     def _tries_next_secret(self, link: PeerLink, refusal: Refusal) -> bool:
-        """After a wrong secret, switch to the next; return False once all were refused."""
+        """Switch to the next secret after the peer rejected one; return False once all failed."""
         if refusal.reason is not RefusalReason.WRONG_SECRET or link.side is not Side.DIALER:
             return False
         attempt = self._secret_attempts[link.node_id] = (
@@ -594,7 +594,7 @@ class PeerMesh:
         )
 
     def _dial_side_link(self, link: PeerLink, address: str) -> None:
-        """Dial a side link with the address, secret and TLS mode that worked for `link`."""
+        """Dial a side link for urgent frames, with `link`'s address, secret and TLS mode."""
         tls = self._tls
 
         def make_link() -> PeerLink:

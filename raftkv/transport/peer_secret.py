@@ -34,7 +34,10 @@ class PeerSecrets:
     warnings: tuple[str, ...] = ()
 
     def accepted_at(self, cluster_version: int) -> tuple[bytes, ...]:
-        """Return the accepted secrets, including comments only at 0.2.0's cluster version."""
+        """Return the accepted secrets.
+
+        Comment lines count only at release 0.2.0's cluster version.
+        """
         return self.known + self.comments if cluster_version == levels.VERSION_3 else self.known
 
 
@@ -70,7 +73,7 @@ def load_secrets(path: str) -> PeerSecrets:
 
 
 def _secrets_in(text: bytes) -> list[bytes]:
-    """Return each line, then the whole text; only the whole text if any line is too short."""
+    """Return the candidate secrets: each line, unless any is too short, and then the whole text."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     if len(lines) < 2 or min(map(len, lines)) < SECRET_BYTES_MIN:
         return [text.strip()]

@@ -19,7 +19,7 @@ from raftkv.types import NodeId
 
 
 class SideLinks:
-    """The side links of one node, and their dialers."""
+    """Manages the second connection to each peer, used for urgent frames, and its dialer."""
 
     def __init__(self, links: Mapping[NodeId, PeerLink]) -> None:
         """Start with no side links; `links` is the mesh's table of established links."""
@@ -40,7 +40,7 @@ class SideLinks:
         return list(self._dialers.values())
 
     def _belongs(self, side: PeerLink) -> bool:
-        """Whether an authenticated side link has the process and secret of the main link."""
+        """Whether an authenticated side link has the main link's peer process and secret."""
         link = self._links.get(side.node_id)
         if link is None or link.handshake.peer is None or side.handshake.peer is None:
             return False

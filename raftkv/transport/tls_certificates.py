@@ -38,7 +38,7 @@ class Validity(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Certificates:
-    """The TLS contexts built from one reading of the files; None where TLS is off.
+    """The TLS contexts built from one load of the certificate files; None where TLS is off.
 
     Attributes:
         validity: Validity period of this node's certificate.

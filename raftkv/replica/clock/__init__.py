@@ -1,1 +1,1 @@
-"""Log time and lease time, the two replicated clocks."""
+"""The two replicated clocks: log time, for key expiry, and lease time, for leases and sessions."""

@@ -1,4 +1,4 @@
-"""The leader's clock: stamps each batch, and decides when an empty batch must advance time.
+"""The leader's clock: timestamps batches, and decides when an empty batch must advance time.
 
 Keys expire by log time only, and leases and sessions by lease time. So time must advance in the log
 even without writes: when a deadline is due, and about once per second while any key has a TTL, so
@@ -27,7 +27,7 @@ WALL_CLOCKS_WAIT_MS = 1000
 
 
 class BatchClock:
-    """Log time and lease time while this node is the leader.
+    """Provides the timestamps (log time and lease time) of the leader's log entries.
 
     Attributes:
         term: Term of the last call to `lead`.
@@ -46,7 +46,7 @@ class BatchClock:
         self._waiting_ms = 0
 
     def begin(self, now_ms: int, store: KvStore) -> bool:
-        """Return whether this leader knows the current log time, and so can stamp batches."""
+        """Return whether this leader knows the current log time, and so can timestamp batches."""
         term = self._core.term
         if term != self.term:
             present_ms = self._present_ms(now_ms)
@@ -69,7 +69,7 @@ class BatchClock:
         return 0
 
     def steer(self, now_ms: int) -> None:
-        """About once per second, set the target of log time to the voters' median wall clock."""
+        """About once per second, steer the log's clock towards the voters' median wall clock."""
         if now_ms < self._steered_ms + STEERING_INTERVAL_MS:
             return
         self._steered_ms = now_ms
@@ -97,24 +97,24 @@ class BatchClock:
         self._stamped_lease_ms = store.lease_time_ms
 
     def stamp(self, store: KvStore) -> tuple[int, int]:
-        """Return log time and lease time for a batch made now."""
+        """Return the timestamps (log time and lease time) for a batch proposed now."""
         time = self._advance(store)
         self._stamped_ms = self._clock.now_ms()
         self._stamped_lease_ms = time.lease_time_ms
         return time.log_time_ms, time.lease_time_ms
 
     def pause_leases(self, paused_ms: int, store: KvStore) -> None:
-        """Exclude from lease time a period in which this leader could not receive renewals."""
+        """Stop the lease clock for a period in which this leader could not receive renewals."""
         if self._core.is_leader and self.term == self._core.term:
             self._advance(store).pause_leases(paused_ms, self._stamped_lease_ms)
 
     def tick_due(self, now_ms: int, store: KvStore) -> bool:
-        """Whether an empty batch is due to advance time."""
+        """Whether an empty batch should be proposed now to advance the replicated clocks."""
         due_ms = self.next_tick_ms(store)
         return due_ms is not None and now_ms >= due_ms
 
     def next_tick_ms(self, store: KvStore) -> int | None:
-        """Return the boot time at which an empty batch is due, or None if nothing expires."""
+        """Return the monotonic time at which an empty batch is due, or None if nothing expires."""
         deadline, lease_deadline = store.next_deadline_ms, store.next_lease_deadline_ms
         if (deadline is None and lease_deadline is None) or self._time is None:
             return None

@@ -1,4 +1,4 @@
-"""The two times that a leader stamps on every batch.
+"""The two timestamps that a leader writes into every batch.
 
 * Log time decides expiry, and never decreases. A term starts at the electing quorum's estimate
   (never below an earlier stamp), and continues with the leader's boot clock. It slews slowly
@@ -18,7 +18,7 @@ SLEW_RATE = 0.005
 
 
 class LogTime:
-    """Log time and lease time during one term of one leader."""
+    """The leader's clocks for key expiry (log time) and leases (lease time) during one term."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class LogTime:
         self._read_ms = now_ms
 
     def advance(self, now_ms: int, wall_ms: int | None) -> None:
-        """Move log time along with the boot clock.
+        """Advance log time by the elapsed monotonic time.
 
         Args:
             now_ms: Boot clock.
@@ -56,11 +56,11 @@ class LogTime:
         self._log_time = steady + max(-room, min(room, error))
 
     def pause_leases(self, paused_ms: int, stamped_ms: int) -> None:
-        """Subtract a pause from lease time, but never go below the last stamp, `stamped_ms`."""
+        """Subtract a pause from lease time, but not below the last timestamp, `stamped_ms`."""
         self._lease_base -= max(0, min(paused_ms, self.lease_time_ms - stamped_ms))
 
     def catch_up(self, log_time_ms: int, lease_time_ms: int) -> None:
-        """Jump forward to any later times that were stamped before this term.
+        """Jump forward if an earlier leader wrote later timestamps.
 
         They come from entries that were in the log but not yet applied when the term began. Without
         the jump, time in the log would stand still until this clock had caught up. The time until
@@ -71,10 +71,10 @@ class LogTime:
 
     @property
     def log_time_ms(self) -> int:
-        """Log time as of the last `advance`."""
+        """The clock for key expiry, as of the last `advance`."""
         return int(self._log_time)
 
     @property
     def lease_time_ms(self) -> int:
-        """Lease time as of the last `advance`."""
+        """The clock for leases and sessions, as of the last `advance`."""
         return self._lease_base + self._read_ms - self._started_ms

@@ -32,7 +32,7 @@ WATCH_INTERVAL_MS = 1000
 
 
 class TimeKeeper:
-    """This node's estimate of the current log time."""
+    """Estimates the current log time, the replicated clock that decides key expiry."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class TimeKeeper:
         store: KvStore,
         fail: Callable[[BaseException], None],
     ) -> None:
-        """Continue from the anchor that the previous process saved.
+        """Resume from the clock readings (the anchor) that the previous process saved.
 
         Args:
             disk: The data directory.
@@ -62,7 +62,7 @@ class TimeKeeper:
         self._at_ms = clock.now_ms()
         anchor = load_anchor(disk)
         self._log_time_ms = float(_since(anchor, clock, store.log_time_ms))
-        # The estimate rests on a wall clock or on nothing, so the first stamp replaces it.
+        # The estimate is based on a wall clock or is missing, so the first timestamp replaces it.
         self._is_guess = anchor is None or not anchor.boot or anchor.boot != clock.boot()
         self._stamp_ms = store.log_time_ms
         # Entries up to this index were stamped long before they are applied, so their stamps are
@@ -72,13 +72,13 @@ class TimeKeeper:
         self._is_saving = self._is_wrong = False
 
     def log_time_ms(self, now_ms: int) -> int:
-        """Return the current log time, or 0 if no leader has ever stamped one."""
+        """Return the estimated log time, or 0 if no leader has ever written a timestamp."""
         if not self._log_time_ms:
             return 0
         return int(self._log_time_ms) + max(0, now_ms - self._at_ms)
 
     def present_ms(self) -> int:
-        """Return `log_time_ms` for a fresh clock reading."""
+        """Read the clock, and return the estimated log time."""
         return self.log_time_ms(self._clock.now_ms())
 
     def error_ms(self, now_ms: int) -> int:
@@ -87,11 +87,11 @@ class TimeKeeper:
         return self._clock.wall_ms() - log_time_ms if log_time_ms else 0
 
     def note_old(self, last_index: int) -> None:
-        """Ignore stamps up to `last_index`, which this node's log or a new peer's already has."""
+        """Ignore the timestamps of entries up to `last_index`, which were written in the past."""
         self._old_index = max(self._old_index, last_index)
 
     def note(self, index: int, stamp_ms: int, now_ms: int) -> None:
-        """Update the estimate from the stamp of the batch just applied at `index`."""
+        """Update the estimate from the timestamp of the batch just applied at `index`."""
         if index <= self._old_index or stamp_ms == self._stamp_ms:
             return
         self._stamp_ms = stamp_ms
@@ -102,7 +102,7 @@ class TimeKeeper:
         self._at_ms = max(now_ms, self._at_ms)
 
     def turn(self, now_ms: int) -> None:
-        """Check the wall clock about once per second, and save the anchor when it is due."""
+        """Check the wall clock about once per second, and periodically save the clock readings."""
         if now_ms < self._due_ms:
             return
         self._due_ms = now_ms + WATCH_INTERVAL_MS
@@ -117,7 +117,7 @@ class TimeKeeper:
             self._background.submit(partial(save_anchor, self._disk, self._anchor()), self._saved)
 
     def close(self) -> None:
-        """Save the anchor at an orderly shutdown. Blocks."""
+        """Save the clock readings to disk at an orderly shutdown. Blocks."""
         if self._log_time_ms and not self._is_saving:
             with contextlib.suppress(StorageError):
                 save_anchor(self._disk, self._anchor())
@@ -135,7 +135,7 @@ class TimeKeeper:
 
 
 def _since(anchor: ClockAnchor | None, clock: Clock, log_time_ms: int) -> int:
-    """Extrapolate log time from an anchor, never below `log_time_ms`; 0 without an anchor."""
+    """Extrapolate log time from saved readings, at least `log_time_ms`; 0 without readings."""
     if anchor is None:
         return 0
     if anchor.boot and anchor.boot == clock.boot():

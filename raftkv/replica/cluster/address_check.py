@@ -77,14 +77,14 @@ class AddressCheck:
             self._is_unannounced = not self._is_unannounced
 
     def take_unannounced(self) -> bool:
-        """Return, once, whether the peers' view from the last handshake is out of date."""
+        """Return and clear the flag that the address status last sent to peers is out of date."""
         unannounced, self._is_unannounced = self._is_unannounced, False
         return unannounced
 
     def turn(
         self, core: RaftCore, network: Network, leader_transfer: LeaderTransfer, now_ms: int
     ) -> None:
-        """Transfer leadership away on a mismatch, and keep the peers' view up to date."""
+        """On an address mismatch, transfer leadership away; notify peers if the status changed."""
         if not core.is_leader:
             # Reconnect now, since the leader may be looking for a successor. A leader does not,
             # because it would stall.

@@ -34,7 +34,7 @@ class Admission:
     def note_admission(
         self, admitted: bool, committed: Member | None, sequence: WriteSequence
     ) -> None:
-        """Record whether this disk is admitted. `note_durable` saves an admission later.
+        """Record whether this node's votes count; `note_durable` saves an admission later.
 
         Args:
             admitted: The engine's decision.
@@ -56,7 +56,7 @@ class Admission:
             )
 
     def note_durable(self, synced: WriteSequence) -> None:
-        """Save an admission once the write of its step is durable."""
+        """Save a pending admission to the identity file once its WAL write is durable."""
         if self._admitted_with is not None and self._admitted_with <= synced:
             if self._save(replace(self.identity, admitted=True)):
                 self._admitted_with = None
@@ -81,7 +81,7 @@ class Admission:
             self._observer.event("cluster_joined", cluster_id=cluster_id)
 
     def adopt_skipped(self, skipped: tuple[EntryId, ...]) -> None:
-        """Skip the same entries as the cluster that this new directory joins.
+        """Adopt the list of skipped log entries from the cluster that this new node joins.
 
         Raises:
             StorageError: The list cannot be saved, so the node must not accept any entry.

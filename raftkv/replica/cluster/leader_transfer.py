@@ -19,11 +19,11 @@ class LeaderTransfer:
 
     @property
     def pending(self) -> bool:
-        """Whether proposals have to wait for the outcome."""
+        """Whether a leadership transfer is in progress, which delays proposals."""
         return self._core.transfer_target is not None
 
     def begin(self, target: NodeId | None, completion: Completion) -> None:
-        """Start a transfer, and complete with the new leader's id."""
+        """Start a leadership transfer; `completion` receives the new leader's id."""
         refusal = self._core.transfer_refusal(target)
         if refusal or self._completion is not None:
             completion.fail(Failure(refusal or "a transfer is under way", definite=True))

@@ -41,7 +41,7 @@ class PendingChange:
             completion.resolve(["OK"])
 
     def fail(self, failure: Failure, *, lasting: bool = False) -> None:
-        """Report a failure; if `lasting`, as an error reply, because the change is invalid."""
+        """Report a failure. A `lasting` one means an invalid change, and becomes an error reply."""
         if self.completion is None:
             return
         completion, self.completion = self.completion, None
@@ -71,14 +71,14 @@ class Membership:
     # ----------------------------------------------------------------- changes
 
     def add(self, change: MembershipChange, completion: Completion) -> None:
-        """Queue a change for the next step."""
+        """Queue a membership change for the next Raft step."""
         if not self._core.is_leader:
             completion.fail(NOT_LEADER)
         else:
             self._new.append((change, completion))
 
     def take(self, now_ms: int) -> list[ChangeRequest]:
-        """Return the changes for the next step to propose."""
+        """Return the membership changes to propose in the next Raft step."""
         if not self._new:
             return []
         new, self._new = self._new, []
@@ -97,7 +97,7 @@ class Membership:
             self._pending.popleft().fail(TIMEOUT)
 
     def postpone(self, stalled_ms: int) -> None:
-        """Extend all deadlines by the length of a stall."""
+        """Extend all deadlines by the time that this node was blocked."""
         for pending in self._pending:
             pending.deadline_ms += stalled_ms
 
@@ -122,7 +122,7 @@ class Membership:
         self.waits_to_be_added = False
 
     def refused(self, node: NodeId, reason: RefusalReason) -> IdentityRefusedError | None:
-        """Record an authenticated member's refusal; return an error if this node must stop."""
+        """Record that a member refused to connect; return an error if this node must stop."""
         configuration = self._core.configuration
         others = [voter.id for voter in configuration.voters if voter.id != self._core.node_id]
         if node not in others:
@@ -150,7 +150,7 @@ class Membership:
         )
 
     def retirement(self) -> Stopped | None:
-        """Return, once, why the node must stop if the log says that it was removed."""
+        """Return the reason to stop if this node was removed from the cluster; reported once."""
         if self._retired or not self._core.is_removed:
             return None
         self._retired = True

@@ -123,7 +123,7 @@ class VersionUpgrade(LeaderProposal):
             self._observer.event("formats_raised", to=version)
 
     def take_outdated(self, version: int) -> tuple[NodeId, ...]:
-        """Return, once, the linked nodes that do not support a newly required version.
+        """Return the connected nodes that lack a newly required version; each is reported once.
 
         These are never members, only nodes that are waiting to be added.
         """

@@ -1,1 +1,1 @@
-"""Durability of the Raft log, and the order of messages around it."""
+"""Makes the Raft log durable, and delays messages until the writes they depend on are synced."""

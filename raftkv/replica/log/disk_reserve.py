@@ -20,7 +20,7 @@ _SEGMENTS_LEFT = 4
 
 
 class ReserveSize:
-    """Periodically computes the target size of the reserve."""
+    """Periodically computes how much disk space to reserve for the next snapshot."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits

@@ -1,7 +1,7 @@
-"""Checks before each step that the WAL has space, so that a write never finds the disk full.
+"""Checks before each Raft step that the WAL has space, so that a write never finds the disk full.
 
 The background worker allocates space ahead of need, one segment at a time. If there is no room for
-this turn's write, the state becomes `full`. The engine then accepts no entries, but votes,
+the next write, the state becomes `full`. The engine then accepts no entries, but votes,
 heartbeats and reads continue using a reserve. The state clears itself when space returns.
 """
 
@@ -27,7 +27,7 @@ _FRAME_SLACK_BYTES = 64 * 1024
 
 
 def needed_bytes(inbox: Iterable[Inbound], proposals: Iterable[Proposal]) -> int:
-    """Return an upper bound on the WAL frame that a step with this input writes.
+    """Return an upper bound on the bytes that a Raft step with this input writes to the WAL.
 
     Each entry costs a record header plus its command. A message counts in full, even though the log
     may already hold some of its entries.

@@ -1,4 +1,4 @@
-"""Writes and syncs the WAL: one write per turn, and one fsync for everything written so far.
+"""Writes the WAL once per replica iteration, and covers all pending writes with one fsync.
 
 One sync job runs at a time. The next job covers everything written in the meantime, so batches grow
 with the disk's latency. With `sync = "interval"` or `"never"`, a write counts as durable once it is
@@ -63,7 +63,7 @@ class Durability:
         return self._wal.synced_sequence == self._wal.last_sequence
 
     def append(self, ready: Ready, *, reserve: bool) -> None:
-        """Write the records of a step."""
+        """Write the records of one Raft step to the WAL."""
         self._wal.append(ready.sequence, ready.records, ready.commit_hint, reserve=reserve)
         self._mark_due = True
         self._written_ms = self._clock.now_ms()
@@ -104,8 +104,8 @@ class Durability:
     def mark_if_quiet(self, now_ms: int) -> None:
         """Write a sync mark after a pause, so that recovery can tell damage from a torn write.
 
-        The sync at the end of the turn covers the mark. A sync here could fail in the middle of the
-        turn, and the rest of the turn would still send its messages.
+        The sync at the end of the replica iteration covers the mark. If a sync failed here, the
+        rest of the iteration would still send its messages.
         """
         if self._mark_due and now_ms - self._written_ms >= QUIET_MS and self.is_idle:
             self._write_mark()

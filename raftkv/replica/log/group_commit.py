@@ -20,8 +20,8 @@ GROUP_COMMIT_CLIENTS_MIN = 8
 GROUP_COMMIT_MS = 2
 # Longest wait for clients that just got a reply.
 RETURN_MS = 1
-# The same before scripts run. A request that misses the script barrier waits for a whole commit,
-# and this time counts from the start of the turn that writes the replies.
+# The same limit before scripts run. A request that misses the script barrier waits for a whole
+# commit, and this time counts from the start of the iteration that writes the replies.
 BARRIER_RETURN_MS = 5
 
 
@@ -29,7 +29,7 @@ class GroupCommit:
     """Decides whether new requests wait for the batch or read round in flight.
 
     Attributes:
-        active: New requests are waiting as of the last call, so they need not trigger a turn.
+        active: New requests were delayed at the last call, so they need not wake the replica.
     """
 
     def __init__(self, clients_min: int = GROUP_COMMIT_CLIENTS_MIN) -> None:
@@ -45,7 +45,7 @@ class GroupCommit:
         return self._until_ms if self.active else None
 
     def begin(self, now_ms: int, clients: int) -> None:
-        """Start waiting, if the batch just sent serves enough `clients`."""
+        """Start delaying new requests, if the batch just sent serves enough `clients`."""
         self.active = clients >= self._clients_min
         self._until_ms = now_ms + GROUP_COMMIT_MS
 
@@ -61,20 +61,20 @@ class GroupCommit:
         return self.active
 
     def ends(self, now_ms: int, *, in_flight: bool) -> bool:
-        """Update the state, and return whether the wait has just ended."""
+        """Update the state, and return whether the delay of new requests has just ended."""
         if not self.active or self.keeps_waiting(now_ms, in_flight=in_flight):
             return False
         self.expect_return(now_ms)
         return True
 
     def expect_return(self, now_ms: int, wait_ms: int = RETURN_MS) -> None:
-        """Wait briefly for the clients that just got a reply."""
+        """Briefly delay the next batch, so that clients that just got a reply can join it."""
         self.active = False
         self._return_until_ms = now_ms + wait_ms
         self._seen = 0
 
     def grows(self, now_ms: int, count: int) -> bool:
-        """After a wait has ended, return whether more requests have arrived since the last call.
+        """Return whether to delay the next batch further, because requests are still arriving.
 
         Args:
             now_ms: Monotonic time.

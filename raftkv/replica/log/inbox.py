@@ -1,14 +1,14 @@
-"""Queues the engine's input in order of arrival, and limits how much one turn takes.
+"""Queues the Raft engine's input, and limits how much of it each replica iteration processes.
 
-A follower that is catching up receives megabytes while it processes earlier ones. Taking them all
-in one step would mean one long write and one long turn, during which even more would arrive.
+A follower that is catching up receives megabytes while it processes earlier ones. Processing them
+all at once would mean one long write and one long iteration, during which even more would arrive.
 """
 
 from __future__ import annotations
 
 from raftkv.engine.ready import Inbound, PeerMessage
 
-# Limit: bytes of messages per turn, not counting the last message, which can hold
+# Limit: bytes of messages per replica iteration, not counting the last message, which can hold
 # `limits.append_bytes_max` and take 3 ms by itself.
 INBOX_BYTES_MAX = 1 << 15
 
@@ -27,11 +27,11 @@ class Inbox:
         self._items.append(item)
 
     def add_first(self, item: Inbound) -> None:
-        """Put an item at the front, so that the next turn takes it."""
+        """Put an item at the front of the queue, so that it is processed next."""
         self._items.insert(0, item)
 
     def take(self) -> list[Inbound]:
-        """Remove and return the items for one turn."""
+        """Remove and return the items to process in one replica iteration."""
         items = self._items
         size = 0
         for count, item in enumerate(items, 1):

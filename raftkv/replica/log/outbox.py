@@ -1,4 +1,4 @@
-"""Holds each Raft message until the state that it depends on is durable.
+"""Delays each Raft message until the state that it depends on is durable.
 
 A vote or an acknowledgement that was sent must survive a crash of this node. The rule is enforced
 here: a message is sent once the write that it depends on (`engine.ready.OutgoingMessage.depends`)
@@ -21,18 +21,18 @@ _Key = tuple[NodeId, WriteSequence, Message | bytes | None]
 
 
 class Outbox:
-    """Holds messages back until `release`."""
+    """Queues outgoing Raft messages until the WAL writes that they depend on are synced."""
 
     def __init__(self, network: Network, synced: WriteSequence) -> None:
         self._network = network
         self._synced = synced
-        # In posting order. If several messages to a peer wait for the same write, all but one have
-        # their subject in their key.
+        # In posting order. If several messages to a peer wait for the same write, the keys of all
+        # but one include `subject(body)` to tell them apart.
         self._held: dict[_Key, OutgoingMessage] = {}
 
     @property
     def synced(self) -> WriteSequence:
-        """Every write up to this one is durable."""
+        """Sequence number up to which all WAL writes are durable."""
         return self._synced
 
     @property
@@ -41,7 +41,7 @@ class Outbox:
         return len(self._held)
 
     def post(self, messages: list[OutgoingMessage]) -> None:
-        """Send the messages whose writes are synced, and hold the rest."""
+        """Send the messages whose WAL writes are synced, and queue the rest."""
         for message in messages:
             if message.depends <= self._synced:
                 self._network.send(message.node, PEER_RAFT, message.body)
@@ -49,7 +49,7 @@ class Outbox:
                 self._hold(message)
 
     def _hold(self, message: OutgoingMessage) -> None:
-        """Hold a message, and drop any held message that it supersedes."""
+        """Queue a message until its WAL write is synced, replacing any that it supersedes."""
         key: _Key = (message.node, message.depends, None)
         other = self._held.get(key)
         if other is not None:
@@ -71,5 +71,5 @@ class Outbox:
                 self._network.send(message.node, PEER_RAFT, message.body)
 
     def forget(self, node: NodeId) -> None:
-        """Drop the held messages for a peer whose link was lost."""
+        """Drop the queued messages for a peer whose connection was lost."""
         self._held = {key: message for key, message in self._held.items() if message.node != node}

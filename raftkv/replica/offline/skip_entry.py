@@ -1,4 +1,4 @@
-"""Finds what skipping a log entry would lose, and records the skip in a data directory.
+"""Shows which commands skipping a log entry would lose, and records the skip in a data directory.
 
 The skip is part of the directory's identity, and nodes link only if they skip the same entries
 (`transport.handshake`). The WAL is not modified. All functions block. See

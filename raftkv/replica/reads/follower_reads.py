@@ -1,9 +1,9 @@
-"""Reads that wait until this node has applied an index: the leader's read index, or a token's.
+"""Reads that wait until this node has applied the leader's read index or a client's token.
 
 A follower serves linearizable reads by asking the leader which index it must apply. All reads of a
-turn share one request, and the leader replies once a round that began after the request is
-confirmed. A token names its index directly. Nothing is executed before the index is applied, so
-every failure here is definite.
+replica iteration share one request, and the leader replies once a broadcast round that began after
+the request is confirmed. A consistency token names its index directly. Nothing is executed before
+the index is applied, so every failure here is definite.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class _Awaited(NamedTuple):
 
 
 class FollowerReads:
-    """Reads that wait for the leader's read index, and requests that wait for a token."""
+    """Requests that wait until this node has applied a read index or a consistency token."""
 
     def __init__(self, request_timeout_ms: int) -> None:
         self._timeout_ms = request_timeout_ms
@@ -51,7 +51,7 @@ class FollowerReads:
         self._reads.add(read)
 
     def await_applied(self, index: Index, now_ms: int, completion: Completion) -> None:
-        """Complete with "OK" once `index` is applied."""
+        """Reply "OK" through `completion` once `index` is applied."""
         self._awaited.append(_Awaited(index, now_ms + self._timeout_ms, completion))
 
     def turn(
@@ -61,7 +61,7 @@ class FollowerReads:
         now_ms: int,
         execute: Callable[[list[Read]], None],
     ) -> None:
-        """Advance all waiting requests, after this turn's committed entries are applied."""
+        """Advance all waiting requests. Called after newly committed entries are applied."""
         if self._reads.has_new:
             if ready.asked:
                 self._reads.begin(ready.asked, now_ms)
@@ -98,7 +98,7 @@ class FollowerReads:
             awaited.completion.fail(failure)
 
     def postpone(self, stalled_ms: int) -> None:
-        """Extend all deadlines by the length of a stall."""
+        """Extend all deadlines by the time that this node was blocked."""
         self._reads.postpone(stalled_ms)
         self._awaited = deque(
             awaited._replace(deadline_ms=awaited.deadline_ms + stalled_ms)

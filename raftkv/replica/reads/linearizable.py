@@ -1,8 +1,8 @@
 """Queues linearizable reads until they may be served.
 
-All reads of a turn share the round that the engine begins at the end of that turn's step. They are
-served once a quorum has confirmed the round and the store has applied everything that was committed
-when they arrived. Nothing is executed before then, so every failure here is definite.
+All reads of a replica iteration share one broadcast round. They are served once a quorum has
+confirmed the round and the store has applied everything that was committed when they arrived.
+Nothing is executed before then, so every failure here is definite.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Command = tuple[Any, ...]
 
 
 class Read(NamedTuple):
-    """Consecutive reads from one connection. A `sliced` read visits the whole store."""
+    """Consecutive reads from one connection; `sliced` marks an incremental scan of all keys."""
 
     commands: Sequence[Command]
     completion: Completion
@@ -37,7 +37,7 @@ class _Round:
 
 
 class Reads:
-    """Reads by stage: new, waiting for a round, waiting for the store."""
+    """Queues of linearizable reads: new, awaiting a quorum, and awaiting apply of their index."""
 
     def __init__(self, request_timeout_ms: int, stopwatch: Stopwatch | None = None) -> None:
         self._stopwatch = stopwatch
@@ -48,7 +48,7 @@ class Reads:
 
     @property
     def has_new(self) -> bool:
-        """Whether reads have arrived since the last step."""
+        """Whether reads have arrived since the last Raft step."""
         return bool(self._new)
 
     @property
@@ -61,7 +61,7 @@ class Reads:
 
     @property
     def waits_for_round(self) -> bool:
-        """Whether reads are waiting for a round in flight."""
+        """Whether any reads are waiting for a quorum to confirm the leader."""
         return bool(self._rounds)
 
     @property
@@ -70,22 +70,22 @@ class Reads:
         return bool(self._new or self._rounds or self._confirmed)
 
     def add(self, read: Read) -> None:
-        """Queue reads for the next step."""
+        """Queue reads for the next Raft step."""
         self._new.append(read)
 
     def begin(self, ticket: int, now_ms: int) -> None:
-        """Assign all new reads to this step's round."""
+        """Assign all new reads to the broadcast round that has just begun."""
         new, self._new = self._new, []
         begun_s = 0.0 if self._stopwatch is None else self._stopwatch.begin()
         self._rounds.append(_Round(ticket, now_ms + self._timeout_ms, new, begun_s))
 
     def confirm(self, ready: ReadsReady) -> None:
-        """Mark the rounds up to the ticket as confirmed; they now wait only for the store."""
+        """Mark the reads up to this round as confirmed; they wait until their index is applied."""
         while self._rounds and self._rounds[0].ticket <= ready.ticket:
             self._confirmed.append((ready.index, self._rounds.popleft()))
 
     def serve(self, applied_index: Index, execute: Callable[[list[Read]], None]) -> None:
-        """Execute the reads of every confirmed round whose index is applied."""
+        """Execute the reads that a quorum has confirmed and whose read index is applied."""
         while self._confirmed and self._confirmed[0][0] <= applied_index:
             _, round_ = self._confirmed.popleft()
             execute(round_.reads)
@@ -109,7 +109,7 @@ class Reads:
             self._fail(self._rounds.popleft())
 
     def postpone(self, stalled_ms: int) -> None:
-        """Extend all deadlines by the length of a stall."""
+        """Extend all deadlines by the time that this node was blocked."""
         for round_ in (*(round_ for _, round_ in self._confirmed), *self._rounds):
             round_.deadline_ms += stalled_ms
 

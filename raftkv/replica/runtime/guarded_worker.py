@@ -2,7 +2,7 @@
 
 A callback continues work in progress, such as a half-written snapshot. If it fails because of a bug
 or a lack of memory, that work would wait forever for a result that has already arrived, and the
-node would silently continue without it. So the node stops, as it does after a failed turn.
+node would silently continue without it. So the node stops, as it does if `Replica.turn` fails.
 """
 
 from __future__ import annotations

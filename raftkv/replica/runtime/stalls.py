@@ -63,7 +63,7 @@ def decode_busy(node: NodeId, body: bytes) -> PeerBusy:
 
 @dataclass(slots=True)
 class _Stall:
-    """The stall in progress.
+    """A period in which a long command keeps this node from processing Raft messages.
 
     Attributes:
         ticked_ms: Time of the latest tick.
@@ -87,13 +87,13 @@ class _Stall:
 
     @property
     def is_past_bound(self) -> bool:
-        """Whether the stall has lasted too long to be announced any more."""
+        """Whether this node has been blocked for too long to keep reporting itself as busy."""
         other_ms = self.ticked_ms - self.begun_ms - self.applying_ms
         return self.applying_ms > APPLY_MS_MAX or other_ms > self.other_ms_max
 
 
 class Stalls:
-    """Announces the stalls of one node, and measures how long its peers waited for them.
+    """Tells the peers when a long command blocks this node, and measures how long they waited.
 
     Attributes:
         is_applying: Committed entries are being applied; set by the owner.
@@ -137,7 +137,7 @@ class Stalls:
 
     @property
     def length_ms(self) -> int:
-        """Length of the current stall so far; 0 if there is none."""
+        """How long the current command has blocked this node so far; 0 if it is not blocked."""
         return 0 if self._stall is None else self._clock.now_ms() - self._stall.begun_ms
 
     @property
@@ -149,12 +149,12 @@ class Stalls:
         return self._waited_ms
 
     def _count_wait(self, begun_ms: int, now_ms: int) -> None:
-        """Add a span to `waited_ms` without overlap, since leader and followers stall together."""
+        """Add a period to `waited_ms`, without overlap: leader and followers block together."""
         self._waited_ms += max(0, now_ms - max(begun_ms, self._waited_until_ms))
         self._waited_until_ms = now_ms
 
     def note_peer(self, busy: PeerBusy) -> None:
-        """Count the time between the frames of a leader whose stall has become long."""
+        """Add the time between a long-blocked leader's busy frames to `waited_ms`."""
         if busy.node != self._core.leader_id or busy.term != self._core.term:
             return
         now_ms = self._clock.now_ms()
@@ -163,7 +163,7 @@ class Stalls:
         self._leader_said_ms = now_ms if busy.hold_ms == HOLD_MS_MAX else None
 
     def tick(self) -> None:
-        """Record that the node is busy, and send a frame if one is due.
+        """Record that the node is busy, and send the peers a busy frame if one is due.
 
         May interrupt anything except the engine, the network and this object.
         """
@@ -204,11 +204,11 @@ class Stalls:
         self._network.announce(PEER_BUSY, body)
 
     def _cover(self, stall: _Stall, now_ms: int) -> None:
-        """Count the time since the latest frame, up to how long the peers have waited."""
+        """Count the time since the last busy frame, capped at how long the peers agreed to wait."""
         self._covered_ms += min(now_ms - stall.announced_ms, stall.patience_ms)
 
     def end(self) -> None:
-        """End the current stall, if any, and tell the peers to stop waiting."""
+        """Mark this node as no longer blocked, and tell the peers to stop waiting."""
         stall, self._stall = self._stall, None
         if stall is None:
             return
@@ -226,13 +226,13 @@ class Stalls:
             self._observer.event("busy", duration_ms=now_ms - stall.begun_ms)
 
     def take_ms(self) -> int:
-        """End the stall; return how long the peers were made to wait since the last call."""
+        """End any busy period; return how long the peers were asked to wait since the last call."""
         if self._stall is not None:
             self.end()
         covered_ms, self._covered_ms = self._covered_ms, 0
         return covered_ms
 
     def close(self) -> None:
-        """Stop sending frames, because the node has stopped."""
+        """Stop sending busy frames, because the node has stopped."""
         self._is_closed = True
         self._stall = None

@@ -2,7 +2,7 @@
 
 The rolling state hash covers what commands did, not what has happened to the memory since. So the
 leader proposes a checkpoint periodically, and before a snapshot is accepted. After that entry every
-node freezes a snapshot of its store, hashes it in slices, and reports the hash
+node freezes a snapshot of its store, hashes it incrementally, and reports the hash
 (`replica.snapshots.corruption_check`). Equal stores have equal snapshots, so a node with one
 corrupted key is outvoted and stops.
 
@@ -23,7 +23,7 @@ from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, Index
 
-# Pause between two slices. The check may take long, but must not slow down clients.
+# Pause between two increments of hashing. The check may take long, but must not slow down clients.
 SLICE_PAUSE_MS = 5
 
 
@@ -38,7 +38,7 @@ class Checkpoints(LeaderProposal):
         interval_ms: int,
         now_ms: int,
     ) -> None:
-        """Start the first interval now.
+        """Schedule the first periodic checkpoint `interval_ms` from now.
 
         Args:
             corruption_check: Receives the hashes, and tracks which peers request a checkpoint.
@@ -88,7 +88,7 @@ class Checkpoints(LeaderProposal):
             self._state_snapshot = None
 
     def turn(self, now_ms: int, *, leads: bool) -> None:
-        """Hash the next slice if it is due, and ask the leader for a checkpoint if one is needed.
+        """Continue hashing if that is due, and ask the leader for a checkpoint if one is needed.
 
         Args:
             now_ms: Boot time.
@@ -97,14 +97,14 @@ class Checkpoints(LeaderProposal):
         if self._state_snapshot is not None and (
             now_ms >= self._slice_ms or self._state_snapshot.retains_too_much
         ):
-            # Avoid a turn that also encoded snapshot pieces, but never skip two turns in a row.
+            # Skip an iteration that also encoded snapshot data, but never two iterations in a row.
             self._has_yielded = self._snapshotter.took_pieces and not self._has_yielded
             if not self._has_yielded:
                 self._take_slice(self._state_snapshot, now_ms)
         self._corruption_check.ask_for_checkpoint(self._snapshotter.wants_checkpoint and not leads)
 
     def next_ms(self) -> int | None:
-        """Return the boot time at which the next slice is due."""
+        """Return the monotonic time at which hashing should continue."""
         return None if self._state_snapshot is None else self._slice_ms
 
     def _wanted(

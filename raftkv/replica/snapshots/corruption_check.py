@@ -176,7 +176,7 @@ class CorruptionCheck:
         self._alarmed: set[tuple[NodeId, int, str]] = set()
 
     def note_applied(self, index: int, state_hash: bytes) -> None:
-        """Remember the state hash after an index."""
+        """Record this node's state hash after applying the entry at an index."""
         own = self._states.own
         own[index] = state_hash
         if len(own) > STATES_MAX:
@@ -214,7 +214,7 @@ class CorruptionCheck:
         return bool(self._asking)
 
     def checkpoint_reached(self) -> None:
-        """Clear all requests, because a checkpoint was applied."""
+        """Clear all pending checkpoint requests, because a checkpoint was applied."""
         self._asking.clear()
         self._wants_checkpoint = False
 

@@ -102,7 +102,7 @@ class _Attempt:
         self._meta = meta
 
     def meta(self) -> SnapshotMeta:
-        """Return the snapshot's metadata, once every piece has been taken."""
+        """Return the snapshot's metadata; valid once all of its data has been encoded."""
         if self.state_snapshot.image_hash is None:
             raise AssertionError("the snapshot was not encoded to its end")
         return replace(self._meta, image_hash=self.state_snapshot.image_hash)
@@ -130,10 +130,10 @@ def _meta(state_snapshot: StateSnapshot, term: Term, configuration: Configuratio
 
 
 class Snapshotter:
-    """Decides when to take a snapshot, takes it, and cuts the log.
+    """Decides when to take a snapshot, takes it, and compacts the log.
 
     Attributes:
-        took_pieces: Whether the last turn encoded pieces of a snapshot.
+        took_pieces: Whether the last call to `turn` encoded snapshot data.
         wants_checkpoint: Whether a snapshot needs a checkpoint, to start at or to be confirmed by.
         snapshot_index: Index of the newest snapshot; 0 if there is none.
     """
@@ -208,7 +208,7 @@ class Snapshotter:
         self._background.submit(self._snapshots.prune, self._pruned)
 
     def request(self, completion: Completion) -> None:
-        """Take a snapshot soon, and complete with its index."""
+        """Take a snapshot soon; `completion` receives its log index."""
         self._requests.append(completion)
 
     @property
@@ -217,7 +217,7 @@ class Snapshotter:
         return self._attempt is not None or bool(self._requests)
 
     def turn(self, store: KvStore, now_ms: int) -> None:
-        """Start an attempt that is due, or continue the one in progress."""
+        """Start a snapshot if one is due, or continue the one in progress."""
         self.took_pieces = self.wants_checkpoint = False
         self._now_ms = now_ms
         if self._owes_reserve:
@@ -307,11 +307,11 @@ class Snapshotter:
         self._continue(self._attempt, now_ms)
 
     def next_ms(self) -> int | None:
-        """Return the boot time at which `turn` next has work to do."""
+        """Return the monotonic time at which `turn` next has work to do."""
         return None if self._attempt is None else self._attempt.next_ms
 
     def _continue(self, attempt: _Attempt, now_ms: int) -> None:
-        """Submit the next piece if it is due, or check whether the snapshot is confirmed."""
+        """Write more snapshot data if that is due, or check whether a quorum has confirmed it."""
         if attempt.next_ms is None and not attempt.is_written:
             return
         if attempt.index <= self.snapshot_index:
@@ -333,7 +333,7 @@ class Snapshotter:
         return is_overdue or attempt.state_snapshot.retains_too_much
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
-        """Submit pieces to the worker, or record that all have been written."""
+        """Pass more snapshot data to the worker, or record that all of it has been written."""
         count = PRESSED_PIECES if self._is_pressed(attempt) else 1
         pieces = list(islice(attempt.pieces, count))
         if pieces:
@@ -413,7 +413,7 @@ class Snapshotter:
         self._give_up(failure)
 
     def _clear(self, attempt: _Attempt) -> None:
-        """Have the worker remove the file of an abandoned attempt.
+        """Have the worker remove the file of an abandoned snapshot.
 
         No attempt may start until then: all use the same file name, so it would lose its file.
         """
@@ -431,7 +431,7 @@ class Snapshotter:
 
     def _finished(self, taken: SnapshotMeta) -> None:
         self._attempt = None
-        # Delivering runs a turn, which may start the next attempt for other requests.
+        # Delivering runs a replica iteration, which may start the next attempt for other requests.
         waiting, self._waiting = self._waiting, []
         if taken.index > self.snapshot_index:
             self.snapshot_index = taken.index
@@ -459,7 +459,7 @@ class Snapshotter:
         self._background.submit(partial(self._snapshots.prune, keep=keep), self._pruned)
 
     def _keep_from(self, index: Index) -> Index:
-        """Return the first entry to keep below a snapshot.
+        """Return the first log index to keep when the log is compacted after a snapshot.
 
         A tail is kept for followers that lag slightly. Up to a limit, so are the entries needed by
         a follower that is receiving an older snapshot or catching up from the log. Otherwise it
@@ -482,7 +482,7 @@ class Snapshotter:
         return first
 
     def cut_wal(self) -> None:
-        """Delete the segments that hold nothing above the log's base."""
+        """Delete the WAL segments that contain only compacted entries."""
         names = self._wal.compact(self._core.log.base_index)
         if names:
             self._background.submit(partial(self._wal.remove_segments, names), self._pruned)
@@ -503,7 +503,10 @@ class Snapshotter:
             self._fail(outcome)
 
     def _cleared(self, outcome: object) -> None:
-        """Allow the next attempt, which removes any file that a full disk left behind."""
+        """Allow the next snapshot after cleanup.
+
+        It removes any file that a full disk left behind.
+        """
         self._is_clearing = False
         if isinstance(outcome, BaseException) and not isinstance(outcome, DiskFullError):
             self._fail(outcome)

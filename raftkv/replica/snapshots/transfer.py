@@ -94,7 +94,7 @@ class _Sending:
 
 
 class SnapshotSender:
-    """The leader's side, for all followers."""
+    """Sends snapshots from the leader to the followers that need one."""
 
     def __init__(
         self,
@@ -204,7 +204,7 @@ class SnapshotSender:
 
 
 class SnapshotInbox:
-    """The follower's side: receives one file at a time from the current leader."""
+    """Receives snapshot files from the current leader, one at a time."""
 
     def __init__(
         self,
@@ -360,7 +360,7 @@ class SnapshotInbox:
         pieces: Iterator[bytes],
         outcome: bytes | BaseException | None,
     ) -> None:
-        """Load one piece, then ask the worker for the next."""
+        """Load one piece of the received snapshot into the new store, then request the next."""
         if isinstance(outcome, BaseException):
             self._fail(outcome)
             return

@@ -32,7 +32,7 @@ class EntryFailedError(Exception):
 
 
 def report_failed_entry(error: EntryFailedError, disk: Disk, observer: Observer) -> str:
-    """Log the traceback, and return the node's exit message: the cause and the last resort."""
+    """Log the traceback; return an exit message with the cause and how to skip the entry."""
     (index, term), cause = error.entry, error.cause
     observer.event("entry_failed", log_index=index, traceback=format_traceback(cause))
     text = f"{error}: {type(cause).__name__}"

@@ -1,8 +1,9 @@
 """Replicates commands that are too large for one entry, in chunks.
 
-One such run is sent at a time, with only a few chunks in flight, so that other clients' entries fit
-between them and do not wait long. The run is then proposed like any other, with `WHOLE` in place of
-each chunked command. Later requests from the same client wait until then.
+One such request (a *run* of commands from one connection) is sent at a time, with only a few chunks
+in flight, so that other clients' entries fit between them and do not wait long. It is then proposed
+like any other, with `WHOLE` in place of each chunked command. Later requests from the same client
+wait until then.
 
 Nothing is executed before that point, so every failure here is definite.
 `kv.apply.chunked_commands` describes how the nodes reassemble the chunks.
@@ -42,7 +43,7 @@ def asker_of(completion: Completion) -> object:
 
 
 class ChunkedRun:
-    """A run whose chunks are being sent. It is also the completion of each chunk.
+    """A large request that is being replicated in chunks. Also the completion of each chunk.
 
     Attributes:
         completion: Receives the run's results.
@@ -90,7 +91,7 @@ class ChunkedRun:
 
 
 class ChunkedRuns:
-    """The queue of chunked runs.
+    """The queue of large requests that are replicated in chunks.
 
     Attributes:
         waiting: The runs; the first is being sent.
@@ -126,11 +127,11 @@ class ChunkedRuns:
 
     @property
     def queue_bytes(self) -> int:
-        """Bytes queued after the first run."""
+        """Bytes queued behind the request that is being sent."""
         return self._size - self.waiting[0].size if self.waiting else 0
 
     def add(self, run: Run, now_ms: int, is_large: Callable[[Command], bool]) -> None:
-        """Queue a run, and split the commands for which `is_large` is true."""
+        """Queue a request, and split the commands for which `is_large` is true into chunks."""
         completion, commands = run
         large = ChunkedRun(self, completion, now_ms)
         for command in commands:
@@ -147,13 +148,13 @@ class ChunkedRuns:
         self._size += size
 
     def _take_first(self) -> ChunkedRun:
-        """Remove the first run, whose memory is accounted for elsewhere from now on."""
+        """Dequeue the first request, whose memory is accounted for elsewhere from now on."""
         large = self.waiting.popleft()
         self._size -= large.size
         return large
 
     def queue_after_chunked(self, run: Run) -> bool:
-        """Queue a run after a chunked run of the same client, if any; return whether it was."""
+        """Queue a request behind the same client's chunked one; return False if there is none."""
         asker = asker_of(run[0])
         for large in self.waiting:
             if asker_of(large.completion) is asker:
@@ -163,7 +164,7 @@ class ChunkedRuns:
         return False
 
     def take(self, now_ms: int) -> tuple[list[tuple[ChunkedRun, Command]], ChunkedRun | None]:
-        """Return the chunks that may be sent now, and the run that they complete, if any."""
+        """Return the chunks that may be sent now, and the request that they complete, if any."""
         parts: list[tuple[ChunkedRun, Command]] = []
         while self.is_due or self._is_late(now_ms):
             first = self.waiting[0]
@@ -178,12 +179,12 @@ class ChunkedRuns:
         return parts, None
 
     def _bytes_due(self, now_ms: int) -> int:
-        """Return how many bytes of the first run should have been sent by now."""
+        """Return how many bytes of the first request should have been sent by now."""
         waited_ms = now_ms - self.waiting[0].since_ms
         return self._size * waited_ms * _SCHEDULE_DIVISOR // self._timeout_ms
 
     def _is_late(self, now_ms: int) -> bool:
-        """Whether to send a chunk even though the usual number are in flight."""
+        """Whether sending is so far behind schedule that an extra chunk may be in flight."""
         if not self.waiting or self._in_flight >= _IN_FLIGHT_LATE_MAX:
             return False
         return 2 * self.waiting[0].sent < self._bytes_due(now_ms)
@@ -199,12 +200,12 @@ class ChunkedRuns:
             self._wake()
 
     def fail_all(self, failure: Failure) -> None:
-        """Fail all runs; none of them was executed."""
+        """Fail all queued requests; none of them was executed."""
         while self.waiting:
             _fail(self._take_first(), failure)
 
     def expire(self, now_ms: int) -> None:
-        """Fail the runs that have timed out."""
+        """Fail the queued requests that have timed out."""
         while self.waiting and self.waiting[0].since_ms + self._timeout_ms <= now_ms:
             _fail(self._take_first(), READ_TIMEOUT)
 

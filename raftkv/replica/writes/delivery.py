@@ -1,4 +1,4 @@
-"""Delivers results to clients, so that a bug there closes one connection, not the node."""
+"""Delivers results to clients; a bug during delivery closes one connection, not the node."""
 
 from __future__ import annotations
 

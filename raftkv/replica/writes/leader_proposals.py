@@ -1,4 +1,4 @@
-"""Base class for entries that the leader proposes itself, so that all nodes act at one index.
+"""Base class for entries that the leader proposes itself, so all nodes act at the same index.
 
 If each node took a limit from its own config, or dropped old revisions on its own, the nodes would
 diverge. So the leader compares the replicated state with its settings, and proposes an entry if
@@ -22,7 +22,7 @@ from raftkv.types import Configuration
 
 
 class LeaderProposal(ABC):
-    """One kind of proposal, with at most one in flight. The object is also its completion.
+    """Proposes one kind of maintenance command, one at a time, and receives its outcome.
 
     Attributes:
         gap_ms: Minimum time between two proposals.
@@ -61,4 +61,4 @@ class LeaderProposal(ABC):
 
     @abstractmethod
     def _wanted(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
-        """Return the command that the state needs, or None; see `take`."""
+        """Return the command to propose given the store's state, or None; see `take`."""

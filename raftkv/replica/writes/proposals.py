@@ -1,8 +1,8 @@
 """Groups client writes into log entries, and delivers their results.
 
 A *run* is a list of consecutive commands from one connection, with one completion for all their
-results. All runs of a turn become one *batch*, which is one log entry, unless that would exceed the
-entry limits. Bookkeeping is per run and per batch, never per command.
+results. All runs of a replica iteration become one *batch*, which is one log entry, unless that
+would exceed the entry limits. Bookkeeping is per run and per batch, never per command.
 
 Every completion is called exactly once: with results, or with a failure that says whether the
 commands may have been executed. That is final. A batch that times out and is committed later is
@@ -41,7 +41,7 @@ Run = tuple[Completion, list[Command]]
 
 
 class _SplitRun:
-    """Collects the results of a run that was split across several entries.
+    """Collects the results of a client's commands that were split across several log entries.
 
     Attributes:
         reply_bytes: Size counted so far for the replies of its scripts.
@@ -67,7 +67,7 @@ class _SplitRun:
         self._part_ended()
 
     def fail(self, failure: Failure) -> None:
-        """Fail the whole run. The failure is definite only if no part was applied."""
+        """Fail all of the commands. The failure is definite only if no part was applied."""
         self._failure = self._failure or failure
         if failure.definite:
             # Another part may be committed but not yet applied.
@@ -89,10 +89,10 @@ class _SplitRun:
 
 
 class Batch:
-    """The runs of one proposed entry. It is the proposal's token in the engine.
+    """The client requests in one proposed log entry; also the proposal's token in the engine.
 
     Attributes:
-        runs: The completion and the number of commands of each run.
+        runs: The completion and the number of commands of each request.
         commands: The commands of all runs, or None if decoding the entry would not give the same
             values.
         size: Bytes of the payload.
@@ -135,7 +135,7 @@ class Batch:
 
 
 class Batches:
-    """Runs queued for the next turn, and proposed batches that await their outcome.
+    """Queued client requests (runs), and proposed batches that await their outcome.
 
     Attributes:
         chunking_enabled: Commands too large for one entry are split into chunks.
@@ -159,7 +159,7 @@ class Batches:
             request_timeout_ms: Time after which a run times out.
             stopwatch: Measures the latency of runs.
             make_number: Returns a unique id for each chunked command; a counter by default.
-            wake: Requests another turn.
+            wake: Schedules another replica iteration.
         """
         self._limits = limits
         make_number = make_number or itertools.count(1).__next__
@@ -178,7 +178,7 @@ class Batches:
 
     @property
     def has_new(self) -> bool:
-        """Whether a run is queued for the next turn, or is being sent in chunks.
+        """Whether a request is waiting to be proposed, or is being sent in chunks.
 
         Chunked runs must also fail as soon as this node loses leadership: no client would expect
         them to complete in a later term.
@@ -193,7 +193,7 @@ class Batches:
 
     @property
     def new_count(self) -> int:
-        """Number of runs queued for the next turn."""
+        """Number of requests waiting to be proposed."""
         return len(self._runs)
 
     @property
@@ -202,7 +202,7 @@ class Batches:
         return bool(self._pending)
 
     def add(self, commands: list[Command], completion: Completion) -> None:
-        """Queue one run for the next turn's batch."""
+        """Queue consecutive commands from one connection for the next batch."""
         if self._large.waiting and self._large.queue_after_chunked((completion, commands)):
             return
         self._runs.append((completion, commands))
@@ -215,12 +215,12 @@ class Batches:
         self._check_size_until_ms = now_ms + self._timeout_ms
 
     def hold_back(self, now_ms: int) -> None:
-        """Start the timeout of the queued runs, which cannot be proposed in this turn."""
+        """Start the timeout of the queued requests, which cannot be proposed yet."""
         if self._runs and self._held_back_ms is None:
             self._held_back_ms = now_ms
 
     def take(self, now_ms: int, encode: Encode) -> list[Proposal]:
-        """Turn all queued runs into proposals."""
+        """Convert all queued requests into proposals."""
         proposals: list[Proposal] = []
         runs, self._runs = self._runs, []
         large = self._large
@@ -243,7 +243,7 @@ class Batches:
     def _encode_groups(
         self, runs: list[Run], now_ms: int, encode: Encode, proposals: list[Proposal]
     ) -> None:
-        """Propose runs that may fill several batches, or must wait for a chunked run."""
+        """Propose requests that may fill several batches, or must wait behind a chunked one."""
         large = self._large
         group: list[Run] = []
         count = 0
@@ -290,7 +290,7 @@ class Batches:
         proposals.append(Proposal(payload, self._begin(group, commands, len(payload), now_ms)))
 
     def _set_aside(self, group: list[Run], now_ms: int) -> list[Run]:
-        """Move the oversized runs to the chunk queue, and return the others."""
+        """Move the oversized requests to the chunk queue, and return the others."""
         rest: list[Run] = []
         for run in group:
             if self._large.waiting and self._large.queue_after_chunked(run):
@@ -306,7 +306,7 @@ class Batches:
         return not has_script(command) and bytes_of(command) > self._limits.batch_bytes_max
 
     def _take_large(self, now_ms: int, encode: Encode, proposals: list[Proposal]) -> None:
-        """Propose the chunks that may be sent, and then the run that they complete."""
+        """Propose the chunks that may be sent, and then the request that they complete."""
         parts, whole = self._large.take(now_ms)
         for run, part in parts:
             payload = encode([part])
@@ -320,7 +320,7 @@ class Batches:
                 group = [(whole.completion, whole.commands)]
                 self._encode_group(group, whole.since_ms, encode, proposals)
             for completion, commands in whole.behind:
-                # Queue them for the next turn, because they may contain a script.
+                # Queue them for the next iteration, because they may contain a script.
                 self.add(commands, completion)
             self._wake()
 
@@ -342,7 +342,7 @@ class Batches:
         return batch
 
     def _waiting_since(self, now_ms: int) -> int:
-        """Return when the timeout of the queued runs started."""
+        """Return when the timeout of the queued requests started."""
         if self._held_back_ms is not None:
             now_ms, self._held_back_ms = self._held_back_ms, None
         return now_ms
@@ -350,7 +350,7 @@ class Batches:
     def take_with_scripts(
         self, now_ms: int, dry_run: DryRun, encode: Encode, clock_ms: Callable[[], int]
     ) -> tuple[bytes, Batch]:
-        """Dry-run the queued scripts, and build one entry from as many runs as fit.
+        """Dry-run the queued scripts, and build one log entry from as many requests as fit.
 
         Args:
             now_ms: Monotonic time.
@@ -445,12 +445,12 @@ class Batches:
         return errors
 
     def fail(self, batch: Batch, failure: Failure) -> None:
-        """Fail the runs of a batch that will not be applied as this node's proposal."""
+        """Fail the requests of a batch that will not be applied as this node's proposal."""
         self._end(batch)
         self._answer(batch, failure)
 
     def fail_new(self, failure: Failure) -> None:
-        """Fail the runs that have not been proposed."""
+        """Fail the requests that have not been proposed yet."""
         self._held_back_ms = None
         self.has_scripts = False
         runs, self._runs = self._runs, []
@@ -465,7 +465,7 @@ class Batches:
         self._large.expire(now_ms)
 
     def postpone(self, stalled_ms: int) -> None:
-        """Extend all deadlines by the length of a stall."""
+        """Extend all deadlines by the time that this node was blocked."""
         for batch in self._pending:
             batch.deadline_ms += stalled_ms
         for large in self._large.waiting:
@@ -502,7 +502,7 @@ class Batches:
 
 
 def _split(completion: Completion, reply_bytes: int) -> _SplitRun:
-    """Return one completion for both parts of a run with scripts, which may be split often."""
+    """Return one completion for both parts of a request with scripts; it may be split again."""
     if type(completion) is _SplitRun:
         completion.split_last()
     else:
@@ -517,7 +517,7 @@ def _encoded_bytes_max(command: Command) -> int:
 
 
 def _count_to_last_script(runs: Sequence[Run]) -> int:
-    """Return the number of runs up to and including the last one with a script."""
+    """Return the number of requests up to and including the last one with a script."""
     for behind, (_, commands) in enumerate(reversed(runs)):
         if any(map(has_script, commands)):
             return len(runs) - behind
@@ -525,7 +525,7 @@ def _count_to_last_script(runs: Sequence[Run]) -> int:
 
 
 def _parts(group: list[Run], count: int) -> list[list[Run]]:
-    """Split a group into about `count` parts, or a single run into two halves."""
+    """Split a group of requests into about `count` parts, or a single request into halves."""
     if len(group) > 1:
         size = -(-len(group) // max(2, count))
         return [group[first : first + size] for first in range(0, len(group), size)]

@@ -55,11 +55,11 @@ class ScriptBarrier:
         store.run_scripts_with(self._scripting)
 
     def set_host(self, host: ScriptHost) -> None:
-        """Give scripts access to their node."""
+        """Give scripts access to the node that runs them."""
         self._scripting.host = host
 
     def may_run(self, store: KvStore) -> bool:
-        """Whether the store has applied every entry that will precede the next one."""
+        """Whether scripts may run now: the store has applied every entry in the log."""
         core = self._core
         return core.has_own_noop and core.log.last_index == store.applied_index
 

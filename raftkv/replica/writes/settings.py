@@ -13,7 +13,7 @@ from raftkv.types import Configuration
 
 
 class SettingsProposal(LeaderProposal):
-    """Proposes the value in the leader's config file whenever the state has another."""
+    """Proposes the leader's keyspace notification setting if the replicated value differs."""
 
     def __init__(self, keyspace_events: str) -> None:
         super().__init__()
