@@ -98,15 +98,15 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     ),
     "help": ("commands.help:help_", "Shell", "Explain a command of raftkv or of Redis."),
 }
-# Redis commands that are too harmful to send for a bare word; they need `raftkv exec`.
+# Destructive Redis commands, which are sent only with an explicit `raftkv exec`.
 _ONLY_BY_EXEC = ("FLUSHALL", "FLUSHDB", "SHUTDOWN", "SWAPDB")
 
 
 class LazyGroup(click.Group):
-    """A group whose subcommands are imported when they are called."""
+    """A Click group that imports each subcommand only when it is called."""
 
     def list_commands(self, context: click.Context) -> list[str]:
-        """Return the names in help order."""
+        """Return the subcommand names in the order that --help lists them."""
         return list(_COMMANDS)
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:

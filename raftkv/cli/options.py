@@ -108,7 +108,7 @@ class Target:
         return replace(self, access=replace(self.access, user=user, password=password))
 
     def tls(self) -> Tls | None:
-        """Return the TLS settings for raw connections, or None."""
+        """Return the TLS settings for connections made without `Client`, or None."""
         access = self.access
         if not (access.tls or access.cacert or access.cert or access.key):
             return None
@@ -117,7 +117,7 @@ class Target:
         return Tls(access.cacert, access.cert, access.key)
 
     def login(self) -> Login | None:
-        """Return the credentials for raw connections, or None."""
+        """Return the credentials for connections made without `Client`, or None."""
         return parse_login((), self.access.user, self.access.password)
 
     def show(self, value: Any) -> None:
@@ -128,7 +128,7 @@ class Target:
             terminal.echo_value(value)
 
     def fail(self, error: BaseException) -> NoReturn:
-        """Print an error and exit with its code."""
+        """Print an error and exit with the matching exit code."""
         terminal.echo_error(error, as_json_line=self.json)
         raise SystemExit(terminal.exit_code_of(error))
 

@@ -1,7 +1,7 @@
 """The `--password-file` option of commands that log in.
 
 Version 0.2.0 treated comments, a byte order mark and extra lines as part of the password, and a
-cluster may still have such a password. That reading is tried second, with a warning.
+cluster may still have such a password. That interpretation is tried second, with a warning.
 """
 
 from __future__ import annotations

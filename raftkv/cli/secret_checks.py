@@ -22,7 +22,7 @@ _CANNOT_START = "a node cannot start here: "
 
 
 def check_secret_files(config: Config) -> tuple[list[str], list[str]]:
-    """Return the warnings and the problems."""
+    """Check a config's secret files and certificates; return the warnings and the errors."""
     warnings: list[str] = []
     problems: list[str] = []
 

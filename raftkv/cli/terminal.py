@@ -186,12 +186,12 @@ def _is_number(text: str) -> bool:
 
 
 def count_of(number: int, unit: str) -> str:
-    """Return `1 node` or `3 nodes`."""
+    """Format a count with its noun, such as `1 node` or `3 nodes`."""
     return f"{number} {unit}" if number == 1 else f"{number} {unit}s"
 
 
 def echo_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> None:
-    """Write a table in the form that suits the output."""
+    """Write a table: styled on a terminal, plain text otherwise."""
     if not is_terminal():
         click.echo(plain_table(columns, rows))
         return

@@ -25,7 +25,7 @@ _TOP = [row for row in ROWS if "|" not in row.name]
 READS = frozenset(
     row.name.encode() for row in _TOP if "readonly" in row.flags or "harmless" in row.traits
 )
-# Key writes that can be numbered in a session.
+# Writes that can be given a sequence number for exactly-once execution.
 WRITES = frozenset(row.name.encode() for row in _TOP if row.logged and "blocking" not in row.flags)
 # The cluster deduplicates these itself.
 _KV_REPEATS = frozenset({b"ONCE", b"OUTCOME"})
@@ -78,7 +78,7 @@ class Call(NamedTuple, Generic[T]):
 
 
 def request_of(arguments: tuple[bytes, ...]) -> Request:
-    """Classify a command for the retry policy."""
+    """Build a `Request` that records whether a command is read-only and safe to retry."""
     name = arguments[0].upper()
     second = arguments[1].upper() if len(arguments) > 1 else b""
     if name == b"RAFT":

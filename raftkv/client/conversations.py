@@ -23,7 +23,7 @@ POLL_S_MAX: Final = 0.5
 
 
 class Ask(NamedTuple):
-    """Effect: run a call.
+    """Yielded by a generator to have the client execute a call.
 
     Attributes:
         call: The call to run.
@@ -38,7 +38,7 @@ Steps: TypeAlias = Generator[Ask | Pause, Any, T]
 
 
 class Environment(NamedTuple):
-    """The clock and random generator of a conversation.
+    """The clock and random generator used by lease and lock operations.
 
     Attributes:
         clock: Returns monotonic seconds.
@@ -90,7 +90,7 @@ def repeat(
 
 
 def still_unknown(unknown: IndefiniteError | None, error: RequestError) -> IndefiniteError:
-    """Return the error that leaves a retried call's outcome unknown, or raise a final one.
+    """Return the indefinite error to keep after a failed retry, or raise if the failure is final.
 
     Args:
         unknown: Indefinite error of an earlier attempt, if any.

@@ -28,7 +28,7 @@ def new_lease_id() -> int:
 
 
 def new_mark() -> bytes:
-    """Return a random marker that identifies one claim's value."""
+    """Return a random marker that makes a lock holder's value unique."""
     return secrets.token_hex(MARK_BYTES // 2).encode()
 
 

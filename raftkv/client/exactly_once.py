@@ -1,6 +1,6 @@
 """Exactly-once writes: retried until a reply arrives, but executed only once.
 
-Wraps the conversation of `client.retry_policy`. It opens a session at the first write and numbers
+Wraps the retry loop of `client.retry_policy`. It opens a session at the first write and numbers
 each write. Every numbered write ends in one of three ways: with its reply; shortly before the
 deadline, with the result of `KV OUTCOME`, which fences a write that was not executed; or with an
 error that carries the number, so the caller can ask later.
@@ -67,7 +67,7 @@ _WAIT_S: Final = 0.002
 
 
 class _Context:
-    """State shared by the chunks of one conversation."""
+    """State shared by all chunks of one pipeline."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ def converse(
     rand: Callable[[], float],
     caller: object,
 ) -> Conversation:
-    """Get a reply for each request like `read_levels.converse`, executing writes exactly once.
+    """Send requests and collect their replies, executing each write exactly once.
 
     Args:
         sessions: The client's session state; None to send writes unnumbered, at most once.
@@ -243,7 +243,7 @@ def _open(context: _Context) -> Step:
 def _take_numbers(
     context: _Context, session: ClientSession, requests: Sequence[Request], numbers: list[int]
 ) -> Step:
-    """Allocate a number per write into `numbers`; return False if the window stays full."""
+    """Append a sequence number per write to `numbers`; False if too many stay unfinished."""
     session.take(sum([request.once for request in requests]), numbers)
     while not session.admits(numbers[-1]):
         if context.clock() >= context.end_s:
@@ -290,7 +290,7 @@ def _resolve(
     results: list[object],
     unresolved: list[int],
 ) -> Step:
-    """Query outcomes in reverse order, so that the executed writes form a prefix."""
+    """Query write outcomes last to first, so that the executed writes form a prefix."""
     waiting: list[tuple[int, NumberedRequest]] = []
     for position in reversed(unresolved):
         request = requests[position]
@@ -316,7 +316,7 @@ def _as_error(result: object) -> RequestError:
 
 
 def outcome_request(session_id: int, number: int) -> Request:
-    """Return the KV OUTCOME request that settles a numbered write; it can be retried."""
+    """Build the idempotent KV OUTCOME request that determines whether a write was executed."""
     args = (b"KV", b"OUTCOME", b"%d" % session_id, b"%d" % number)
     return Request(args, reads=False, stateful=False, repeats=True, resolves_write=True)
 
@@ -325,7 +325,7 @@ def outcome_request(session_id: int, number: int) -> Request:
 
 
 def write_of(error: RequestError) -> tuple[int, int]:
-    """Return the session id and number of the write that raised `error`.
+    """Return the session id and sequence number of the write that raised `error`.
 
     Raises:
         ValueError: The error did not come from a numbered write.
@@ -346,7 +346,7 @@ def decoded_outcome(outcome: Outcome, *, decode: bool) -> Outcome:
 
 
 def learn_outcome(sessions: Sessions | None, write: tuple[int, int], reply: object) -> Outcome:
-    """Record and return the outcome in a reply to `outcome_request`.
+    """Record and return a write's outcome from a KV OUTCOME reply.
 
     Raises:
         RequestError: The reply is an error, and the outcome is still unknown.

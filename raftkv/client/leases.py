@@ -28,7 +28,7 @@ LEASE_ID_MAX: Final = 2**53 - 1
 
 
 class LeaseState:
-    """The holder's view of one lease.
+    """Client-side state of one lease.
 
     Attributes:
         lease_id: Id of the lease.
@@ -56,7 +56,7 @@ class LeaseState:
             self.renewed_s = max(self.renewed_s, sent_s)
 
     def keep(self, env: Environment) -> Steps[None]:
-        """Renew the lease until it ends."""
+        """Renew the lease periodically until it is revoked or expires."""
         failures = 0
         while (left_s := self.remaining_s(env.clock())) > 0:
             if failures:

@@ -31,7 +31,7 @@ PipelineT = TypeVar("PipelineT", bound="Commands")
 
 
 def method_of(build: Callable[..., Any], run: Callable[..., Any]) -> Any:
-    """Give `run` the name, docstring and signature of a builder."""
+    """Copy a command builder's name, docstring and signature to the method `run`."""
     name = build.__name__.removeprefix("build_")
     run.__name__ = name
     run.__qualname__ = name
@@ -42,7 +42,7 @@ def method_of(build: Callable[..., Any], run: Callable[..., Any]) -> Any:
 
 @cache
 def _signature_of(build: Callable[..., Any]) -> Signature:
-    """Return the signature of the method generated from a builder."""
+    """Return the signature of the method generated from a command builder."""
     signature = inspect.signature(build)
     this = Parameter("self", Parameter.POSITIONAL_OR_KEYWORD)
     result = str(signature.return_annotation).removeprefix("Call[").removesuffix("]")

@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 class Permits(Generic[WakeupT]):
-    """Admits the first `count` callers, in order of arrival.
+    """Limits concurrent callers to `count`, admitting them in order of arrival.
 
     Attributes:
         callers: Active and waiting callers, each with the `Wakeup` that wakes it if it has to wait.
@@ -45,12 +45,12 @@ class Permits(Generic[WakeupT]):
         self._count = count
 
     def has_turn(self, caller: object) -> bool:
-        """Whether a caller may proceed."""
+        """Whether a caller is within the concurrency limit and may proceed."""
         callers = self.callers
         return len(callers) <= self._count or caller in tuple(callers)[: self._count]
 
     def wake_next(self) -> None:
-        """Wake the caller that moved up when another one left."""
+        """Wake the waiting caller that obtained a permit when another caller left."""
         if len(self.callers) >= self._count:
             for wakeup in tuple(self.callers.values())[self._count - 1 : self._count]:
                 if wakeup is not None:

@@ -182,7 +182,7 @@ class Login(NamedTuple):
 
 
 class _Node(NamedTuple):
-    """The parts of `host:port` or of a URL; those that are not given are empty."""
+    """The components of `host:port` or a node URL; missing ones are empty."""
 
     address: str
     scheme: str = ""
@@ -193,7 +193,7 @@ class _Node(NamedTuple):
 
 
 def _parse_node(text: str) -> _Node:
-    """Split an address or URL. No error shows a part that may be a password."""
+    """Parse an address or URL. Error messages never include text that may be a password."""
     scheme, found, rest = text.partition("://")
     if not found:
         if "@" in text:
@@ -293,7 +293,7 @@ def parse_parameters(nodes: str | Iterable[str]) -> tuple[dict[str, str], list[s
 
 
 def named_database(nodes: str | Iterable[str]) -> str:
-    """Return the database as the node URLs write it, or an empty string.
+    """Return the unparsed database number in the node URLs, or an empty string.
 
     Raises:
         ValueError: They select different databases.

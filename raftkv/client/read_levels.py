@@ -57,7 +57,7 @@ class ReadSession:
 
     @property
     def token(self) -> bytes | None:
-        """The highest token received, or None."""
+        """The highest log position token that this session has received, or None."""
         return max(tuple(self._tokens.items()), default=(0, None))[1]
 
     def note(self, reply: object) -> bool:
@@ -124,7 +124,7 @@ def converse(
     clock: Callable[[], float],
     rand: Callable[[], float],
 ) -> Conversation:
-    """Get a reply for each request like `retry_policy.converse`, at the level of `reading`."""
+    """Send requests and collect their replies, at the read level that `reading` selects."""
 
     def ordinary(asked: Sequence[Request | NumberedRequest]) -> Conversation:
         return retry_policy.converse(
@@ -151,7 +151,7 @@ def _unchanged(conversation: Conversation) -> Conversation:
 
 
 def _linearizable(conversation: Conversation) -> Conversation:
-    """Wrap a conversation so that all its reads are linearizable."""
+    """Wrap a request generator so that all its reads are linearizable."""
     try:
         effect = next(conversation)
         while True:
@@ -212,7 +212,7 @@ def _try(
 
 
 def _with_token(session: ReadSession, conversation: Conversation) -> Conversation:
-    """Run a conversation that ends with RAFT TOKEN, and record the token if it is valid."""
+    """Send requests followed by RAFT TOKEN, and store a valid token in the session."""
     session.uncertain = True
     asked_last = 0
     replies: list[object]
@@ -232,7 +232,7 @@ def _with_token(session: ReadSession, conversation: Conversation) -> Conversatio
 
 
 def _without_early_token(exchanged: ExchangeResult) -> ExchangeResult:
-    """Discard a token that follows a retryable error, so that it is retried with the rest."""
+    """Discard the RAFT TOKEN reply after a retryable error, so that both are retried."""
     *results, last = exchanged.replies or (None,)
     if not any(retry_policy.is_retryable(reply) for reply in results) or retry_policy.is_retryable(
         last

@@ -1,4 +1,4 @@
-"""Errors that tell a user of redis-py what to write, and the translation of its options.
+"""Translates redis-py options, and builds errors that show the raftkv form of a redis-py call.
 
 No I/O. Nothing here runs during a call that succeeds.
 """
@@ -31,7 +31,7 @@ _OPTIONS: Final = {
     **TLS_PARAMETERS,
 }
 _IN_URL: Final = 'write Client("redis://HOST:PORT/DB")'
-# Advice for a keyword of redis-py, by method and keyword.
+# Advice for unsupported redis-py keyword arguments, by method and keyword.
 _KEYWORDS: Final = {
     ("Client", "host"): _IN_URL,
     ("Client", "port"): _IN_URL,
@@ -43,7 +43,7 @@ _KEYWORDS: Final = {
     ("lock", "blocking_timeout"): "write wait_s=",
 }
 _TRANSACTION: Final = "use pipeline(transaction=True), or transaction(function, *watched_keys)"
-# Advice for a method of redis-py that is more than one command.
+# Advice for redis-py methods that do not map to a single command.
 _METHODS: Final = {
     **dict.fromkeys(("pubsub", "subscribe", "psubscribe", "ssubscribe"), NO_SUBSCRIPTIONS),
     **dict.fromkeys(("multi", "exec", "discard", "watch", "unwatch"), _TRANSACTION),
@@ -55,7 +55,7 @@ _METHODS: Final = {
 
 
 def client_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options with the names that `Client` uses; None selects the default."""
+    """Rename redis-py options to those of `Client`; a value of None selects the default."""
     return {_OPTIONS.get(name, name): value for name, value in options.items() if value is not None}
 
 
@@ -80,7 +80,7 @@ def explain_arguments(
 
 
 def explained(name: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Decorate a function so that wrong arguments get the error of `explain_arguments`."""
+    """Decorate a function so that wrong arguments raise a `TypeError` with the correct usage."""
 
     def decorate(function: Callable[P, T]) -> Callable[P, T]:
         @wraps(function)

@@ -87,7 +87,7 @@ def _page(reply: Any) -> tuple[int, Any]:
 
 
 def to_page(reply: Any) -> tuple[int, list[bytes]]:
-    """Convert a cursor and one page of keys."""
+    """Convert a SCAN reply to a cursor and a list of keys."""
     cursor, items = _page(reply)
     return cursor, to_list(items)
 
@@ -109,7 +109,7 @@ def to_bools(reply: Any) -> list[bool]:
 
 
 def to_members(reply: Any) -> set[bytes]:
-    """Convert a RESP3 set or a RESP2 array."""
+    """Convert a RESP3 set or a RESP2 array to a Python set."""
     return set(to_list(reply))
 
 
@@ -130,7 +130,7 @@ def to_popped_member(reply: Any) -> tuple[bytes, bytes, float] | None:
 
 
 def to_fields(reply: Any) -> dict[bytes, bytes]:
-    """Convert a RESP3 map or a flat RESP2 array."""
+    """Convert a RESP3 map or a flat RESP2 array to a dict."""
     if isinstance(reply, dict):
         return {to_bytes(field): to_bytes(value) for field, value in reply.items()}
     flat = to_list(reply)

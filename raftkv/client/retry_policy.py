@@ -78,7 +78,7 @@ _TRANSIENT_CODES = frozenset({"TRYAGAIN", "LOADING"})
 
 
 class ExchangeStatus(enum.Enum):
-    """How an exchange with a node ended."""
+    """How a request-reply round trip to a node ended."""
 
     COMPLETE = "complete"  # all replies arrived
     UNREACHABLE = "unreachable"  # nothing was sent
@@ -87,7 +87,7 @@ class ExchangeStatus(enum.Enum):
 
 
 class Exchange(NamedTuple):
-    """Effect: send `payload` to `address` and read `reply_count` replies.
+    """Yielded to have the client send `payload` to `address` and read `reply_count` replies.
 
     Attributes:
         reply_s_max: Timeout for all replies, in seconds.
@@ -102,13 +102,13 @@ class Exchange(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Effect: sleep."""
+    """Yielded to have the client sleep."""
 
     seconds: float
 
 
 class ExchangeResult(NamedTuple):
-    """Result of an exchange: the replies in order, possibly fewer than expected."""
+    """The replies received from a node, in order; possibly fewer than expected."""
 
     fate: ExchangeStatus
     replies: Sequence[object] = ()
@@ -142,7 +142,7 @@ class Request(NamedTuple):
 
     @property
     def repeatable(self) -> bool:
-        """Whether it is safe to resend after it may have been executed."""
+        """Whether the request is safe to resend even if it may have been executed."""
         return self.reads or self.repeats
 
 
@@ -177,7 +177,7 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
 
 
 def with_leader_check(exchange: Exchange) -> Exchange:
-    """Return an exchange that first asks for the members, in the same round trip."""
+    """Prepend a CLUSTER SLOTS query to the requests, to find the leader in the same round trip."""
     return exchange._replace(
         payload=encode_request((b"CLUSTER", b"SLOTS")) + exchange.payload,
         reply_count=exchange.reply_count + 1,
@@ -213,7 +213,7 @@ def _members_of(slots: object, *, reported_by: str) -> list[str]:
 
 
 def may_reuse(exchange: Exchange, exchanged: ExchangeResult, *, keep_state: bool) -> bool:
-    """Whether the connection of an exchange may serve another call.
+    """Whether a connection may be reused after this round trip.
 
     A server closes the connection after reporting an unknown outcome, and may close it shortly
     after a redirect; a write sent in between would be lost. With `keep_state` a redirected
@@ -400,7 +400,7 @@ def _redirect(results: Sequence[object], first: int, fate: ExchangeStatus) -> st
 
 
 def _is_unsettled(results: Sequence[object], first: int) -> bool:
-    """Whether the node rejected a request temporarily or lost leadership meanwhile."""
+    """Whether the node rejected a request temporarily or lost leadership while serving it."""
     return first < len(results) or isinstance(results[-1], IndefiniteError | NotAppliedError)
 
 
@@ -410,7 +410,7 @@ def _record(
     rest: Sequence[Request | NumberedRequest],
     exchanged: ExchangeResult,
 ) -> int:
-    """Store the replies of an exchange in `results`.
+    """Store the replies of one round trip in `results`.
 
     Returns:
         The index of the first request to resend, or the number of requests if there is none.
@@ -443,7 +443,7 @@ def _record(
         again += 1
     if any(isinstance(result, IndefiniteError) for result in results[:again]):
         again = end
-    # Do not finish the number of a write that will be resent.
+    # Keep the sequence number of a write that will be resent unfinished.
     noted = [
         position
         for position in range(first, end)

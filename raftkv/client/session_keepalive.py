@@ -1,4 +1,4 @@
-"""Background work for a client's session: keepalives and resolving abandoned writes.
+"""Background work for an exactly-once session: keepalives and resolving unknown outcomes.
 
 `background_steps` is a generator without I/O, run by each client's keeper. The foreground path is
 in client.exactly_once.
@@ -23,7 +23,7 @@ BACKGROUND_REQUEST_S_MAX: Final = 5.0
 def background_steps(
     sessions: Sessions, clock: Callable[[], float]
 ) -> Generator[Request | Pause, object, None]:
-    """Keep the session alive, and resolve abandoned writes so they do not fill its window.
+    """Renew the session, and resolve writes with unknown outcomes to free their sequence numbers.
 
     Yields either a request, and receives its reply, or a pause, which ends early when a write is
     abandoned.

@@ -95,18 +95,18 @@ class NumberedRequest:
 
     @property
     def resolves_write(self) -> bool:
-        """Whether it may have been executed already."""
+        """Whether an earlier attempt may already have executed this write."""
         return self.is_uncertain
 
     @property
     def arguments(self) -> tuple[bytes, ...]:
-        """The KV ONCE request, with the current lowest unfinished number."""
+        """The write wrapped in KV ONCE, with the session's lowest unfinished sequence number."""
         session = self.session
         lowest = session.lowest()
         return (b"KV", b"ONCE", session.encoded_id, b"%d" % self.number, b"%d" % lowest, *self.args)
 
     def note(self, reply: object) -> None:
-        """Record the reply to one copy."""
+        """Record the reply to one attempt to send this write."""
         if isinstance(reply, IndefiniteError):
             if not is_expired(reply):
                 self.is_uncertain = True
@@ -114,26 +114,26 @@ class NumberedRequest:
             self.finish()
 
     def finish(self) -> None:
-        """Let the cluster forget the result."""
+        """Mark the write as finished, so that the cluster can discard its stored result."""
         if not self.is_finished:
             self.session.finish(self.number)
             self.is_finished = True
 
 
 def note_replies(requests: Iterable[object], replies: Iterable[object]) -> None:
-    """Pass each reply to its request, if that is a numbered write."""
+    """Record each reply on its request, if that is an exactly-once write."""
     for request, reply in zip(requests, replies, strict=True):
         if isinstance(request, NumberedRequest):
             request.note(reply)
 
 
 def is_expired(reply: object) -> bool:
-    """Whether a reply says that the cluster no longer knows the session or the number."""
+    """Whether a reply says that the session or the write's sequence number has expired."""
     return isinstance(reply, OutcomeUnknownError) and str(reply) == SESSION_EXPIRED
 
 
 def is_decided(reply: object) -> bool:
-    """Whether a reply to a numbered write is final, so that every copy gets the same one."""
+    """Whether a reply to an exactly-once write is final, so that every retry would get it too."""
     if isinstance(reply, CommandError):
         return reply.code not in _NODE_CODES
     if isinstance(reply, NotAppliedError):
@@ -142,7 +142,7 @@ def is_decided(reply: object) -> bool:
 
 
 class ClientSession:
-    """The sequence numbers of one session.
+    """Allocates and tracks the write sequence numbers of one exactly-once session.
 
     Attributes:
         id: Session id on the cluster.
@@ -164,7 +164,7 @@ class ClientSession:
         self._given_up: dict[int, None] = {}
 
     def take(self, number_count: int, numbers: list[int]) -> None:
-        """Append `number_count` new ascending numbers to `numbers`.
+        """Allocate `number_count` ascending sequence numbers and append them to `numbers`.
 
         The caller must finish each one or leave it to `collect_abandoned`, even if this call is
         interrupted.
@@ -179,21 +179,21 @@ class ClientSession:
             self._unfinished.pop(taking, None)
 
     def lowest(self) -> int:
-        """Return a lower bound on the unfinished numbers; the caller must hold one."""
+        """Return a lower bound on the unfinished sequence numbers; at least one must exist."""
         if self._lowest not in self._unfinished:
             self._lowest = min(tuple(self._unfinished.values()))
         return self._lowest
 
     def admits(self, number: int) -> bool:
-        """Whether a number is within the window that the cluster accepts."""
+        """Whether a sequence number is within the window that the cluster accepts."""
         return number - self.lowest() < WINDOW_NUMBERS_MAX
 
     def finish(self, number: int) -> None:
-        """Record that a number's outcome is known or no longer needed."""
+        """Record that the outcome of the write with this number is known or no longer needed."""
         self._unfinished.pop(number, None)
 
     def collect_abandoned(self, wake: Callable[[], object]) -> None:
-        """Mark the unfinished numbers of ended calls as abandoned, and wake the keeper.
+        """Hand the unfinished writes of ended calls to the background worker, and wake it.
 
         A call's entry is removed last, so the next call redoes the work if this one is interrupted.
         """
@@ -209,15 +209,15 @@ class ClientSession:
                 self.left.remove(numbers)
 
     def give_up(self, number: int) -> None:
-        """Mark a number as abandoned: its outcome is unknown and no caller is waiting."""
+        """Mark a write as abandoned: its outcome is unknown and no caller is waiting for it."""
         self._given_up[number] = None
 
     def next_given_up(self) -> int | None:
-        """Return the oldest abandoned number, or None."""
+        """Return the sequence number of the oldest abandoned write, or None."""
         return next(iter(tuple(self._given_up)), None)
 
     def settle(self, number: int) -> None:
-        """Finish an abandoned number whose outcome is now known."""
+        """Mark an abandoned write as finished, now that its outcome is known."""
         if number in self._given_up:
             self.finish(number)
             self._given_up.pop(number, None)
@@ -243,7 +243,7 @@ class Sessions:
         self.begin()
 
     def begin(self) -> None:
-        """Start without a session."""
+        """Reset to the initial state, with no open session."""
         self.current: ClientSession | None = None
         self.opening: dict[object, None] = {}
         self.refused_until_s = float("-inf")
@@ -286,7 +286,7 @@ def outcome_of(reply: object) -> Outcome | RequestError:
 
 
 def reply_of(outcome: Outcome) -> object:
-    """Return the reply that corresponds to an outcome."""
+    """Convert a write's `Outcome` to the reply or error that its caller receives."""
     return outcome.result if outcome.applied else NotAppliedError(FENCED)
 
 

@@ -17,7 +17,7 @@ ADDRESSES_MAX: Final = 64
 FAILURE_S_MAX: Final = 5.0
 # A follower that proxies never redirects, so the client asks for the leader this often.
 LEADER_CHECK_S: Final = 5.0
-# How long a leader that did not reply is left alone while another node serves the requests.
+# How long to avoid a leader that did not reply, while another node serves the requests.
 SHUN_S: Final = 60.0
 
 
@@ -75,7 +75,7 @@ class Route:
         self._parent: Route | None = None
 
     def pin(self, address: str) -> Route:
-        """Return a route to a single node, which shares its discoveries with this route."""
+        """Return a route pinned to one node; members that it discovers are added to this route."""
         route = Route((address,), database=self.database, login=self.login)
         route.pinned = True
         route._parent = self
@@ -146,7 +146,7 @@ class Route:
     def begin_leader_check(self, address: str, now_s: float) -> bool:
         """Return whether the next request to `address` should also ask for the leader.
 
-        Never through a gateway or a mapped port, from where the members may be out of reach.
+        False for a gateway or mapped port, because the members' own addresses may be unreachable.
         """
         if self._leader_checked_s is None:
             self._leader_checked_s = now_s
@@ -156,7 +156,7 @@ class Route:
         return True
 
     def prefer(self, leader: str, now_s: float) -> None:
-        """Send later requests to the leader that a node named, unless it recently did not reply."""
+        """Route later requests to the reported leader, unless it recently failed to reply."""
         failure = self._failures.get(leader)
         if failure is None or now_s - failure.at_s >= SHUN_S:
             self.leader = leader

@@ -34,7 +34,7 @@ class Transaction(Commands):
 
 
 class QueueCommands(NamedTuple):
-    """Effect: run the caller's function to queue the commands."""
+    """Yielded to have the client run the caller's function, which queues the commands."""
 
     transaction: Transaction
 

@@ -156,7 +156,7 @@ class WatchState(Generic[V]):
     # ------------------------------------------------------------ connections
 
     def begin(self, now_s: float) -> None:
-        """Start the timer for `reach_s_max`."""
+        """Start the timeout (`reach_s_max`) for reaching any node."""
         self._reached_s = now_s
 
     def choose(self) -> str:
@@ -214,7 +214,7 @@ class WatchState(Generic[V]):
             raise self._error
 
     def left(self) -> str:
-        """Return the reason to switch nodes, or an empty string."""
+        """Return why the watch should switch to another node, or an empty string."""
         return self._leave
 
     # ------------------------------------------------------------ bytes
@@ -239,7 +239,7 @@ class WatchState(Generic[V]):
             self._leave = f"{self._address}: {error}"
 
     def due(self, now_s: float) -> bytes:
-        """Return a staleness probe if the node has been silent for too long, else no bytes."""
+        """Return a RAFT STALENESS request if the node has been silent too long, else b""."""
         silence_s = now_s - self._received_s
         if silence_s < SILENCE_S_MAX:
             return b""

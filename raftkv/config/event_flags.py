@@ -10,7 +10,7 @@ _OTHERS: Final = "KEmn"
 
 
 def parse_event_flags(text: str) -> frozenset[str]:
-    """Return the flags in a text, with `A` expanded.
+    """Parse a `notify-keyspace-events` string, expanding the alias `A`.
 
     Raises:
         ValueError: It contains an unknown flag; the message is Redis'.
@@ -24,7 +24,7 @@ def parse_event_flags(text: str) -> frozenset[str]:
 
 
 def normalize_event_flags(text: str) -> str:
-    """Return the same flags as CONFIG GET shows them.
+    """Return the flags in the canonical form that CONFIG GET shows.
 
     Raises:
         ValueError: The text contains an unknown flag.

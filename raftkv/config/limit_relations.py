@@ -1,4 +1,4 @@
-"""Constraints between limits: an outer limit must fit the inner ones that it contains.
+"""Constraints between limits: an outer limit (on a request, say) must cover those on its contents.
 
 Limits that are not set explicitly adapt to those that are. An unset outer limit grows to fit its
 inner limits, and an unset inner limit shrinks to fit a smaller outer limit. An error remains only
@@ -17,7 +17,7 @@ from raftkv.config.schema import ARGUMENT_OVERHEAD_BYTES, OVERHEAD_BYTES
 
 @dataclass(frozen=True, slots=True)
 class _Constraint:
-    """An outer limit and the inner limits that it must fit.
+    """Requires one ("outer") limit to be large enough for other ("inner") limits.
 
     Attributes:
         outer: Name of the outer limit.
@@ -95,7 +95,7 @@ def _key(name: str) -> str:
 
 
 def fit_limits(values: Mapping[str, Any], given: Container[str]) -> dict[str, int]:
-    """Return the limits whose defaults must change to fit the explicit settings.
+    """Return adjusted defaults for the limits that would conflict with explicit settings.
 
     Args:
         values: Settings by key, including defaults.
@@ -126,7 +126,7 @@ def fit_limits(values: Mapping[str, Any], given: Container[str]) -> dict[str, in
 
 
 def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
-    """Adjust defaults that have risen since 0.2.0, so that its configs keep their meaning."""
+    """Adjust defaults raised since 0.2.0, so that configs written for 0.2.0 behave the same."""
     if len(found) < len(Limits.__dataclass_fields__):
         return
     if "transaction_commands_max" not in fixed:

@@ -300,7 +300,7 @@ class _Reader:
             self.problems.append(f"{MEMBERS}: is missing; allowed: one [[members]] table per node")
 
     def fit_limits(self) -> None:
-        """Adapt unset limits to those that were set explicitly."""
+        """Adjust default limits so that they are consistent with the explicitly set ones."""
         given = {key for key, origin in self.origins.items() if origin != DEFAULT}
         for key, value in fit_limits(self.values, given).items():
             self.values[key] = value
@@ -381,7 +381,7 @@ class _Reader:
 
 
 def _value_of_text(kind: SettingKind, text: str) -> object:
-    """Split a pair; leave other text for `_with_numbers` and validation."""
+    """Split the text of a number pair at its comma; return any other text unchanged."""
     if isinstance(kind, NumberPair) and "," in text:
         return [part.strip(" \"'") for part in text.strip("[]").split(",")]
     return text
@@ -391,7 +391,7 @@ def _with_numbers(kind: SettingKind, value: object) -> object:
     """Convert the strings of a numeric setting, such as `100mb`, to numbers.
 
     Raises:
-        ValueError: A string is no number in the setting's unit.
+        ValueError: A string is not a number in the setting's unit.
     """
 
     def number(one: object) -> object:
@@ -406,7 +406,7 @@ def _with_numbers(kind: SettingKind, value: object) -> object:
 
 
 def _quoting_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
-    """Return advice if the line of a syntax error has a number with a unit."""
+    """Suggest quotes if the line of a TOML syntax error has a bare value such as `100mb`."""
     place = re.search(r"at line (\d+)", str(error))
     line = text.split("\n")[int(place[1]) - 1] if place else ""
     found = re.search(r"[=\[,] *([0-9][0-9_.]* ?[A-Za-z]+)", line)
@@ -414,7 +414,7 @@ def _quoting_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
 
 
 def _read_members(value: object) -> tuple[Member, ...] | list[str]:
-    """Return the members, or a list of error messages."""
+    """Parse the [[members]] tables; return the members or a list of error messages."""
     if not isinstance(value, list) or not all(isinstance(table, dict) for table in value):
         return [f"{MEMBERS}: is {type_name(value)}; allowed: one [[members]] table per node"]
     if not 1 <= len(value) <= MEMBERS_MAX:
@@ -453,7 +453,7 @@ def _check_member(path: str, table: Mapping[str, object]) -> list[str]:
 
 
 def _suggest_key(key: str) -> str:
-    """Suggest the same name in another section, or else a similar name in this section."""
+    """Suggest a fix for an unknown key: the same name in another section, or a similar name."""
     section, _, name = key.rpartition(".")
     same_name = [known for known in SETTINGS if known.rpartition(".")[2] == name]
     if same_name:

@@ -27,10 +27,10 @@ _EXAMPLES = {"bytes": "64kb or 100mb", "bytes/s": "64kb or 100mb", "ms": "100ms 
 
 
 def parse_quantity(text: str, unit: str) -> int:
-    """Return a number with an optional suffix as a count of `unit`.
+    """Parse a number with an optional suffix, such as `100mb`, and convert it to `unit`.
 
     Raises:
-        ValueError: The text is no such number. The message is a phrase to follow the text.
+        ValueError: The text is invalid. The message is worded to be appended to the text.
     """
     found = _QUANTITY.fullmatch(text.strip().lower())
     factors = {"": 1, **_SUFFIXES.get(unit, {})}

@@ -264,7 +264,7 @@ def _uses_ca(values: Mapping[str, Any]) -> list[str]:
 
 
 def _enabled(values: Mapping[str, Any], *keys: str) -> list[str]:
-    """Return `key = "value"` for each of `keys` that is not `off`."""
+    """Return `key = "value"` for each setting in `keys` whose value is not `off`."""
     return [f'{key} = "{values[key]}"' for key in keys if values.get(key, "off") != "off"]
 
 

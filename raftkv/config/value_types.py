@@ -25,7 +25,7 @@ def split_address(text: str) -> tuple[str, int]:
     """Split `host:port` or `[IPv6]:port` into a bare host and a port.
 
     Raises:
-        ValueError: The address is malformed. The message is a phrase to follow the address.
+        ValueError: The address is malformed. The message is worded to be appended to the address.
     """
     host, colon, port_text = text.rpartition(":")
     if not colon:

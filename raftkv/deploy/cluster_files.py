@@ -298,10 +298,10 @@ def _write(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
 
 
 def check_shared(overrides: Sequence[str]) -> None:
-    """Check that overrides for a whole cluster name only settings that all nodes can share.
+    """Check that cluster-wide overrides contain no node-specific settings.
 
     Raises:
-        ConfigError: Lists the others.
+        ConfigError: Lists the node-specific settings.
     """
     keys = [override.partition("=")[0].strip() for override in overrides]
     problems = [

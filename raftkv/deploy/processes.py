@@ -29,7 +29,7 @@ _START_FIELD = 19
 
 @dataclass(frozen=True, slots=True)
 class ProcessRecord:
-    """The pid and identity of a started process."""
+    """The pid of a started process, and an identity that guards against pid reuse."""
 
     pid: int
     identity: str
@@ -55,7 +55,7 @@ class ProcessRecord:
 
 
 def identity_of(pid: int) -> str:
-    """Return a string that distinguishes reuses of a pid; empty if the process has exited."""
+    """Return a string that tells apart processes with the same pid; empty if it has exited."""
     if _BOOT_ID.exists():
         return _identity_from_proc(pid)
     listed = subprocess.run(

@@ -1,7 +1,7 @@
 """The settings of the single node that `raftkv start` runs without a config file.
 
-Invariants: the node listens only on loopback. Its id is not one that `raftkv init` gives out, so
-the identity file tells its data directory from that of a cluster member.
+Invariants: the node listens only on loopback. Its id differs from those that `raftkv init` assigns,
+so the identity file distinguishes its data directory from a cluster member's.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def config_files_nearby(host_config: Path = Path(HOST_CONFIG)) -> list[Path]:
 
 
 def describes_a_member(environment: Mapping[str, str], overrides: Sequence[str]) -> bool:
-    """Whether flags or variables set the node's id, its data directory or the members."""
+    """Whether flags or environment variables set the node id, data directory or members."""
     given = _given(environment, overrides)
     return _MEMBERS_VARIABLE in environment or any(
         key == "members" or key.startswith("node.") for key in given
@@ -77,7 +77,7 @@ def single_node_config(environment: Mapping[str, str], overrides: Sequence[str])
 
 
 def _given(environment: Mapping[str, str], overrides: Sequence[str]) -> dict[str, str]:
-    """Return the unchecked values that variables and flags give, by key."""
+    """Return the unvalidated settings from environment variables and flags, by key."""
     given = {
         key: environment[setting.environment_name]
         for key, setting in SETTINGS.items()

@@ -1,1 +1,1 @@
-"""One address for plain Redis clients that survives the loss of any node."""
+"""A TCP proxy that gives Redis clients one address that survives the loss of any node."""

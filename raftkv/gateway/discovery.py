@@ -33,7 +33,7 @@ _log = logging.getLogger("raftkv.gateway")
 
 
 class WatchedNode:
-    """What the gateway knows about one address.
+    """The gateway's state for one node address.
 
     Attributes:
         report: The answer to the last probe; None if there was none.
@@ -91,7 +91,7 @@ class Discovery:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def problems(self) -> str:
-        """Describe the nodes that do not answer or refuse to."""
+        """Describe the nodes whose last probe failed or was rejected."""
         return "; ".join(node.problem for node in self._nodes.values() if node.problem)
 
     def release(self, client: ClientEnd) -> None:
@@ -100,7 +100,7 @@ class Discovery:
             node.clients.discard(client)
 
     async def next_node(self) -> tuple[WatchedNode, Report]:
-        """Wait until the best node for a new connection has shown that it is alive."""
+        """Return the best node for a new connection, once it has answered a fresh probe."""
         arrived_s = time.monotonic()
         while True:
             now_s, since_s = time.monotonic(), self._leaderless_since_s

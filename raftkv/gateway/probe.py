@@ -28,14 +28,14 @@ from raftkv.gateway.routing import Report
 
 CONNECT_S: Final = 1.0
 REPLY_S: Final = 10.0
-# Nodes slow down an address whose logins fail, and the clients share the gateway's address.
+# Nodes throttle an address after failed logins, and all clients share the gateway's address.
 LOGIN_RETRY_S: Final = 30.0
 _REPLY_BYTES_MAX: Final = 1024 * 1024
 _QUESTIONS: Final = [(b"RAFT", b"STATUS"), (b"RAFT", b"MEMBERS"), (b"RAFT", b"ROUTING")]
 
 
 class Probe:
-    """Asks one node for its report, and reconnects when necessary."""
+    """Queries one node for its status and the members, reconnecting when necessary."""
 
     def __init__(self, address: str, login: Login | None, tls: Tls | None) -> None:
         self._address = address
@@ -54,11 +54,11 @@ class Probe:
             self._streams = None
 
     async def ask(self) -> Report:
-        """Return the node's report.
+        """Query the node's status and member list.
 
         Raises:
             OSError: The node did not answer.
-            ProtocolError: What answered is not a node.
+            ProtocolError: The server is not a raftkv node.
         """
         try:
             if self._streams is not None:
@@ -149,7 +149,7 @@ class Probe:
 
 
 def _text(error: object) -> str:
-    """Return an error reply with its code, which the parser removes from some."""
+    """Return an error's text with its error code, which the parser strips from some errors."""
     return f"CLUSTERDOWN {error}" if isinstance(error, NoLeaderError) else str(error)
 
 

@@ -46,7 +46,7 @@ class _End(asyncio.Protocol):
 
 
 class NodeEnd(_End):
-    """The connection to the node; joins the client as soon as it is established."""
+    """The node side of a relayed connection; paired with the client once it is established."""
 
     def __init__(self, client: ClientEnd) -> None:
         super().__init__()
@@ -59,7 +59,7 @@ class NodeEnd(_End):
 
 
 class ClientEnd(_End):
-    """A client's connection, which is held until `join` gives it a node.
+    """The client side of a relayed connection; it waits until `join` assigns a node.
 
     Args:
         on_open: Called when the client has connected.
@@ -76,7 +76,7 @@ class ClientEnd(_End):
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the client is still connected and has never had a node."""
+        """Whether the client is still connected and has not been assigned a node."""
         return self._other is None and not self.transport.is_closing()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -92,7 +92,7 @@ class ClientEnd(_End):
             other.write(data)
 
     def eof_received(self) -> bool:
-        """Pass the end on, and stay open for the replies that are still due."""
+        """Forward the client's EOF to the node, and stay open for the outstanding replies."""
         if self._other is None:
             return False  # It has sent nothing: reading pauses after the first bytes.
         if not self._other.is_closing():
@@ -121,7 +121,7 @@ class ClientEnd(_End):
             self.transport.close()
 
     def abort(self) -> None:
-        """Close both sockets and discard what they have not sent."""
+        """Close both sockets and discard their unsent data."""
         self.transport.abort()
         if self._other is not None:
             self._other.abort()

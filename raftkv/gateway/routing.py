@@ -11,9 +11,9 @@ from typing import Final
 
 from raftkv.client.status import NodeStatus
 
-# How long new connections wait for a leader before another node gets them.
+# How long new connections wait for a leader before they are sent to another node.
 ELECTION_S: Final = 3.0
-# How long a node may be silent or leaderless, while another one leads, and keep its connections.
+# A node that is silent or leaderless this long, while another node leads, loses its connections.
 STRANDED_S: Final = 3.0
 
 
@@ -25,7 +25,7 @@ class Report:
         address: `host:port` as configured or advertised.
         endpoint: IP address and port that answered; a host name may have several.
         asked_s: When the probe was sent.
-        status: None if the node refused to tell.
+        status: None if the node rejected the query.
         refusal: The error that it replied with instead.
         members: Client addresses of all members.
         redirects: As a follower, the node replies MOVED instead of proxying.
@@ -50,7 +50,7 @@ class Report:
 
 
 def find_leader(reports: Sequence[Report]) -> Report | None:
-    """Return the leader's report, unless another node knows the leader of a later term."""
+    """Return the leader's probe result, unless another node reports a leader in a later term."""
     led = [(one, one.status) for one in reports if one.status and one.status.leader_id]
     term = max((status.term for _, status in led), default=0)
     return next((one for one, status in led if status.is_leader and status.term == term), None)
@@ -60,7 +60,7 @@ def choose_node(reports: Sequence[Report], *, leaderless_s: float) -> Report | N
     """Return the node for a new connection, or None if the connection should wait.
 
     Args:
-        reports: Those of the nodes that answer.
+        reports: Probe results of the responsive nodes.
         leaderless_s: For how long none of them has been the leader.
     """
     if leader := find_leader(reports):

@@ -53,8 +53,8 @@ _OWNER_FILE = "lab.pid"
 # Each lab takes a block of ports: one row per purpose, one port per node.
 _PORTS = range(17400, 25400, 40)
 _PORT_ROW = 10
-# The rows in the order of probing. A lab holds its proxies' ports throughout, so other labs stop at
-# that row and never bind, even briefly, the port of a node that is about to start.
+# The order in which rows of ports are probed. A lab keeps its proxy ports bound, so other labs fail
+# on that row first and never bind, even briefly, the port of a node that is about to start.
 _ROWS_TO_PROBE = (3, 0, 1, 2)
 _STOP_S_MAX = 8.0
 _POLL_S = 0.02
@@ -346,7 +346,7 @@ def sweep_abandoned() -> list[Path]:
 
 
 def remove_if_abandoned(directory: Path) -> bool:
-    """Kill a lab's nodes and delete its directory if its owner is gone; return whether it was."""
+    """If a lab's owner process is gone, kill its nodes, delete its directory and return True."""
     try:
         if directory.is_symlink() or directory.lstat().st_uid != os.getuid():
             return False

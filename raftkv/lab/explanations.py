@@ -1,4 +1,4 @@
-"""Explanations for the lab's narration: why no write is lost, with current figures.
+"""Texts that explain to the lab's user why no write is lost, using the current cluster state.
 
 Pure. States only what follows from the nodes' reports. `TruncationTracker` tracks log entries to
 report the uncommitted ones that a node discarded.

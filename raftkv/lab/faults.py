@@ -17,7 +17,7 @@ from raftkv.lab.nodes import ManagedNode
 
 @contextmanager
 def cut(links: Links, directions: Iterable[Direction]) -> Iterator[None]:
-    """Block all traffic in the given directions."""
+    """Block all traffic on the given directed links."""
     # Directions that are already cut belong to another fault, which restores them.
     fresh = [one for one in directions if not links.is_cut(one)]
     links.cut(fresh)
@@ -29,7 +29,7 @@ def cut(links: Links, directions: Iterable[Direction]) -> Iterator[None]:
 
 @contextmanager
 def slow_links(links: Links, directions: Iterable[Direction], delay_s: float) -> Iterator[None]:
-    """Delay all traffic in the given directions by `delay_s`."""
+    """Delay all traffic on the given directed links by `delay_s`."""
     directions = list(directions)
     links.slow(directions, delay_s)
     try:

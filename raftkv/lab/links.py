@@ -28,11 +28,11 @@ class Links(ABC):
         self.directions: list[Direction] = list(itertools.permutations(nodes, 2))
 
     def of(self, node: str) -> set[Direction]:
-        """Return all directions to and from a node."""
+        """Return all directed links to and from a node."""
         return {direction for direction in self.directions if node in direction}
 
     def between(self, one: Iterable[str], other: Iterable[str]) -> set[Direction]:
-        """Return all directions between two groups of nodes."""
+        """Return all directed links between two groups of nodes."""
         left, right = set(one), set(other)
         return {
             (source, target)
@@ -42,20 +42,20 @@ class Links(ABC):
 
     @abstractmethod
     def cut(self, directions: Iterable[Direction]) -> None:
-        """Block all traffic in these directions."""
+        """Block all traffic on these directed links."""
 
     @abstractmethod
     def restore(self, directions: Iterable[Direction] | None = None) -> None:
-        """Unblock these directions, or all directions if None."""
+        """Unblock these directed links, or all links if None."""
 
     @abstractmethod
     def slow(self, directions: Iterable[Direction], delay_s: float) -> None:
-        """Delay traffic in these directions by `delay_s`; 0 removes the delay."""
+        """Delay traffic on these directed links by `delay_s`; 0 removes the delay."""
 
     @abstractmethod
     def is_cut(self, direction: Direction) -> bool:
-        """Whether the direction is blocked."""
+        """Whether a directed link is blocked."""
 
     def is_cut_off(self, node: str) -> bool:
-        """Whether any direction to or from the node is blocked."""
+        """Whether any link to or from the node is blocked."""
         return any(self.is_cut(direction) for direction in self.of(node))

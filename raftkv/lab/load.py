@@ -216,7 +216,7 @@ class LabLoad:
         return self._acknowledged_us[-1] if self._acknowledged_us else 0
 
     def rates(self, slices: int, slice_us: int, end_us: int) -> list[int]:
-        """Return the number of acknowledged writes in each of the last complete time slices."""
+        """Return the number of acknowledged writes in each recent complete interval."""
         end_us = end_us // slice_us * slice_us
         edges = [
             bisect_left(self._acknowledged_us, end_us - number * slice_us)
@@ -260,7 +260,7 @@ class LabLoad:
         return [self._check_keys(nodes, on_nodes), *self._check_history(final)]
 
     async def _keys_on(self, client: AsyncClient[bytes], address: str) -> set[int]:
-        """Return the new keys that the node holds locally with the correct value."""
+        """Return the workload's keys that a node stores locally with the correct value."""
         present: set[int] = set()
         for first in range(0, len(self._keys), _KEYS_AT_ONCE):
             values = [one.value for one in self._keys[first : first + _KEYS_AT_ONCE]]

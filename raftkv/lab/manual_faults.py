@@ -26,7 +26,7 @@ class RefusedError(RaftKvError):
 
 
 class EventSink(Protocol):
-    """Receives the narration."""
+    """Receives the events and explanations shown to the lab's user."""
 
     def report_event(self, kind: str, text: str) -> None:
         """Report an event with a one-word kind and a one-line text."""
@@ -36,7 +36,7 @@ class EventSink(Protocol):
 
 
 class NodeFault(NamedTuple):
-    """A fault that can be injected into a node, with its narration.
+    """A fault that can be injected into a node, with the texts that describe it.
 
     Attributes:
         hold: Returns the context manager that injects the fault.
@@ -91,7 +91,7 @@ NODE_FAULTS = {
 
 
 class ManualFaults:
-    """The manual faults that are active.
+    """Tracks the active faults that the user injected from the lab's page.
 
     Args:
         cluster: A running cluster.
@@ -179,7 +179,7 @@ class ManualFaults:
         self.close()
 
     def close(self) -> None:
-        """Revert all faults without narration."""
+        """Revert all faults without reporting events."""
         for key in list(self._active):
             self._release(key)
 

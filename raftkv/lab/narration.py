@@ -24,7 +24,7 @@ def _wall_ms() -> int:
 
 
 class Narration:
-    """Stores the narration; implements `lab.run.Narrator`.
+    """Stores the events shown on the lab's page; implements `lab.run.Narrator`.
 
     Args:
         view: Receives every event as well.
@@ -41,12 +41,12 @@ class Narration:
         self._first_changed = 1
 
     def take_changes(self) -> dict[str, Any]:
-        """Return the events from the first one that changed since the last call."""
+        """Return the earliest event changed since the last call, and all later events."""
         first, self._first_changed = self._first_changed, self._number + 1
         return {"from": first, "told": [one for one in self._events if one["number"] >= first]}
 
     def everything(self) -> dict[str, Any]:
-        """Return all events in the format of `take_changes`, for a new page."""
+        """Return all events in the format of `take_changes`, for a newly opened page."""
         return {"from": 0, "told": self._events}
 
     def _add(self, kind: str, text: str, why: str = "") -> None:
@@ -75,7 +75,7 @@ class Narration:
         self._add(kind, text)
 
     def _forget_silence(self) -> None:
-        """Drop the last `silence` event; the `flow` event that follows supersedes it."""
+        """Drop the last outage event (`silence`); the recovery event (`flow`) supersedes it."""
         for index in reversed(range(len(self._events))):
             if self._events[index]["kind"] == "silence":
                 self._first_changed = min(self._first_changed, self._events.pop(index)["number"])
@@ -103,7 +103,7 @@ class Narration:
         self._view.verdict(results, checks)
 
     def record_checks(self, checks: Sequence[Check]) -> None:
-        """Record the outcome of the checks; the terminal gets the last one through `verdict`."""
+        """Record check results; the terminal gets only the final ones, via `verdict`."""
         broken = [check for check in checks if not check.holds]
         if broken:
             self._add("broken", f"{len(broken)} of {len(checks)} checks failed")

@@ -2,7 +2,7 @@
 
     LAB_WISHES=FILE python -m raftkv.lab.node start --config FILE
 
-Faults are injected in Python, at the node's disk seam, rather than in the kernel. This needs no
+Faults are injected in Python, in the node's disk interface, not in the kernel. This needs no
 privileges and adds no unsafe switch to the product. To use another disk implementation, as
 tests/support/chaos/synced_state.py does, pass it to `plant`.
 """

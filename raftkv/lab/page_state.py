@@ -77,7 +77,7 @@ class LabPageState:
         self._looked_s = time.monotonic()
 
     def ask(self, origins: Sequence[str]) -> None:
-        """Throttle the clients if no page has been open for long. Nodes report unasked."""
+        """Throttle the clients if no page was open recently; node reports need no request."""
         now_s = time.monotonic()
         if origins:
             self._looked_s = now_s
@@ -91,7 +91,7 @@ class LabPageState:
         """Do nothing: the run continues while no page is open."""
 
     def advance(self) -> None:
-        """Compute the next state and record the change."""
+        """Compute the page's next state and record its difference from the previous one."""
         nodes = {node.id: self._entry(node) for node in self._cluster.nodes}
         lab = self._state()
         changed = {key: value for key, value in lab.items() if self._lab.get(key) != value}
@@ -142,7 +142,7 @@ class LabPageState:
         return event
 
     def _state(self) -> dict[str, Any]:
-        """Return the `lab` field of a message."""
+        """Return the `lab` field of a message to the page."""
         session, links, load = self._session, self._cluster.links, self._load
         following = session.following
         silent_us = now_us() - load.last_acknowledged_us if load.last_acknowledged_us else 0

@@ -34,7 +34,7 @@ _CHUNKS_MAX = 1024
 
 
 class _Path:
-    """State of one direction between two nodes, shared by all its connections."""
+    """State of one directed link between two nodes, shared by all its connections."""
 
     def __init__(self) -> None:
         self.is_open = asyncio.Event()
@@ -101,7 +101,7 @@ class ProxiedLinks(Links):
         return not self._paths[direction].is_open.is_set()
 
     def is_slow(self, direction: Direction) -> bool:
-        """Whether the direction has an injected delay."""
+        """Whether a directed link has an injected delay."""
         return self._paths[direction].delay_s > 0
 
     # ---------------------------------------------------------------- connections
@@ -151,7 +151,7 @@ class ProxiedLinks(Links):
         node_reader: asyncio.StreamReader,
         node_writer: asyncio.StreamWriter,
     ) -> tuple[str, bytes]:
-        """Relay the challenges, which name no node; return the dialer's id and its hello."""
+        """Relay the peer handshake's challenges; return the dialer's node id and hello frame."""
         node_writer.write(await _read_frame(reader))
         writer.write(await _read_frame(node_reader))
         hello = await _read_frame(reader)
@@ -174,7 +174,7 @@ async def _read_frame(reader: asyncio.StreamReader) -> bytes:
 async def _pump(
     path: _Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, first: bytes
 ) -> None:
-    """Forward one direction, starting with `first`; raise when the sender closes."""
+    """Copy bytes in one direction, starting with `first`; raise when the sender closes."""
     loop = asyncio.get_running_loop()
     chunks: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
     if first:

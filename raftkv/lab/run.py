@@ -36,10 +36,10 @@ class LabFailedError(RaftKvError):
 
 
 class Narrator(Protocol):
-    """Receives the narration of a run."""
+    """Receives the events and explanations shown to the lab's user."""
 
     def chapter(self, number: int, count: int | None, scenario: Scenario) -> None:
-        """Report the start of a scenario; `count` is None if the run is limited by time."""
+        """Report the start of a scenario; `count` is the total, or None with --duration."""
 
     def report_event(self, kind: str, text: str) -> None:
         """Report an event with a one-word kind and a one-line text."""
@@ -126,7 +126,7 @@ class LabRun:
         return leader
 
     async def hold(self) -> None:
-        """Wait for `hold_s`, or until the run is ending.
+        """Keep the fault active for `hold_s` seconds, or until the lab is stopping.
 
         Raises:
             LabFailedError: A node exited unexpectedly.
@@ -138,7 +138,7 @@ class LabRun:
             await asyncio.sleep(_POLL_S)
 
     async def hold_until_elected(self) -> None:
-        """Call `hold`, then wait for a leader with a higher term than at the scenario's start.
+        """Keep the fault active for `hold_s` seconds, then wait for a leader with a higher term.
 
         Raises:
             LabFailedError: No leader was elected within a minute, or a node exited unexpectedly.

@@ -24,7 +24,7 @@ _FLOOD_CONNECTIONS = 200
 
 
 class ScenarioContext(Protocol):
-    """The interface of the run that a scenario uses."""
+    """The operations that the lab runner provides to a fault scenario."""
 
     cluster: LabCluster
     source: random.Random
@@ -42,7 +42,7 @@ class ScenarioContext(Protocol):
         """Wait while the fault is active."""
 
     async def hold_until_elected(self) -> None:
-        """Call `hold`, then wait for a leader with a higher term."""
+        """Wait for the fault's duration, then for a leader with a higher term."""
 
     async def wait_until_healthy(self) -> None:
         """Wait until all nodes follow one leader."""

@@ -18,7 +18,7 @@ _POLL_S = 0.1
 
 
 def main() -> None:
-    """Wait for the parent's end, then kill its nodes and delete their directory."""
+    """Wait for the parent process to exit, then kill its nodes and delete their directory."""
     directory, parent = Path(sys.argv[1]), int(sys.argv[2])
     while os.getppid() == parent:
         time.sleep(_POLL_S)

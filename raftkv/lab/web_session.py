@@ -39,7 +39,7 @@ class Mode(enum.Enum):
 
 
 class InteractiveRun(LabRun):
-    """A run in which each fault lasts until the user continues.
+    """A scenario runner in which each fault lasts until the user continues.
 
     Attributes:
         is_held: Whether the run is waiting for the user.
@@ -56,7 +56,7 @@ class InteractiveRun(LabRun):
         return self.cluster.is_healthy and silent_us < self.silence_us
 
     def advance(self) -> None:
-        """End the current `hold`."""
+        """Continue a scenario that is waiting for the user."""
         self.is_held = False
 
     async def hold(self) -> None:
@@ -122,7 +122,7 @@ class WebSession:
     # -------------------------------------------------------------------- actions
 
     def require_manual_faults(self) -> ManualFaults:
-        """Return the manual faults if the user may change them now.
+        """Return the manual fault controller if the user may inject or revert faults now.
 
         Raises:
             RefusedError: The lab is busy.
@@ -166,7 +166,7 @@ class WebSession:
     # ------------------------------------------------------------------------ run
 
     async def lead(self, clients: int) -> list[Check]:
-        """Execute the user's requests until the run ends; return the final checks.
+        """Execute the user's requests until the lab ends; return the final check results.
 
         Raises:
             LabFailedError: The cluster misbehaved.

@@ -54,7 +54,7 @@ NOT_SENT = "not sent"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """Parameters of a benchmark run.
+    """Parameters of a benchmark.
 
     Attributes:
         read_share: Fraction of requests that are GETs, 0..1; the rest are SETs.
@@ -79,7 +79,7 @@ class Load:
 
 @dataclass(slots=True)
 class LoadResult:
-    """Measurements of a run.
+    """Results of a benchmark.
 
     Attributes:
         seconds: Time from the first request to the last reply.
@@ -109,7 +109,7 @@ class Requests:
         self._get_head = b"*2\r\n$3\r\nGET\r\n" + key_head
 
     def make(self, count: int) -> bytes:
-        """Return `count` requests."""
+        """Return `count` encoded requests."""
         load = self._load
         draw = self._random.random
         parts = []
@@ -158,13 +158,13 @@ class LoadConnection(asyncio.Protocol):
         self.transport = cast("asyncio.WriteTransport", transport)
 
     def ask(self, asked_s: float, count: int) -> None:
-        """Send `count` requests that were due at `asked_s`."""
+        """Send `count` requests whose latency is measured from `asked_s`."""
         assert self.transport is not None
         self.waiting.append((asked_s, count))
         self.transport.write(self._run.make(count))
 
     def data_received(self, data: bytes) -> None:
-        """Match replies to requests; a closed loop continues once all have arrived."""
+        """Match replies to requests; in closed-loop mode, send more once all have arrived."""
         reader, run = self._reader, self._run
         reader.feed(data)
         if self._login is not None:
@@ -366,7 +366,7 @@ class LoadRun:
     # ------------------------------------------------------------- closed loop
 
     def _ask(self, connection: LoadConnection) -> None:
-        """Send the next requests of a closed loop, or end the run."""
+        """In closed-loop mode, send the next requests or end the benchmark."""
         count = self._load.pipeline
         now_s = self.clock()
         if self._load.requests is not None:
@@ -380,7 +380,7 @@ class LoadRun:
         connection.ask(now_s, count)
 
     def answered(self, connection: LoadConnection) -> None:
-        """Continue a closed loop on a connection that has received all its replies."""
+        """In closed-loop mode, send more on a connection that has received all its replies."""
         if self._load.rate is None:
             self._ask(connection)
 
@@ -401,7 +401,7 @@ class LoadRun:
             await asyncio.sleep(max(0.0, begin_s + (tick + 1) * TICK_S - self.clock()))
 
     def _ask_due(self, begin_s: float, rate: float, due: int, turn: int) -> int:
-        """Send all requests up to number `due`; return the index of the next connection."""
+        """Send requests until `due` have been issued; return the index of the next connection."""
         while self._asked < due:
             # All requests of a tick are due at its start.
             tick = int(self._asked / rate / TICK_S)
@@ -433,7 +433,7 @@ class LoadRun:
             self._done.set()
 
     def stop(self, failure: str) -> None:
-        """End the run because of an unrecoverable failure."""
+        """End the benchmark because of an unrecoverable failure."""
         self._failure = failure
         self._done.set()
 
@@ -451,7 +451,7 @@ class LoadRun:
             connection.transport.close()
 
     def lost(self, connection: LoadConnection) -> None:
-        """Count what was in flight on a connection that ended, and replace it."""
+        """Count a closed connection's in-flight requests as failed, and reconnect."""
         if self._is_over or connection not in self._connections:
             return
         if unanswered := connection.give_up(LOST):
@@ -486,7 +486,7 @@ def run_load(
     tls: Tls | None = None,
     login: Login | None = None,
 ) -> LoadResult:
-    """Run a load and return its measurements.
+    """Run a benchmark and return its measurements.
 
     Args:
         load: Parameters of the run.

@@ -29,7 +29,7 @@ Histogram = dict[int, int]  # bucket -> count
 
 
 def bucket_of(latency_us: int) -> int:
-    """Return the bucket of a latency in microseconds."""
+    """Return the histogram bucket for a latency in microseconds."""
     if latency_us < _EXACT_END:
         return latency_us
     shift = latency_us.bit_length() - _EXACT_BITS
@@ -37,7 +37,7 @@ def bucket_of(latency_us: int) -> int:
 
 
 def latency_us_of(bucket: int) -> float:
-    """Return the middle of a bucket in microseconds."""
+    """Return the latency at the midpoint of a histogram bucket, in microseconds."""
     if bucket < _EXACT_END:
         return float(bucket)
     shift = bucket // _HALF - 1
@@ -64,7 +64,7 @@ def merge(histograms: list[Histogram]) -> Histogram:
 
 @dataclass(slots=True)
 class Samples:
-    """The measurements so far.
+    """Latency samples and error counts collected during a benchmark.
 
     Attributes:
         begin_s: Time of the first request, on the caller's clock.
@@ -108,7 +108,7 @@ class Samples:
             self._failing_since_s = asked_s
 
     def end(self, end_s: float) -> None:
-        """Count trailing failures as a stall that lasts until the end of the run."""
+        """Record failures after the last success as a stall lasting until the benchmark ends."""
         if self._failing_since_s is not None:
             self._add_stall(self._failing_since_s, end_s)
 
@@ -131,7 +131,7 @@ class Samples:
 
     @property
     def histogram(self) -> Histogram:
-        """All latencies."""
+        """Latency histogram of the whole benchmark."""
         return merge(self.windows)
 
     @property
@@ -147,12 +147,12 @@ class Samples:
         found = {"mean": round(total_us / count / 1000, 4) if count else 0.0}
         longest_ms = self.longest_s * 1000
         for name, percent in PERCENTILES.items():
-            # The middle of a bucket may lie above everything in it.
+            # A bucket's midpoint may exceed the highest latency recorded in it.
             found[name] = round(min(percentile_ms(histogram, percent), longest_ms), 4)
         return found | {"max": round(longest_ms, 4)}
 
     def timeline(self) -> dict[str, Any]:
-        """Return throughput and latencies of each window."""
+        """Return the throughput and latencies of each time window."""
         return {
             "window_s": self.window_s,
             "rate": [round(sum(one.values()) / self.window_s, 1) for one in self.windows],

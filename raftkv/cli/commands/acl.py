@@ -34,7 +34,7 @@ _REPLY_S_MAX = 10.0
 def acl() -> None:
     """Restore access when no user can log in.
 
-    To manage users otherwise, use `raftkv exec ACL SETUSER`.
+    For routine user management, use `raftkv exec ACL SETUSER`.
     """
 
 
@@ -91,7 +91,7 @@ def _read_password(path: str | None) -> bytes:
 
 
 def _send_reset(config: Config, known: Sequence[bytes], user: bytes, password: bytes) -> None:
-    """Send the reset to the local node.
+    """Send RAFT RESETUSER to the local node.
 
     Raises:
         ClickException: The node is unreachable.
@@ -110,7 +110,7 @@ def _send_reset(config: Config, known: Sequence[bytes], user: bytes, password: b
         raise click.ClickException(f"the node must be running; {address}: {why}") from None
     try:
         challenge = _exchange(connection, b"RAFT", b"RESETUSER")
-        # A node on an older version may know only the last secret.
+        # Try each peer secret: a node on an older version may know only the last one.
         for secret in known:
             proof = sign(secret, reset_message(challenge, user, record))
             try:

@@ -56,7 +56,7 @@ def load_options(function: Function) -> Function:
     @click.option("--keys", "-k", type=click.IntRange(1, 100_000_000), default=100_000,
                   show_default=True, help="Number of distinct keys.")  # fmt: skip
     @click.option("--duration", "-d", type=click.FloatRange(0.1, DURATION_S_MAX), default=None,
-                  metavar="SECONDS", help="Length of the run. [default: 10]")  # fmt: skip
+                  metavar="SECONDS", help="Duration of the benchmark. [default: 10]")  # fmt: skip
     @click.option("--requests", "-r", type=click.IntRange(1, 1_000_000_000), default=None,
                   metavar="COUNT", help="Stop after this many requests.")  # fmt: skip
     @click.option("--rate", type=click.FloatRange(0.1, 1_000_000), default=None,
@@ -64,7 +64,7 @@ def load_options(function: Function) -> Function:
                   help="Open loop: send requests at this rate, however slow the cluster is, and "
                   "measure each from the time at which it was due.")  # fmt: skip
     @click.option("--reads", type=click.FloatRange(0, 1), default=None, metavar="SHARE",
-                  help="Share of GETs in `mixed`. [default: 0.9]")  # fmt: skip
+                  help="Fraction of GETs in `mixed`. [default: 0.9]")  # fmt: skip
     @click.option("--prefix", default="bench:", show_default=True,
                   help="Key prefix, which is followed by a 12-digit number.")  # fmt: skip
     @click.option("--in-order", is_flag=True, help="Use the keys in order instead of at random.")
@@ -153,7 +153,7 @@ def find_leader(client: Client[bytes]) -> tuple[str, ...]:
 
 
 def filling(load: Load) -> Load:
-    """Return a load that writes each key of `load` once."""
+    """Return a workload that writes each key of `load` once, to prefill the store."""
     from raftkv.cli.benchmark.load import Load
 
     depth = max(1, min(64, IN_FLIGHT_BYTES_MAX // (16 * max(1, load.value_bytes))))
@@ -219,7 +219,7 @@ def sparkline(values: list[float], width: int = _SPARKLINE_WIDTH) -> str:
 
 
 def headline(stats: dict[str, Any]) -> str:
-    """Return a one-line description of the run."""
+    """Return a one-line description of the benchmark."""
     loop = (
         f"pipeline {stats['pipeline']}" if stats["loop"] == "closed"
         else f"open loop at {stats['rate_wanted']:,.0f}/s"
@@ -233,7 +233,7 @@ def headline(stats: dict[str, Any]) -> str:
 
 
 def latency_rows(stats: dict[str, Any]) -> list[list[terminal.Cell]]:
-    """Return the one row of the main table."""
+    """Return the latency table, which has a single row."""
     latency = stats["latency_ms"]
     names = ("p50", "p95", "p99", "p99_9", "max")
     return [[

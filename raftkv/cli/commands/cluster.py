@@ -126,7 +126,7 @@ def warnings(statuses: list[NodeStatus]) -> list[str]:
 @click.command()
 @click.option("--watch", "-w", is_flag=True, help="Refresh until Ctrl-C.")
 @click.option("--interval", type=click.FloatRange(min=0.1), default=1.0, metavar="SECONDS",
-              show_default=True, help="Time between two refreshes with --watch.")  # fmt: skip
+              show_default=True, help="Refresh interval for --watch.")  # fmt: skip
 @target_options
 def status(watch: bool, interval: float, target: Target) -> None:
     """Show the role, term, log and lag of each node.
@@ -170,7 +170,7 @@ def _watch(client: Client[bytes], interval_s: float, target: Target) -> None:
 
 
 def status_panel(statuses: list[NodeStatus]) -> Any:
-    """Return table and summary for a live view."""
+    """Return the node table and summary line for `status --watch`."""
     from rich.console import Group
     from rich.text import Text
 
@@ -243,7 +243,7 @@ def demote_member(node: str, target: Target) -> None:
 @click.argument("node")
 @target_options
 def remove_member(node: str, target: Target) -> None:
-    """Remove NODE from the cluster; its process ends with exit code 7."""
+    """Remove NODE from the cluster; that node's process exits with code 7."""
     _change(target, "remove", node, done=f"{node} is no longer a member")
 
 

@@ -248,7 +248,7 @@ class _AnyCommand(click.Command):
             is_value = one.lower() == "-inf" or (
                 is_address and has_command and ctx.info_name == "exec"
             )
-            # No real argument contains NUL.
+            # Hide such values from Click behind a NUL, which no real argument can contain.
             escaped.append(f"\0{one}" if is_value else one)
             has_command |= not one.startswith("-") and before not in with_value
         rest = super().parse_args(ctx, escaped)

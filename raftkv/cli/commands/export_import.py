@@ -130,7 +130,7 @@ class _Output:
 @click.command("export")
 @click.argument("file", default=_STDIO, type=click.Path(dir_okay=False, allow_dash=True))
 @click.option("--format", "format_", type=click.Choice(["jsonl", "resp"]),
-              help="JSON lines or Redis commands; default: by FILE's extension.")  # fmt: skip
+              help="JSON lines or Redis commands; default: from FILE's extension.")  # fmt: skip
 @click.option("--match", metavar="PATTERN", help="Only keys that match, such as user:*.")
 @click.option("--type", "kind", metavar="KIND", help="Only keys of this type, such as hash.")
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
@@ -252,7 +252,7 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
 @click.argument("file", default=_STDIO, metavar="[FILE | redis://...]",
                 type=click.Path(allow_dash=True))  # fmt: skip
 @click.option("--aof", "is_log", is_flag=True,
-              help="FILE is a whole append-only file, whatever its name.")  # fmt: skip
+              help="Treat FILE as a complete Redis append-only file.")  # fmt: skip
 @click.option("--keep-existing", is_flag=True, help="Skip keys that already exist.")
 @click.option("--offset", type=click.IntRange(min=0), default=0, metavar="BYTES",
               help="Resume at this offset, as printed by a failed import.")  # fmt: skip
@@ -296,7 +296,7 @@ def import_(
 
 
 def _how_to_resume(opened: Opened, error: BaseException) -> str:
-    """Say how far a failed import got, and how to continue it."""
+    """Describe how far a failed import got, and how to resume it."""
     importer = opened.importer
     text = f"{_counted(importer.counts.keys, importer.unit)} done"
     if importer.counts.failed:
@@ -312,7 +312,7 @@ def _how_to_resume(opened: Opened, error: BaseException) -> str:
 
 
 def _report_losses(importer: Importer | RedisImporter) -> None:
-    """Print what failed or was left out so far."""
+    """Print the failures and skipped data of the import so far."""
     for failure in importer.counts.failures:
         terminal.echo_error(failure)
     for line in importer.left_out.lines():
@@ -357,7 +357,7 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
 
 @contextlib.contextmanager
 def _on_interrupt(advice: str) -> Iterator[None]:
-    """Convert Ctrl-C to a definite error; only for code that does not write to the cluster."""
+    """Report Ctrl-C as a plain failure; only for code that does not write to the cluster."""
     try:
         yield
     except KeyboardInterrupt:

@@ -1,4 +1,4 @@
-"""`raftkv gateway`: runs the gateway in the foreground until it is told to stop."""
+"""`raftkv gateway`: runs the gateway in the foreground until it is stopped."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftkv.server.clients.fd_limit import clients_possible
 
 
 class _Formatter(logging.Formatter):
-    """Formats a record as one line of text or JSON; messages quote what nodes replied."""
+    """Formats a log record as one line of text or JSON, even if it quotes a node's reply."""
 
     def __init__(self, *, as_json: bool) -> None:
         super().__init__()
@@ -39,7 +39,7 @@ class _Formatter(logging.Formatter):
 @click.command()
 @click.option(
     "--listen", default="127.0.0.1:6379", show_default=True, metavar="HOST:PORT|PATH",
-    help="Where clients connect; a path with a slash is a Unix socket.",
+    help="Address to listen on; a value with a slash is a Unix socket path.",
 )  # fmt: skip
 @target_options
 def gateway(target: Target, listen: str) -> None:

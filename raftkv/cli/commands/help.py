@@ -11,7 +11,7 @@ from raftkv.kv.catalog.table import ROWS
 @click.argument("names", nargs=-1, metavar="[COMMAND]...")
 @click.pass_context
 def help_(context: click.Context, names: tuple[str, ...]) -> None:
-    """Explain a command of raftkv or of Redis, or list the commands."""
+    """Show help for a raftkv or Redis command, or list the commands."""
     context = context.find_root()
     for name in names:
         group = context.command

@@ -93,7 +93,7 @@ def scan(
 ) -> None:
     """Print all keys, one per line, page by page.
 
-    A key that exists for the whole run is printed at least once.
+    A key that exists throughout the scan is printed at least once.
     """
     with target.open() as client:
         for number, key in enumerate(client.scan_iter(match=match, count=count, kind=kind), 1):
@@ -115,7 +115,7 @@ def keys(pattern: str, target: Target) -> None:
 @click.argument("start", default="")
 @click.argument("end", default="")
 @click.option("--prefix", help="Keys that begin with this, instead of START and END.")
-@click.option("--rev", type=int, metavar="REVISION", help="Keys as of this revision.")
+@click.option("--rev", type=int, metavar="REVISION", help="Read the keys at this revision.")
 @click.option("--limit", type=click.IntRange(1), help="Print at most this many keys.")
 @click.option("--values", is_flag=True, help="Also print values; with --json, revisions too.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")

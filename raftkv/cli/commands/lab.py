@@ -146,7 +146,7 @@ def _plan(
 async def _follow(
     run: LabRun, plan: Iterator[tuple[int, int | None, Scenario]], clients: int
 ) -> list[Check]:
-    """Run the planned scenarios and return the checks."""
+    """Run the planned scenarios and return the results of the consistency checks."""
     await run.begin(clients)
     for number, count, scenario in plan:
         await run.perform(number, count, scenario)
@@ -156,7 +156,7 @@ async def _follow(
 
 
 async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]]) -> bool:
-    """Run `act` under load and print the checks; return whether all passed."""
+    """Run `act` under client load and print the consistency checks; return whether all passed."""
     cluster, load = run.cluster, run.load
     checks: list[Check] = []
     failure = ""

@@ -61,7 +61,7 @@ class LinesView:
         """Stop the live display, if this view has one."""
 
     def chapter(self, number: int, count: int | None, scenario: Scenario) -> None:
-        """Announce a scenario; `count` is None in a timed run."""
+        """Announce a scenario; `count` is the total, or None with --duration."""
         of = f" of {count}" if count else ""
         name = click.style(scenario.name, bold=True)
         self.write(f"\n== {number}{of}: {name}: {scenario.title}")
@@ -98,7 +98,7 @@ class LinesView:
         )
 
     def verdict(self, results: Sequence[ScenarioResult], checks: Sequence[Check]) -> None:
-        """Print the results table and the checks."""
+        """Print the scenario results and the consistency checks."""
         self.write("")
         if results:
             self._table(RESULT_COLUMNS, [_result_row(one) for one in results])

@@ -28,7 +28,7 @@ from raftkv.observe.pages import BEAT_S
 
 
 class WebLab:
-    """A lab run with its web page.
+    """Runs the lab and serves its web page.
 
     Args:
         cluster: The cluster, not yet started.
@@ -66,7 +66,7 @@ class WebLab:
             self._narration.report_event("log", given_up)
 
     async def lead(self, clients: int) -> list[Check]:
-        """Serve the page until the run ends, and return the checks.
+        """Serve the page until the lab ends; return the consistency check results.
 
         Raises:
             OSError: The page cannot be served, or the replay cannot be written.

@@ -34,7 +34,7 @@ _POLL_S = 0.05
 _ENDING_SIGNALS = tuple(
     getattr(signal, name)
     for name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGALRM")
-    if hasattr(signal, name)  # Windows has the first two.
+    if hasattr(signal, name)  # Windows has only the first two signals.
 )
 
 
@@ -97,11 +97,11 @@ def list_(target: Target) -> None:
 @click.argument("words", nargs=-1, required=True, metavar="-- COMMAND [ARGUMENT]...")
 @click.option(
     "--ttl", "ttl_s", type=click.FloatRange(min=0.1), default=10.0, metavar="SECONDS",
-    show_default=True, help="If this machine dies, others get the lock after this time.",
+    show_default=True, help="The lock expires this long after its holder crashes.",
 )  # fmt: skip
 @click.option(
     "--wait", "wait_s", type=click.FloatRange(min=0), metavar="SECONDS",
-    help="Give up if others still hold the lock after this time; 0 tries once.",
+    help="Maximum time to wait for the lock; 0 tries once.",
 )  # fmt: skip
 @target_options
 def lock(

@@ -1,4 +1,4 @@
-"""The node processes and the directory behind `raftkv up`.
+"""Manages the node processes and cluster directory of `raftkv up`.
 
 The directory holds the config files and peer secret (created once), the data, a log and a pid
 file per node, and the overrides of the current run. Nodes run as `python -m raftkv start`.
@@ -49,12 +49,12 @@ NODES = 3
 STOP_S_MAX = 8.0
 _POLL_S = 0.05
 _LOG_TAIL_BYTES = 8192
-# Holds the overrides of the current run, so that a node that is started again gets them too.
+# Holds the current `--set` overrides, so that a restarted node gets them too.
 _OVERRIDES_FILE = "overrides.json"
 
 
 class LocalClusterError(RaftKvError):
-    """The local cluster cannot be started as asked."""
+    """The local cluster cannot be started with the given options."""
 
 
 class InUseError(LocalClusterError):
@@ -70,9 +70,9 @@ class LocalNode:
         config: Path of its config file.
         client: Its client address.
         addresses: All addresses it listens on.
-        log_start: Offset in its log file where this run begins.
+        log_start: Offset in its log file when the node was started.
         process: Set if this command started the node.
-        adopted: Set instead if another command has since started it again.
+        adopted: Set instead if another command has since restarted it.
     """
 
     node_id: str
@@ -93,38 +93,38 @@ class LocalNode:
         return self.config.with_name(f"{self.node_id}.pid")
 
     def record(self) -> ProcessRecord | None:
-        """Return its running process, or None."""
+        """Return the process in the node's pid file if it is still running, else None."""
         record = load_record(self.pid_file)
         return record if record is not None and record.is_alive() else None
 
     def unrecorded(self) -> ProcessRecord | None:
-        """Return its process if this command started it and it still runs, pid file or not."""
+        """Return the node's running process if this command started it, ignoring the pid file."""
         if self.process is None or self.process.poll() is not None:
             return None
         return ProcessRecord(self.process.pid, identity_of(self.process.pid))
 
     def exit_code(self) -> int | None:
-        """Return its exit code; None if it is running or this command did not start it.
+        """Return the node's exit code; None if it is running or this command did not start it.
 
         A process killed by signal N has the code -N.
         """
         return self.process.poll() if self.process is not None else None
 
     def has_ended(self) -> bool:
-        """Whether the process that this command started or adopted has ended."""
+        """Whether the node's process, as last tracked by this command, has exited."""
         if self.adopted is not None:
             return not self.adopted.is_alive()
         return self.exit_code() is not None
 
     def adopt(self) -> bool:
-        """Follow the process that replaced an ended one; return whether there is one."""
+        """Track the new process if another command restarted this node; return whether it did."""
         record = self.record() if self.has_ended() else None
         if record is not None:
             self.process, self.adopted = None, record
         return record is not None
 
     def last_log_lines(self, count: int = 8) -> list[str]:
-        """Return the last log lines of this run."""
+        """Return the last lines that the node has logged since it was started."""
         try:
             with self.log.open("rb") as file:
                 end = file.seek(0, os.SEEK_END)
@@ -136,7 +136,7 @@ class LocalNode:
 
 
 class LocalCluster:
-    """The nodes whose config files are in one directory."""
+    """A cluster on this machine, defined by the config files in one directory."""
 
     def __init__(self, directory: Path, nodes: Sequence[LocalNode]) -> None:
         self.directory = directory
@@ -144,17 +144,17 @@ class LocalCluster:
 
     @property
     def clients(self) -> str:
-        """Addresses for `--nodes`."""
+        """The nodes' client addresses, for use with `--nodes`."""
         return ",".join(node.client for node in self.nodes)
 
     @property
     def page(self) -> str:
-        """URL of the first node's live page; every node serves one."""
+        """URL of the first node's web dashboard; every node serves one."""
         return f"http://{self.nodes[0].addresses[-1]}/"
 
     @property
     def restart_command(self) -> str:
-        """The command line that starts the stopped nodes again."""
+        """The command line that restarts the stopped nodes."""
         is_default = self.directory == DIRECTORY_DEFAULT
         place = "" if is_default else f" --dir {shlex.quote(str(self.directory))}"
         return f"raftkv up --restart{place}"
@@ -191,7 +191,7 @@ class LocalCluster:
         ]
 
     def start(self, overrides: Sequence[str] = ()) -> None:
-        """Start every node with these arguments for `--set`; returns before they are ready."""
+        """Start every node with these `--set` overrides, without waiting for readiness."""
         from_environment = [
             f"{key}={os.environ[setting.environment_name]}"
             for key, setting in SETTINGS.items()
@@ -203,7 +203,7 @@ class LocalCluster:
             _start_node(node, self.directory, overrides)
 
     def restart(self) -> list[LocalNode]:
-        """Start the nodes that are not running with the overrides of this run, and return them.
+        """Restart the stopped nodes with the saved `--set` overrides, and return them.
 
         Raises:
             InUseError: A port of such a node is taken; no node was started.
@@ -221,7 +221,7 @@ class LocalCluster:
         return stopped
 
     def ended(self) -> list[tuple[LocalNode, int | None]]:
-        """Return the nodes that have ended, with their exit codes; None for an adopted one."""
+        """Return the exited nodes and their exit codes; None if another command started one."""
         return [(node, node.exit_code()) for node in self.nodes if node.has_ended()]
 
     def stop(

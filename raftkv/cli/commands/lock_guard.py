@@ -1,4 +1,4 @@
-"""Watchdog that stops a locked command if `raftkv lock` dies or hangs.
+"""Watchdog that stops the command run by `raftkv lock` if `raftkv lock` dies or hangs.
 
 It is a separate process, so it survives SIGKILL, SIGSTOP or a crash of `raftkv lock`. It reads
 lines from standard input: first the command's pid, then after each renewal the time until which the
@@ -33,7 +33,7 @@ def _now_s() -> float:
 
 
 class Guard:
-    """Context manager through which `raftkv lock` starts and feeds the watchdog."""
+    """Context manager that starts the watchdog process and reports lock renewals to it."""
 
     def __enter__(self) -> Self:
         self._sent_until_s = 0.0
@@ -54,7 +54,7 @@ class Guard:
         self._process.communicate()
 
     def watch(self, pid: int) -> None:
-        """Have the watchdog stop `pid` once the lock is no longer confirmed.
+        """Tell the watchdog to stop `pid` if the lock is not renewed in time.
 
         Call this immediately: if `raftkv lock` is killed first, the command keeps running.
         """
@@ -90,7 +90,7 @@ def _end(pid: int) -> None:
 
 
 def main() -> None:
-    """Read lines until `end`; stop the command if input closes or the lock runs out first."""
+    """Read stdin until `end`; stop the command if stdin closes or the lock expires first."""
     pid = 0
     until_s: float | None = None
     buffer = b""

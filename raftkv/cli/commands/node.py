@@ -53,7 +53,7 @@ def _warn(loaded: LoadedConfig) -> None:
 
 
 def _load_without_file(overrides: tuple[str, ...]) -> LoadedConfig:
-    """Return the config that flags and variables describe, or else that of a single node.
+    """Build a config from flags and environment variables, defaulting to a single node.
 
     Raises:
         ConfigError: A setting is invalid, or the user probably forgot `--config`.

@@ -21,7 +21,7 @@ from raftkv.cli.shell.script_lines import read_lines
 @click.command()
 @click.option("--eval", "-e", "lines", multiple=True, metavar="COMMAND",
               help="Run COMMAND and exit; may be repeated.")  # fmt: skip
-@click.option("--typed", is_flag=True, help="Show the types of replies, as at the prompt.")
+@click.option("--typed", is_flag=True, help="Show reply types, as in interactive mode.")
 @target_options
 def cli(lines: tuple[str, ...], typed: bool, target: Target) -> None:
     """Enter commands as in redis-cli, with completion, hints and history.
@@ -31,8 +31,8 @@ def cli(lines: tuple[str, ...], typed: bool, target: Target) -> None:
     raftkv cli --eval "SET a 1" --eval "GET a"   runs these commands
     raftkv cli < commands.txt                    runs one command per line
 
-    Without a prompt, the exit code is 1 if a command failed, and 5 if the outcome
-    of one is unknown.
+    In non-interactive mode, the exit code is 1 if a command failed, and 5 if a
+    command's outcome is unknown.
     """
     with target.open(keep_state=True) as client:
         shell = Shell(client, target, typed=typed or terminal.is_terminal())

@@ -87,9 +87,11 @@ def _exit_label(code: int) -> str:
                    "[default: proxy]")  # fmt: skip
 @click.option("--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
               help="Override one setting on every node for this run; may be repeated.")  # fmt: skip
-@click.option("--detach", "-d", is_flag=True, help="Return when the cluster is ready.")
+@click.option(
+    "--detach", "-d", is_flag=True, help="Exit once the cluster is ready, leaving it running."
+)
 @click.option("--restart", is_flag=True,
-              help="Start the nodes that were killed or stopped again, and return.")  # fmt: skip
+              help="Restart killed or stopped nodes, then exit.")  # fmt: skip
 def up(
     nodes: int | None,
     directory: Path,
@@ -204,7 +206,7 @@ class _StopRequestedError(Exception):
 
 @contextlib.contextmanager
 def _stop_signals() -> Iterator[None]:
-    """Let SIGTERM and SIGHUP stop the cluster as Ctrl-C does."""
+    """Handle SIGTERM and SIGHUP like Ctrl-C, by stopping the cluster."""
 
     def request(number: int, frame: FrameType | None) -> NoReturn:
         raise _StopRequestedError
@@ -313,7 +315,7 @@ class _View:
 
     @property
     def is_ready(self) -> bool:
-        """Whether there is a leader and every node knows of one."""
+        """Whether a leader is elected and every node reports a leader."""
         return self.has_leader and all(status.leader_id for status in self.statuses)
 
     def rows(self) -> list[list[terminal.Cell]]:
@@ -362,7 +364,7 @@ def _await_leader(view: _View) -> str:
 
 
 def _wait_until_ready(view: _View) -> None:
-    """Wait for a leader; stop everything and fail if a node ends or time runs out."""
+    """Wait for a leader; stop the cluster and fail if a node exits or the wait times out."""
     if failure := _await_leader(view):
         terminal.echo_error(f"{failure}; stopping the others")
         view.cluster.stop(killed=_report_killed)

@@ -1,4 +1,4 @@
-"""`raftkv wal`: the last resort for a log entry that stops every node."""
+"""`raftkv wal`: the last resort for a log entry that crashes every node that applies it."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def wal() -> None:
 def skip(data_dir: str, index: int, term: int, data_key_file: str, *, yes: bool) -> None:
     """Skip a log entry that stops every node. Its commands are lost.
 
-    A node that stops at such an entry prints the arguments for this command in its last log line.
+    A node that fails on such an entry prints the arguments for this command in its last log line.
     The command lists what will be lost, and changes nothing until you confirm.
     """
     from raftkv.replica.offline.skip_entry import lost_commands, record_skip

@@ -22,9 +22,11 @@ _COLOURS = {"put": "green", "delete": "red", "expire": "yellow", "flush": "red"}
 
 @click.command()
 @click.argument("key")
-@click.option("--prefix", is_flag=True, help="All keys that begin with KEY; '' for every key.")
+@click.option(
+    "--prefix", is_flag=True, help="Watch all keys that begin with KEY; '' for every key."
+)
 @click.option("--from", "from_revision", type=click.IntRange(min=1), metavar="REVISION",
-              help="Start at this revision, if the history still holds it.")  # fmt: skip
+              help="Start at this revision, unless it has been compacted.")  # fmt: skip
 @click.option("--prev", is_flag=True, help="Also show the previous value.")
 @click.option("--count", type=click.IntRange(min=1), metavar="N", help="Exit after N changes.")
 @target_options
@@ -68,7 +70,7 @@ def watch(
 
 
 def _was_flushed(client: Client[bytes], revision: int) -> bool:
-    """Whether the database was empty at `revision`, where the history now begins."""
+    """Whether the database was empty at `revision`, the oldest revision still retained."""
     try:
         return client.range_count(revision=revision) == 0
     except CommandError:

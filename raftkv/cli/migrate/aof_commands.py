@@ -1,4 +1,4 @@
-"""Translates commands that newer servers write to append-only files into ones that raftkv has."""
+"""Translates AOF commands of newer Redis versions into commands that raftkv supports."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _TRIM_OPTIONS: Final = {
 
 
 def equivalent(command: Command) -> list[Command]:
-    """Return commands with the same effect on keys; the command itself if none are known.
+    """Translate an AOF command into supported equivalents, or return it unchanged.
 
     A server logs only commands that took effect, so their conditions need no check.
     """
@@ -43,7 +43,7 @@ def equivalent(command: Command) -> list[Command]:
 
 
 def _nack_as_claim(command: Command) -> Command:
-    """As in a dump, give released entries to the consumer with the empty name.
+    """Translate XNACK into an XCLAIM by the consumer named "", as RDB dumps represent it.
 
     XNACK key group mode IDS count id ... [RETRYCOUNT count] [FORCE]; XCLAIM has the same options.
     """
@@ -56,13 +56,13 @@ def _nack_as_claim(command: Command) -> Command:
 
 
 def names_producer(command: Command) -> bool:
-    """Whether a command records an id of an idempotent producer, which `equivalent` drops."""
+    """Whether a command carries an idempotent stream producer's id, which `equivalent` drops."""
     name = command[0].upper()
     return name == b"XIDMPRECORD" or (name == b"XADD" and _without_new_options(command)[1])
 
 
 def _without_new_options(command: Command) -> tuple[Command, bool]:
-    """Remove KEEPREF, which is the default, and the producer; also return whether there was one."""
+    """Strip KEEPREF (the default) and IDMP options; also return whether IDMP was used."""
     kept, position, has_producer = list(command[:2]), 2, False
     while position < len(command) and (option := command[position].upper()) in _TRIM_OPTIONS:
         end = position + 1 + _TRIM_OPTIONS[option]

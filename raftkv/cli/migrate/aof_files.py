@@ -1,4 +1,4 @@
-"""Reads an append-only file of Redis, or the several files that a manifest lists.
+"""Reads a Redis append-only file (AOF), either a single file or a manifest and its parts.
 
 The whole log is read before the first key is written, so a damaged log imports nothing. As in
 Redis, an incomplete command or transaction at the very end is dropped.
@@ -34,7 +34,7 @@ _PROGRESS_BYTES: Final = 1024 * 1024
 
 
 def manifest_at(path: Path) -> Path | None:
-    """Return the manifest that a path names, or that a directory contains; None for other files.
+    """Return the AOF manifest at `path` or in that directory; None for any other file.
 
     Raises:
         RaftKvError: A directory does not contain exactly one manifest.
@@ -51,7 +51,7 @@ def manifest_at(path: Path) -> Path | None:
 
 
 def listed_files(manifest: Path) -> list[Path]:
-    """Return the files of a log in the order in which they are loaded.
+    """Return the files that an AOF manifest lists, in load order.
 
     Raises:
         RaftKvError: The manifest is invalid.
@@ -86,7 +86,7 @@ def _unescaped(text: str) -> str:
 
 
 class AppendOnlyLog:
-    """A `Source` of the keys that Redis would have after loading a log.
+    """An import source that yields the keys Redis would have after loading an AOF.
 
     Attributes:
         left_out: What the log contains but is not imported.
@@ -97,7 +97,7 @@ class AppendOnlyLog:
         self, *, now_ms: int, database: int | None = None,
         progress: Callable[[int], None] = lambda _bytes: None,
     ) -> None:  # fmt: skip
-        """Start with no keys.
+        """Prepare to replay an AOF into an empty dataset.
 
         Args:
             now_ms: The Unix time from which relative TTLs count.
@@ -112,7 +112,7 @@ class AppendOnlyLog:
         self._earlier_bytes = self._position = self._reported = 0
 
     def read(self, stream: BinaryIO, *, is_last: bool = True) -> None:
-        """Replay the next file.
+        """Replay the next file of the AOF.
 
         Raises:
             RaftKvError: The file is damaged.
@@ -140,7 +140,7 @@ class AppendOnlyLog:
         self.libraries = list(self._replay.libraries.values())
 
     def _read_commands(self, stream: BinaryIO) -> int | None:
-        """Replay the commands; return the position of an incomplete end, if there is one."""
+        """Replay the commands; if the file is truncated, return where the incomplete tail is."""
         queued: list[Command] = []
         start, in_transaction = self._position, False
         while True:
@@ -172,7 +172,7 @@ class AppendOnlyLog:
             self._progress(self._reported)
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
-        """Yield the keys; the offset is always 0, because a log is replayed from its start."""
+        """Yield batches of keys; the resume offset is always 0, as an AOF is replayed whole."""
         group: list[Record] = []
         size = 0
         for record in self._replay.records(self._wanted.__contains__):

@@ -1,11 +1,11 @@
 """Replays the commands of an append-only file in this process, as Redis does when it starts.
 
-Only the resulting keys go to the cluster. The log's DEL, FLUSHALL and INCR thus never meet data
-that is already there, and importing a log again is safe.
+Only the resulting keys go to the cluster, so the AOF's DEL, FLUSHALL and INCR never affect existing
+data, and importing it again is safe.
 
-Nothing expires meanwhile: the clock stands still, and deadlines are postponed by its reading until
-the keys are taken out. A key that a command could not be applied to is left out, not imported with
-a wrong value.
+No key expires during the replay: the clock is frozen at `now_ms`, and `now_ms` is added to every
+deadline and subtracted again on output. If a command fails, its keys are skipped rather than
+imported with a wrong value.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _LIMITS: Final = Limits(
     key_bytes_max=LINE_BYTES_MAX, value_bytes_max=LINE_BYTES_MAX, request_bytes_max=_ANY,
     request_arguments_max=_ANY,
 )  # fmt: skip
-# Deadlines from here on, after the year 3900, are not postponed, because they might overflow.
+# Deadlines beyond this (after the year 3900) are not shifted, because they might overflow.
 _FAR_MS: Final = (1 << 46) - (1 << 43)
 # Size of the version and checksum that end a DUMP payload.
 _FOOTER_BYTES: Final = 10
@@ -86,14 +86,14 @@ class _Database:
 
 
 class Replay:
-    """The data that a log has produced so far.
+    """The in-memory dataset built by replaying an AOF.
 
     Attributes:
         libraries: Source code of the function libraries, by name.
     """
 
     def __init__(self, now_ms: int, left_out: LeftOut) -> None:
-        """Start empty; `left_out` collects the losses that concern no single key."""
+        """Start empty; `left_out` records skipped data that is not tied to one key."""
         # Other imports need not load the server.
         from raftkv.server.commands.registry import standard_commands
 
@@ -107,11 +107,11 @@ class Replay:
     # ------------------------------------------------------------ input
 
     def begin_file(self) -> None:
-        """Each file of a log begins in database 0."""
+        """Select database 0, in which each file of an AOF starts."""
         self._selected = 0
 
     def add(self, record: Record, *, of_valkey: bool) -> None:
-        """Add a key of the RDB part."""
+        """Add a key from the AOF's RDB preamble."""
         database = self._databases[record.database]
         notes = LeftOut()
         supported = notes.supported(record, of_valkey=of_valkey)
@@ -197,7 +197,7 @@ class Replay:
         self.add(record, of_valkey=is_of_valkey(command[3]))
 
     def _copy(self, name: bytes, command: Command) -> None:
-        """MOVE and COPY, which may cross databases."""
+        """Replay MOVE or COPY, which may cross databases."""
         source = target = self._databases[self._selected]
         key, new_key = command[1], command[1 if name == b"MOVE" else 2]
         options = [b"DB", command[2]] if name == b"MOVE" else [*map(bytes.upper, command[3:])]
@@ -225,7 +225,7 @@ class Replay:
                 self.add_library(code)
 
     def _lose(self, command: Command, error: CommandError) -> None:
-        """Leave out the keys of a command that failed."""
+        """Exclude the keys of a failed command from the import."""
         name = name_of(command)
         shown = printable(name[:40])
         keys = [command[position] for position in key_positions(command)]
@@ -252,7 +252,7 @@ class Replay:
             database.keys[key] = held
 
     def _load(self, database: _Database, key: bytes) -> None:
-        """Move a key into the store, if it is still in RDB form."""
+        """Restore a key into the replay store, if it is still RDB-encoded."""
         record = database.keys.get(key)
         if not isinstance(record, Record):
             return
@@ -265,7 +265,7 @@ class Replay:
             database.keys[key] = _Lost(UNREADABLE)
 
     def _get(self, database: _Database, key: bytes) -> _Held:
-        """Return a key in RDB form, with its real deadlines; None if it does not exist."""
+        """Return a key RDB-encoded, with its original expiry times; None if it is missing."""
         if key not in database.keys or database.keys[key] is not None:
             return database.keys.get(key)
         payload, deadline_ms = database.apply(_parse(b"DUMP", key), _parse(b"PEXPIRETIME", key))
@@ -287,7 +287,7 @@ class Replay:
     # ------------------------------------------------------------ output
 
     def records(self, is_wanted: Callable[[int], bool]) -> Iterator[Record]:
-        """Yield the keys of the wanted databases, and report the others."""
+        """Yield the keys of the requested databases, and record the others as skipped."""
         for number, database in sorted(self._databases.items()):
             for key in database.keys:
                 held = self._get(database, key)

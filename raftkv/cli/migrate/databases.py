@@ -35,12 +35,12 @@ def open_clients(target: Target, stack: contextlib.ExitStack, *, exactly_once: b
 
 
 def located_key(key: bytes, database: int) -> tuple[bytes, int]:
-    """Return the real name and database of a key that a file lists under `database`."""
+    """Return a key's name and database, decoding the database prefix of 0.2.0 exports."""
     return (key, database) if database else (client_name(key), database_of(prefix_in(key)))
 
 
 def located_command(command: Command, database: int) -> tuple[Command, int]:
-    """Like `located_key`, for a command; one that spans databases is left for the server."""
+    """Apply `located_key` to a command's keys; a command that spans databases is unchanged."""
     if database or not any(map(prefix_in, command)):
         return command, database
     positions = set(key_positions(command))

@@ -40,7 +40,7 @@ class Timed(NamedTuple):
     is_absolute: bool
 
     def at(self, deadline_ms: int) -> Command:
-        """Return the command with this deadline."""
+        """Return the command rewritten to use the given absolute expiry time."""
         return (*self.before, b"%d" % deadline_ms, *self.after)
 
 
@@ -74,7 +74,7 @@ def _timed(before: Command, option: bytes, time: bytes, after: Command) -> Timed
 
 
 def replaced_keys(command: Command) -> Command:
-    """Return the keys that a command deletes or replaces, whatever they held."""
+    """Return the keys that a command deletes or overwrites regardless of their old value."""
     name = command[0].upper()
     if name in (b"DEL", b"UNLINK"):
         return command[1:]
@@ -83,7 +83,7 @@ def replaced_keys(command: Command) -> Command:
 
 
 class ExpiryWatch:
-    """Notices commands that use a key or field after a Unix time that an earlier command set."""
+    """Detects commands that use a key or field whose absolute expiry time has already passed."""
 
     def __init__(self) -> None:
         # By database and key: the deadline of each hash field, and under None that of the key.
@@ -91,7 +91,7 @@ class ExpiryWatch:
         self._count = 0
 
     def expired_key(self, command: Command, database: int, now_ms: int) -> bytes | None:
-        """Take the next command; return a key that it needs but that has expired by `now_ms`."""
+        """Process the next command; return a key it needs that has expired by `now_ms`."""
         found = None
         if self._deadlines:
             for key in replaced_keys(command):
@@ -110,7 +110,7 @@ class ExpiryWatch:
 
 
 def _has_passed(deadlines: dict[bytes | None, int], command: Command, now_ms: int) -> bool:
-    """Whether the key has expired, or a field that the command relies on."""
+    """Whether the key, or a hash field that the command relies on, has expired."""
     names = command[2:3] if command[0].upper() == b"HINCRBY" else _fields(command)
     return any(deadlines.get(name, now_ms + 1) <= now_ms for name in (None, *names))
 

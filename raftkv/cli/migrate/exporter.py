@@ -136,7 +136,7 @@ def _parts_of_page(
 
 
 def _sizes(client: Client[bytes], keys: Sequence[bytes]) -> Iterator[tuple[bytes, Kind, int]]:
-    """Yield the type and size of each existing key; a later type change is caught on reading."""
+    """Yield each existing key's type and size; type changes are detected when it is read."""
     pipeline = client.pipeline()
     for key in keys:
         pipeline.type(key)
@@ -199,7 +199,7 @@ def _read_batch(
 
 
 def _with_field_deadlines(client: Client[bytes], parts: list[Part]) -> list[Part]:
-    """Add the per-field deadlines to the parts of hashes."""
+    """Add per-field expiry times to the exported hashes."""
     hashes = [part for part in parts if part.kind == "hash"]
     pipeline = client.pipeline()
     for part in hashes:
@@ -235,7 +235,7 @@ def _score(score: float) -> bytes:
 
 
 def _split(part: Part) -> Iterator[Part]:
-    """Split a part into parts of at most `PART_BYTES`, keeping elements whole."""
+    """Split an export chunk into chunks of at most `PART_BYTES`, keeping elements whole."""
     if part.kind == "stream":
         yield part
         return
@@ -251,7 +251,7 @@ def _split(part: Part) -> Iterator[Part]:
 
 
 def _large(client: Client[bytes], key: bytes, kind: Kind, leased: LeasedKeys) -> Iterator[Part]:
-    """Yield the parts of a large collection, starting over if its type changes."""
+    """Yield a large collection in chunks, restarting if the key's type changes."""
     if leased.find_leased(client, [key]):
         return
     waiting: Part | None = None

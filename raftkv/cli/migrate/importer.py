@@ -60,7 +60,7 @@ _EXPIRED_TOO_SOON = (
 
 
 class UnimportableError(RaftKvError):
-    """A command that no import can execute.
+    """The file contains a command that cannot be imported.
 
     Attributes:
         next_offset: The offset that skips it, if there is one.
@@ -93,12 +93,12 @@ class Counts:
 
 
 class _Request(NamedTuple):
-    """What is sent for one command or transaction of a file.
+    """The commands to send for one command or transaction in a RESP file.
 
     Attributes:
         commands: Empty for SELECT, which is not sent.
         database: The database in which they run.
-        size: Bytes of the file.
+        size: Number of bytes that they occupy in the file.
         selected: The database that the file has selected afterwards.
         is_transaction: The commands are atomic.
     """
@@ -213,7 +213,7 @@ class Importer:
         self._send_keys(batch, last)
 
     def _parts(self, lines: Iterable[Line]) -> Iterator[tuple[Part, Line]]:
-        """Yield each part with its line, checking that the parts of a key are in sequence."""
+        """Yield each parsed chunk with its line, checking that a key's chunks are in order."""
         expected: tuple[tuple[bytes, int], str, int] | None = None
         for line in lines:
             try:
@@ -341,7 +341,7 @@ class Importer:
                 for one in reply if request.is_transaction and isinstance(reply, list) else results:
                     self._count(one)
             elif request.commands:
-                # Resuming at the failed command would execute this one twice.
+                # This later command was executed, so resuming at the failed one would repeat it.
                 raise IndefiniteError(f"{stopped_by}; some later commands were executed")
         self._progress(self.offset)
         if stopped_by is not None:
@@ -363,7 +363,7 @@ def holds_commands(head: bytes) -> bool:
 
 
 def _transactions(queued: list[_Request], *, is_discarded: bool) -> Iterator[_Request]:
-    """Join the requests from MULTI to EXEC into one for each run of commands in a database."""
+    """Merge a MULTI...EXEC block into one request per sequence of same-database commands."""
     size = sum(one.size for one in queued)
     if is_discarded or not any(one.commands for one in queued):
         yield queued[-1]._replace(size=size)
@@ -388,10 +388,10 @@ def _arguments(request: _Request) -> Command:
 
 
 def _count_part(part: Part, commands: list[Command], replies: list[object], counts: Counts) -> bool:
-    """Count the result of one part; return True if the key was expired or empty.
+    """Count the result of importing one chunk; return True if the key was expired or empty.
 
     Raises:
-        RequestError: The outcome of a command is unsettled.
+        RequestError: A command's outcome is unknown, or it was cancelled.
         RaftKvError: A command failed.
     """
     kept = False
@@ -417,7 +417,7 @@ def _count_part(part: Part, commands: list[Command], replies: list[object], coun
 
 
 def _was_there(part: Part, commands: list[Command], replies: list[object]) -> bool:
-    """Whether a missing staged key had a value and expired, as opposed to being empty."""
+    """Whether a staging key is missing because it expired, rather than because it was empty."""
     if part.kind == "string":
         return True
     return any(
@@ -457,7 +457,7 @@ def _check(command: Command, start: int, end: int | None) -> None:
 
 
 def is_unsettled(error: RequestError) -> bool:
-    """Whether a command's outcome is unknown, or was unknown until it was fenced."""
+    """Whether a command's outcome is unknown, or the client cancelled it after a lost reply."""
     is_fenced = isinstance(error, NotAppliedError) and str(error) == FENCED
     return is_fenced or isinstance(error, IndefiniteError)
 

@@ -107,7 +107,7 @@ _DECODER = msgspec.json.Decoder(_Line, strict=False)
 
 
 def line_of(part: Part) -> bytes:
-    """Return a part as one line of JSON."""
+    """Encode a key, or one chunk of a large key, as a JSON line."""
     items = part.items
     value: Any
     if part.kind == "string":
@@ -225,7 +225,7 @@ def flat_commands(commands: Sequence[Command]) -> list[bytes]:
 
 
 def commands_in(items: list[bytes]) -> list[Command]:
-    """Undo `flat_commands`."""
+    """Split the output of `flat_commands` back into commands."""
     commands: list[Command] = []
     position = 0
     while position < len(items):
@@ -253,7 +253,7 @@ def staging_key(key: bytes) -> bytes:
 
 
 def replay_commands(part: Part) -> list[Command]:
-    """Return plain Redis commands that replace the key when executed in order, part by part."""
+    """Return plain Redis commands that recreate a key, or one chunk of a large key."""
     if part.kind == "string":
         return [_set_command(part)]
     commands: list[Command] = [] if part.number else [(b"DEL", part.key)]
@@ -261,7 +261,7 @@ def replay_commands(part: Part) -> list[Command]:
 
 
 def import_commands(part: Part, *, keep_existing: bool) -> list[Command]:
-    """Return commands that replace the key atomically once its last part is written.
+    """Return the commands to import one chunk; the last chunk replaces the key atomically.
 
     A collection is assembled under `staging_key`, so readers see either the old value or the new
     one. A string with a deadline is staged too, because SET does not report whether the deadline

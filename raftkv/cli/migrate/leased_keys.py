@@ -1,6 +1,6 @@
 """Finds the keys that are attached to leases, such as locks, so that an export can skip them.
 
-Nothing would expire them in a copy: a lock would be held forever.
+Leases are not exported, so an imported lock would never be released.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class LeasedKeys:
         self.unknown = ""
 
     def find_leased(self, client: Client[bytes], keys: Iterable[bytes]) -> set[bytes]:
-        """Return those of the just-read `keys` that may have been attached to a lease.
+        """Return the `keys` that may have been attached to a lease when they were read.
 
         Call this after reading: a key that was leased then is either still leased or has been
         deleted with its lease. Keys that no longer exist are therefore returned too.

@@ -33,7 +33,7 @@ _CHECKSUM_BYTES: Final = 8
 _KEY_NOTE_NAME_BYTES: Final = 4
 # Maximum size of one read, whatever length the file claims.
 _PIECE_BYTES: Final = 1024 * 1024
-# A server that sends its data without a file ends it with this mark; `redis-cli --rdb -` prints it.
+# Diskless replication ends the RDB data with this marker; `redis-cli --rdb -` prints it.
 _END_MARK: Final = re.compile(rb"[0-9a-f]{40}")
 _TAIL_BYTES: Final = 64
 _ADVICE: Final = "a file cannot be read past it, but an import from the running server skips it"
@@ -89,10 +89,10 @@ class _FileReader(Reader):
         return data
 
     def claim(self, items: int, size: int) -> None:
-        """Impose no limit: only keys and function libraries are decompressed here."""
+        """Skip the size limit check: only keys and function libraries are decompressed here."""
 
     def taken(self) -> bytes:
-        """Return all bytes since the last call."""
+        """Return the bytes read since the last call."""
         data = b"".join(self._taken)
         self._taken.clear()
         self._unchecked += data
@@ -250,7 +250,7 @@ class RdbFile:
                 raise ProtocolError("the checksum is wrong: the file is damaged")
 
     def _read_tail(self) -> None:
-        """Report what follows the checksum."""
+        """Report any data that follows the RDB checksum, such as AOF commands."""
         tail = self._stream.read(_TAIL_BYTES).rstrip()
         if tail.startswith((b"*", b"#")):
             self.left_out.commands_at = self.position

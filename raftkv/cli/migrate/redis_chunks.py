@@ -24,7 +24,7 @@ _WIDTHS: Final = {"hash": 2, "zset": 2}
 
 
 def parts_of(record: Record) -> Iterator[Part]:
-    """Yield the parts of a key that is not a string.
+    """Split a non-string Redis value into chunks for import.
 
     Raises:
         ProtocolError: The value is malformed.
@@ -67,7 +67,7 @@ def _joined(elements: Iterable[tuple[Any, ...]]) -> list[bytes]:
 
 
 def _pieces(elements: Iterable[tuple[Any, ...]]) -> Iterator[list[tuple[Any, ...]]]:
-    """Group elements into lists that each fit one part."""
+    """Group elements into chunks within the element and byte limits of a `Part`."""
     some: list[tuple[Any, ...]] = []
     size = 0
     for element in elements:

@@ -52,7 +52,7 @@ _LIBRARY_EXISTS: Final = regex("ERR Library .* already exists")
 
 
 class RedisImporter:
-    """Imports one source.
+    """Imports the keys of a Redis server or dump file into the cluster.
 
     Attributes:
         counts: Progress so far.
@@ -100,7 +100,7 @@ class RedisImporter:
         self.offset = offset
 
     def run(self) -> None:
-        """Import everything.
+        """Import all keys and function libraries of the source.
 
         Raises:
             RaftKvError: The source failed, or the cluster returned an error that is not specific to
@@ -184,7 +184,7 @@ class RedisImporter:
         return replies
 
     def _in_parts(self, record: Record) -> object:
-        """Assemble a large key under its staging key and rename it; return the deciding reply."""
+        """Write a large key to a staging key, then rename it; return the final reply or error."""
         stage = staging_key(record.key)
         rename: list[Command] = []
         try:
@@ -245,7 +245,7 @@ def _all_fields_expired(record: Record, now_ms: int) -> bool:
 
 
 def _repeated(ask: Callable[[], Any]) -> Any:
-    """Call the idempotent `ask`, retrying while its outcome is unsettled."""
+    """Call the idempotent function `ask`, retrying while its outcome is unknown."""
     for _ in range(TRIES - 1):
         try:
             return ask()

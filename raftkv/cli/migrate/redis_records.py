@@ -42,7 +42,7 @@ class Record(NamedTuple):
 
 @dataclass
 class LeftOut:
-    """What an import skipped.
+    """Report of the data that an import skipped.
 
     Attributes:
         keys: Number of skipped keys per reason.
@@ -68,7 +68,7 @@ class LeftOut:
         self.examples.setdefault(reason, key)
 
     def supported(self, record: Record, *, of_valkey: bool = False) -> Record | None:
-        """Return a record in an encoding that the cluster reads, or note why there is none."""
+        """Convert a record to an encoding that raftkv supports, or record it as skipped."""
         try:
             value = to_supported_encoding(record.value, of_valkey=of_valkey)
         except ProtocolError:
@@ -84,7 +84,7 @@ class LeftOut:
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether anything that was requested is missing."""
+        """Whether the import skipped any requested data."""
         of_all = self.databases and not self.one_database
         return bool(self.keys or self.commands_at or self.refused or of_all)
 
@@ -131,7 +131,7 @@ class Source(Protocol):
 
 
 def wanted_databases(database: int | None) -> Sequence[int]:
-    """Return the databases to import: the one that was requested, or all that raftkv has."""
+    """Return the databases to import: the requested one, or all that raftkv supports."""
     return range(DATABASES) if database is None else (database,)
 
 

@@ -210,7 +210,7 @@ class RedisSource:
         self._databases = [one for one in wanted if one in counts or one == database]
 
     def _info(self) -> dict[str, str]:
-        """Return the fields of INFO; none if the command is not available."""
+        """Return the fields of INFO; empty if the command is not available."""
         (reply,) = self._execute_all([("INFO",)])
         if _is_forbidden(reply) or _is_unknown(reply):
             return {}
@@ -218,7 +218,7 @@ class RedisSource:
         return dict(line.split(":", 1) for line in lines if ":" in line)
 
     def _hello(self) -> dict[str, str]:
-        """Return what HELLO, which every user may send, tells of the fields of INFO."""
+        """Return the INFO fields that can be derived from HELLO, which every user may send."""
         (reply,) = self._execute_all([("HELLO",)])
         if isinstance(reply, list):
             reply = dict(zip(reply[::2], reply[1::2], strict=False))
@@ -247,7 +247,7 @@ class RedisSource:
         return counts
 
     def _check_role(self, info: Mapping[str, str], *, has_keys: bool) -> None:
-        """Reject a server that lacks its data, and report a replica that may be behind."""
+        """Reject a server whose dataset is incomplete, and report a replica that may be stale."""
         if "sentinel" in (info.get("redis_mode"), info.get("server_mode")):
             raise RaftKvError(f"{self._place} is a Sentinel and has no keys; import its master")
         if info.get("loading") == "1":

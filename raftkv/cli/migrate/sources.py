@@ -1,7 +1,7 @@
 """Opens the source of `raftkv import` and chooses its importer.
 
-The format is detected from the content. Only an append-only file of commands alone needs its name,
-or an option, because a file of commands for the cluster looks the same.
+The format is detected from the content. An AOF without an RDB preamble looks like any other file of
+RESP commands, so it is recognized by its file name or by an option.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ from raftkv.kv.catalog.databases import DATABASES
 _GZIP: Final = b"\x1f\x8b"
 # Bytes examined to detect the format.
 _HEAD_BYTES: Final = 256
-# The auxiliary field with which an RDB part says that it belongs to an append-only file.
+# The auxiliary field that marks RDB data as the base of an append-only file.
 _LOG_FIELD: Final = re.compile(rb"aof-(preamble|base)\xc0\x01")
-# How a server begins a log of commands.
+# The first bytes of an AOF that has no RDB preamble.
 _LOG_START: Final = re.compile(rb"#TS:|\*\d\r\n\$\d\r\n(SELECT|MULTI)\r\n")
 
 
@@ -173,7 +173,7 @@ def _open_file(
     source = None if is_log else _source_in(stream, choices, total)
     clients = open_clients(target, stack, exactly_once=True)
     if not is_log and not offset and _LOG_START.match(head) and _is_empty(clients):
-        # With no data to act on, commands give what their replay gives, unless keys expire midway.
+        # On an empty cluster, sending the commands equals an AOF replay, unless keys expire midway.
         stream = stream if can_seek else _copied(stream, stack)
         is_log = _outlives_deadlines(stream)
     if is_log:
@@ -202,7 +202,7 @@ def _now_ms() -> int:
 
 
 def _says_log(name: str, head: bytes) -> bool:
-    """Whether a file's name or RDB part shows that it is a whole append-only file."""
+    """Whether a file's name or RDB preamble identifies it as a complete append-only file."""
     name = name.lower().removesuffix(".gz")
     if head.startswith((b"REDIS", b"VALKEY")):
         return name.endswith(".aof") or (
@@ -229,7 +229,7 @@ def _copied(stream: BinaryIO, stack: contextlib.ExitStack) -> BinaryIO:
 
 
 def _outlives_deadlines(stream: BinaryIO) -> bool:
-    """Whether a file of commands uses a key after its deadline has passed; rewinds the file."""
+    """Whether a RESP file uses a key whose expiry time has passed; rewinds the file."""
     watch, database, now_ms = ExpiryWatch(), 0, _now_ms()
     try:
         while read := read_command(stream):
@@ -238,7 +238,7 @@ def _outlives_deadlines(stream: BinaryIO) -> bool:
             if watch.expired_key(read[0], database, now_ms) is not None:
                 return True
     except RaftKvError:
-        pass  # The import reports it when it gets there.
+        pass  # The import reports this error when it reaches the command.
     finally:
         stream.seek(0)
     return False
@@ -313,7 +313,7 @@ def _source_in(stream: BinaryIO, choices: ImportOptions, size: int | None) -> So
 
 
 class _Rejoined(io.RawIOBase):
-    """Replays the bytes already read from a pipe, then continues with the rest."""
+    """A stream that returns the bytes already read from a pipe, then the rest of the pipe."""
 
     def __init__(self, head: bytes, rest: io.BufferedReader) -> None:
         self._head = head

@@ -14,7 +14,7 @@ _PAGE = 500
 
 
 def commands_of(client: Client[bytes], key: bytes) -> Iterator[list[Args]]:
-    """Yield batches of commands, without the key.
+    """Yield batches of commands that recreate a stream, with the key argument omitted.
 
     Entries that are added during the export may or may not be included.
     """
@@ -54,7 +54,7 @@ def _group(client: Client[bytes], key: bytes, group: dict[bytes, Any]) -> Iterat
 
 
 def _fields(reply: Any) -> dict[bytes, Any]:
-    """Convert a RESP3 map or a flat RESP2 array."""
+    """Convert a RESP3 map or a flat RESP2 array to a dict."""
     pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
     return dict(pairs)
 

@@ -25,7 +25,7 @@ class CommandHelp:
 
     @property
     def names(self) -> list[str]:
-        """All names, sorted."""
+        """All command names, sorted."""
         return sorted(name for name in self._summaries if "|" not in name)
 
     def subcommands(self, name: str) -> list[str]:
@@ -33,7 +33,7 @@ class CommandHelp:
         return [row[len(container) :] for row in self._rows if row.startswith(container)]
 
     def usage(self, name: str) -> str:
-        """Return a command with its arguments; empty for an unknown one."""
+        """Return a command's syntax; empty for an unknown command."""
         if name not in self._summaries:
             return ""
         row = self._rows.get(name)
@@ -49,7 +49,7 @@ class CommandHelp:
         return "   ".join(self._about(line))
 
     def explanation(self, line: str) -> str:
-        """Like `hint`, but on separate lines; empty for an unknown command."""
+        """Return a command's syntax and summary on separate lines; empty if it is unknown."""
         return "\n".join(self._about(line))
 
     def _about(self, line: str) -> list[str]:
@@ -71,7 +71,7 @@ def load_command_help(client: Client[Any]) -> CommandHelp:
 
 
 def to_mapping_text(document: Any) -> dict[str, Any]:
-    """Return one command's documentation, which RESP2 gives as a flat list."""
+    """Convert a COMMAND DOCS entry (a RESP3 map or flat RESP2 list) to a dict."""
     if isinstance(document, dict):
         return document
     if isinstance(document, list) and len(document) % 2 == 0:

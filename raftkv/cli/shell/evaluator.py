@@ -37,7 +37,7 @@ _UNSUPPORTED = {
 
 
 class Shell:
-    """Runs lines and tracks the worst exit code.
+    """Executes lines of shell input and tracks the most severe exit code.
 
     Attributes:
         exit_code: 0, or 1 after an error, or 5 after an unknown outcome.

@@ -1,7 +1,8 @@
-"""Reads commands from a file or pipe, however an editor saved them.
+"""Reads commands from a file or pipe, detecting the text encoding and line endings.
 
-Each line is yielded as soon as it has arrived. Without a sign of UTF-16 or UTF-32, all bytes are
-kept, so that values may be binary. A carriage return ends lines only if it ends the first one.
+Each line is yielded as soon as it has arrived. Unless UTF-16 or UTF-32 is detected, all bytes are
+kept, so that values may be binary. A lone CR counts as a line ending only if the first line ends
+with one.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def read_lines(stream: io.BufferedIOBase) -> Iterator[str]:
                 is_return = found[0] == "\r" and not text.startswith("\n", found.end())
                 line_ends = "\r\n" if is_return and _is_complete(first) else "\n"
             if found[0] in line_ends:
-                # Files that were concatenated have a mark in the middle.
+                # Concatenated files may have a byte order mark in the middle.
                 yield "".join([*pieces, text[position : found.start()]]).lstrip(_BYTE_ORDER_MARK)
                 pieces, position = [], found.end()
         pieces.append(text[position:])
@@ -53,7 +54,7 @@ def read_lines(stream: io.BufferedIOBase) -> Iterator[str]:
 
 
 def _is_complete(line: str) -> bool:
-    """Whether a line does not end within quotes."""
+    """Whether a line has balanced quotes or is a comment."""
     try:
         split_inline(encode_text(line))
     except UnbalancedQuotesError:

@@ -179,7 +179,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
 
     @classmethod
     def from_url(cls, url: str, **options: Any) -> AsyncClient[Any]:
-        """Return a client of `url`; options may also have their names in redis-py."""
+        """Create a client from a URL; redis-py's option names are accepted too."""
         return cls(url, **client_options(options))
 
     async def __aenter__(self) -> Self:
@@ -239,13 +239,13 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         return self._deadline_s
 
     def within_at_most(self, deadline_s: float | None) -> AsyncClient[V]:
-        """Return a view with the shorter of `deadline_s` and the current deadline."""
+        """Return a client view whose timeout is at most `deadline_s`."""
         if deadline_s is None or deadline_s >= self._deadline_s:
             return self
         return self._view(deadline_s=deadline_s)
 
     def in_background(self) -> AsyncClient[V]:
-        """Return a view for keepalives, whose calls bypass `connections_max`.
+        """Return a client view for keepalives, whose calls bypass `connections_max`.
 
         It shares the connections but never queues for one.
         """
@@ -254,7 +254,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         return view
 
     def node(self, address: str) -> AsyncClient[V]:
-        """Return a view pinned to one node; it raises redirects and never retries."""
+        """Return a client view pinned to one node; it raises on redirects and never retries."""
         return self._view(route=self._route.pin(parse_addresses([address])[0]))
 
     def reading(self, level: Level, *, bound_ms: int | None = None) -> AsyncClient[V]:
@@ -271,7 +271,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         return self._view(reading=ReadOptions(level, bound_ms=bound_ms))
 
     def session(self) -> AsyncClient[V]:
-        """Return a view that reads from any node and sees its own writes.
+        """Return a client view that reads from any node, with read-your-writes consistency.
 
         Its reads are monotonic, but may miss recent writes of other callers.
         """

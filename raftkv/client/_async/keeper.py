@@ -1,4 +1,4 @@
-"""Background task that keeps the session alive and resolves abandoned writes.
+"""Background task that renews the exactly-once session and resolves unknown write outcomes.
 
 It runs while the client has a session, and ends on `stop` or some time after the client is garbage
 collected. It must therefore hold no reference to the client. The logic is in
@@ -22,7 +22,7 @@ Ask = Callable[[list[Request]], Awaitable[list[object]]]
 
 
 class AsyncKeeper:
-    """Runs the background work for one client's session.
+    """Runs the background work for one client's exactly-once session.
 
     Args:
         ask: Sends requests and returns their replies.
@@ -36,7 +36,7 @@ class AsyncKeeper:
         reset_after_fork(self)
 
     def begin(self) -> None:
-        """Drop the session: a forked child must not reuse its parent's write numbers."""
+        """Drop the session: a forked child must not reuse its parent's sequence numbers."""
         self._wakeup = Wakeup()
         self._worker: Worker | None = None
         self._sessions.begin()

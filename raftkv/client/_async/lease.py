@@ -24,7 +24,7 @@ from raftkv.errors import LeaseLostError, RequestError
 
 
 class _HeldKey(NamedTuple):
-    """A recipe's key; its client may use another database or user than the lease's."""
+    """A lock key held under a lease; its database or user may differ from the lease's."""
 
     client: AsyncCallRunner
     claim: Claim
@@ -121,7 +121,7 @@ class AsyncLease:
     def _watch_claim(
         self, client: AsyncCallRunner, claim: Claim, on_lost: Callable[[], object]
     ) -> None:
-        """Verify a recipe's key after each renewal; call `on_lost` once if it is lost."""
+        """Check ownership of a key after each renewal; call `on_lost` once if it is lost."""
         self._held[claim] = _HeldKey(client, claim, on_lost)
 
     def _unwatch_claim(self, claim: Claim) -> None:

@@ -49,7 +49,7 @@ def _method(
 def _value(
     build: Callable[P, Call[bytes | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V | None]]:
-    """Like `_method`, typed for an optional value."""
+    """Create a command method that returns a value or None."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V | None]] = method
     return typed
@@ -58,7 +58,7 @@ def _value(
 def _text(
     build: Callable[P, Call[bytes]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V]]:
-    """Like `_method`, typed for a value."""
+    """Create a command method that returns a value."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, V]] = method
     return typed
@@ -67,7 +67,7 @@ def _text(
 def _values(
     build: Callable[P, Call[list[bytes | None]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V | None]]]:
-    """Like `_method`, typed for a list of optional values."""
+    """Create a command method that returns a list of optional values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V | None]]] = method
     return typed
@@ -76,7 +76,7 @@ def _values(
 def _texts(
     build: Callable[P, Call[list[bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V]]]:
-    """Like `_method`, typed for a list of keys or values."""
+    """Create a command method that returns a list of keys or values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[V]]] = method
     return typed
@@ -85,7 +85,7 @@ def _texts(
 def _page(
     build: Callable[P, Call[tuple[int, list[bytes]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[V]]]]:
-    """Like `_method`, typed for a cursor and keys."""
+    """Create a command method that returns a cursor and keys."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[V]]]] = (
         method
@@ -96,7 +96,7 @@ def _page(
 def _fields(
     build: Callable[P, Call[dict[bytes, bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, dict[V, V]]]:
-    """Like `_method`, typed for hash fields and values."""
+    """Create a command method that returns hash fields and values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, dict[V, V]]] = method
     return typed
@@ -105,7 +105,7 @@ def _fields(
 def _members(
     build: Callable[P, Call[set[bytes]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, set[V]]]:
-    """Like `_method`, typed for set members."""
+    """Create a command method that returns set members."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, set[V]]] = method
     return typed
@@ -114,7 +114,7 @@ def _members(
 def _scored(
     build: Callable[P, Call[list[tuple[bytes, float]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[tuple[V, float]]]]:
-    """Like `_method`, typed for members with scores."""
+    """Create a command method that returns members with scores."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, list[tuple[V, float]]]] = (
         method
@@ -125,7 +125,7 @@ def _scored(
 def _popped(
     build: Callable[P, Call[tuple[bytes, bytes] | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V] | None]]:
-    """Like `_method`, typed for an optional (key, element)."""
+    """Create a command method that returns (key, element) or None."""
     method: Any = _method(build)
     typed: Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V] | None]] = (
         method
@@ -136,7 +136,7 @@ def _popped(
 def _popped_member(
     build: Callable[P, Call[tuple[bytes, bytes, float] | None]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V, float] | None]]:
-    """Like `_method`, typed for an optional (key, member, score)."""
+    """Create a command method that returns (key, member, score) or None."""
     method: Any = _method(build)
     typed: Callable[
         Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[V, V, float] | None]
@@ -147,7 +147,7 @@ def _popped_member(
 def _fields_page(
     build: Callable[P, Call[tuple[int, dict[bytes, bytes]]]],
 ) -> Callable[Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, dict[V, V]]]]:
-    """Like `_method`, typed for a cursor and hash fields."""
+    """Create a command method that returns a cursor and hash fields."""
     method: Any = _method(build)
     typed: Callable[
         Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, dict[V, V]]]
@@ -160,7 +160,7 @@ def _scored_page(
 ) -> Callable[
     Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[tuple[V, float]]]]
 ]:
-    """Like `_method`, typed for a cursor and members with scores."""
+    """Create a command method that returns a cursor and members with scores."""
     method: Any = _method(build)
     typed: Callable[
         Concatenate[AsyncMethods[V], P], Coroutine[Any, Any, tuple[int, list[tuple[V, float]]]]

@@ -1,7 +1,7 @@
 """Connection pool of the asyncio client.
 
-Limits concurrent calls, keeps idle connections, and performs the effects that the conversations of
-client.retry_policy yield.
+Limits concurrent calls, keeps idle connections, and performs the I/O that the generators in
+client.retry_policy request.
 
 Invariant: a connection serves one caller at a time. It is reused only after its last reply was
 read, and closed otherwise. So not even a cancelled or interrupted caller leaves a reply for another
@@ -123,13 +123,13 @@ class AsyncPool:
         *,
         turn_s_max: float | None,
     ) -> list[object]:
-        """Run a conversation and return its replies.
+        """Perform the I/O that a retry policy generator requests, and return the replies.
 
         Args:
             caller: Identifies the caller, whose nested calls need no further permit.
             route: Cluster topology, updated from each new connection.
-            begin: Creates the conversation once it is the caller's turn.
-            turn_s_max: Seconds to wait for a turn; None to bypass the limit.
+            begin: Creates the generator once the caller has a permit.
+            turn_s_max: Seconds to wait for a permit; None to bypass the limit.
 
         Raises:
             ConnectFailedError: The client is closed, or the wait timed out.
@@ -203,7 +203,7 @@ class AsyncPool:
             )
             if retry_policy.may_reuse(effect, exchanged, keep_state=self._keep_state):
                 if not effect.reusable:
-                    # The state of the others is out of date now.
+                    # This connection's state changed, so the idle ones no longer match it.
                     self._idle.close()
                 # No signal handler can run between these lines: `append` is a C function.
                 is_idle = True

@@ -41,7 +41,7 @@ def _end_s(wait_s: float | None) -> float | None:
 
 
 class _Holder:
-    """Holds one of several keys, under its own lease or a shared one.
+    """Base class of locks, semaphores and elections: owns one key under a lease.
 
     Attributes:
         wait_s: Default number of seconds to wait for other holders.
@@ -75,7 +75,7 @@ class _Holder:
         if self.is_held:
             raise RuntimeError("already held")
         if self._claim is not None:
-            await self._release_claim()  # It was lost.
+            await self._release_claim()  # The previous claim was lost.
         if self._shared is not None:
             self._shared.check()
         end_s = _end_s(self.wait_s if wait_s is None else wait_s)
@@ -117,7 +117,7 @@ class _Holder:
         lease._watch_claim(self._client, claim, partial(self._key_lost, claim, lease))
 
     def _key_lost(self, claim: Claim, lease: AsyncLease) -> None:
-        """End the holder's own lease; a shared lease continues for its other keys."""
+        """Handle the loss of the key: end the lease, unless it is shared with other keys."""
         if claim.tenure is not None:
             claim.tenure.ended = True
         elif self._on_lost is not None and self._claim is claim:
@@ -190,7 +190,7 @@ class _Holder:
 
 
 class _Guard(_Holder):
-    """A holder that `async with` acquires and releases."""
+    """Base class of locks and semaphores, which `async with` acquires and releases."""
 
     async def acquire(self, *, wait_s: float | None = None) -> bool:
         """Acquire the key, waiting for other holders if necessary.
@@ -218,7 +218,7 @@ class _Guard(_Holder):
 
     @property
     def token(self) -> int:
-        """The fencing token; see `check`."""
+        """The fencing token to send with requests to the protected resource."""
         return self.check()
 
     async def __aenter__(self) -> Self:
@@ -367,7 +367,7 @@ class AsyncElection(_Holder, Generic[V]):
         return None if holding is None else self._shown(holding)
 
     async def observe(self, *, wait_s: float | None = None) -> AsyncIterator[Holding[V]]:
-        """Yield each leader, and each new value of a leader, that polling observes.
+        """Poll the election, and yield the leader whenever it or its value changes.
 
         Args:
             wait_s: Stop after this many seconds without a change; None to never stop.
@@ -535,7 +535,7 @@ class AsyncRecipes(Generic[V]):
 
 
 async def _release_claim(client: AsyncCallRunner, claim: Claim) -> None:
-    """Release a key that may be held; on failure it expires with its lease."""
+    """Release a lock key that may be held; on failure it expires with its lease."""
     with suppress(RaftKvError):
         await drive(client, claim.abandon(REAL_ENV))
 

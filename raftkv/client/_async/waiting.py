@@ -28,12 +28,12 @@ def caller() -> object:
 
 
 def current_loop() -> object:
-    """Return the scope in which new connections are usable: the running loop."""
+    """Return the running event loop, to which new connections are bound."""
     return asyncio.get_running_loop()
 
 
 def has_ended(loop: object) -> bool:
-    """Whether a result of `current_loop` can no longer be used."""
+    """Whether an event loop returned by `current_loop` has closed."""
     return isinstance(loop, asyncio.AbstractEventLoop) and loop.is_closed()
 
 

@@ -50,7 +50,7 @@ class AsyncWatch(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """All changes up to this revision have been returned; resume from the next one."""
+        """The revision up to which all changes have been returned; resume from the next one."""
         return self._watching.revision or 0
 
     def __aiter__(self) -> Self:

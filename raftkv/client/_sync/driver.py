@@ -1,5 +1,5 @@
 # Made from client/_async/driver.py by `python -m tests.tools.sync_client`: change it there.
-"""Runs the conversations of leases and recipes on a client.
+"""Executes the I/O-free generators ("conversations") that implement leases and recipes.
 
 They depend only on the `CallRunner` protocol, not on the client class.
 """
@@ -33,16 +33,16 @@ class CallRunner(Protocol):
         """Send a call and return its result."""
 
     def within_at_most(self, deadline_s: float | None) -> CallRunner:
-        """Return a view whose deadline is at most `deadline_s`."""
+        """Return a client view whose timeout is at most `deadline_s`."""
 
     def in_background(self) -> CallRunner:
-        """Return a view whose calls never queue for a connection."""
+        """Return a client view whose calls never wait for a free connection."""
 
 
 def drive(client: CallRunner, steps: Steps[T], pause: Callable[[float], None] = sleep) -> T:
-    """Run a conversation to its end and return its result.
+    """Execute the calls and pauses that a generator yields, and return its result.
 
-    The conversation always receives keys and values as bytes, regardless of `decode`.
+    The generator always receives keys and values as bytes, regardless of `decode`.
     """
     answer: object = None
     failure: RaftKvError | None = None

@@ -48,7 +48,7 @@ def _method(
 def _value(
     build: Callable[P, Call[bytes | None]],
 ) -> Callable[Concatenate[Methods[V], P], V | None]:
-    """Like `_method`, typed for an optional value."""
+    """Create a command method that returns a value or None."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], V | None] = method
     return typed
@@ -57,7 +57,7 @@ def _value(
 def _text(
     build: Callable[P, Call[bytes]],
 ) -> Callable[Concatenate[Methods[V], P], V]:
-    """Like `_method`, typed for a value."""
+    """Create a command method that returns a value."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], V] = method
     return typed
@@ -66,7 +66,7 @@ def _text(
 def _values(
     build: Callable[P, Call[list[bytes | None]]],
 ) -> Callable[Concatenate[Methods[V], P], list[V | None]]:
-    """Like `_method`, typed for a list of optional values."""
+    """Create a command method that returns a list of optional values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], list[V | None]] = method
     return typed
@@ -75,7 +75,7 @@ def _values(
 def _texts(
     build: Callable[P, Call[list[bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], list[V]]:
-    """Like `_method`, typed for a list of keys or values."""
+    """Create a command method that returns a list of keys or values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], list[V]] = method
     return typed
@@ -84,7 +84,7 @@ def _texts(
 def _page(
     build: Callable[P, Call[tuple[int, list[bytes]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, list[V]]]:
-    """Like `_method`, typed for a cursor and keys."""
+    """Create a command method that returns a cursor and keys."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[int, list[V]]] = method
     return typed
@@ -93,7 +93,7 @@ def _page(
 def _fields(
     build: Callable[P, Call[dict[bytes, bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], dict[V, V]]:
-    """Like `_method`, typed for hash fields and values."""
+    """Create a command method that returns hash fields and values."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], dict[V, V]] = method
     return typed
@@ -102,7 +102,7 @@ def _fields(
 def _members(
     build: Callable[P, Call[set[bytes]]],
 ) -> Callable[Concatenate[Methods[V], P], set[V]]:
-    """Like `_method`, typed for set members."""
+    """Create a command method that returns set members."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], set[V]] = method
     return typed
@@ -111,7 +111,7 @@ def _members(
 def _scored(
     build: Callable[P, Call[list[tuple[bytes, float]]]],
 ) -> Callable[Concatenate[Methods[V], P], list[tuple[V, float]]]:
-    """Like `_method`, typed for members with scores."""
+    """Create a command method that returns members with scores."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], list[tuple[V, float]]] = method
     return typed
@@ -120,7 +120,7 @@ def _scored(
 def _popped(
     build: Callable[P, Call[tuple[bytes, bytes] | None]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[V, V] | None]:
-    """Like `_method`, typed for an optional (key, element)."""
+    """Create a command method that returns (key, element) or None."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[V, V] | None] = method
     return typed
@@ -129,7 +129,7 @@ def _popped(
 def _popped_member(
     build: Callable[P, Call[tuple[bytes, bytes, float] | None]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[V, V, float] | None]:
-    """Like `_method`, typed for an optional (key, member, score)."""
+    """Create a command method that returns (key, member, score) or None."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[V, V, float] | None] = method
     return typed
@@ -138,7 +138,7 @@ def _popped_member(
 def _fields_page(
     build: Callable[P, Call[tuple[int, dict[bytes, bytes]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, dict[V, V]]]:
-    """Like `_method`, typed for a cursor and hash fields."""
+    """Create a command method that returns a cursor and hash fields."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[int, dict[V, V]]] = method
     return typed
@@ -147,7 +147,7 @@ def _fields_page(
 def _scored_page(
     build: Callable[P, Call[tuple[int, list[tuple[bytes, float]]]]],
 ) -> Callable[Concatenate[Methods[V], P], tuple[int, list[tuple[V, float]]]]:
-    """Like `_method`, typed for a cursor and members with scores."""
+    """Create a command method that returns a cursor and members with scores."""
     method: Any = _method(build)
     typed: Callable[Concatenate[Methods[V], P], tuple[int, list[tuple[V, float]]]] = method
     return typed

@@ -42,7 +42,7 @@ def _end_s(wait_s: float | None) -> float | None:
 
 
 class _Holder:
-    """Holds one of several keys, under its own lease or a shared one.
+    """Base class of locks, semaphores and elections: owns one key under a lease.
 
     Attributes:
         wait_s: Default number of seconds to wait for other holders.
@@ -76,7 +76,7 @@ class _Holder:
         if self.is_held:
             raise RuntimeError("already held")
         if self._claim is not None:
-            self._release_claim()  # It was lost.
+            self._release_claim()  # The previous claim was lost.
         if self._shared is not None:
             self._shared.check()
         end_s = _end_s(self.wait_s if wait_s is None else wait_s)
@@ -118,7 +118,7 @@ class _Holder:
         lease._watch_claim(self._client, claim, partial(self._key_lost, claim, lease))
 
     def _key_lost(self, claim: Claim, lease: Lease) -> None:
-        """End the holder's own lease; a shared lease continues for its other keys."""
+        """Handle the loss of the key: end the lease, unless it is shared with other keys."""
         if claim.tenure is not None:
             claim.tenure.ended = True
         elif self._on_lost is not None and self._claim is claim:
@@ -191,7 +191,7 @@ class _Holder:
 
 
 class _Guard(_Holder):
-    """A holder that `with` acquires and releases."""
+    """Base class of locks and semaphores, which `with` acquires and releases."""
 
     def acquire(self, *, wait_s: float | None = None) -> bool:
         """Acquire the key, waiting for other holders if necessary.
@@ -219,7 +219,7 @@ class _Guard(_Holder):
 
     @property
     def token(self) -> int:
-        """The fencing token; see `check`."""
+        """The fencing token to send with requests to the protected resource."""
         return self.check()
 
     def __enter__(self) -> Self:
@@ -368,7 +368,7 @@ class Election(_Holder, Generic[V]):
         return None if holding is None else self._shown(holding)
 
     def observe(self, *, wait_s: float | None = None) -> Iterator[Holding[V]]:
-        """Yield each leader, and each new value of a leader, that polling observes.
+        """Poll the election, and yield the leader whenever it or its value changes.
 
         Args:
             wait_s: Stop after this many seconds without a change; None to never stop.
@@ -534,7 +534,7 @@ class Recipes(Generic[V]):
 
 
 def _release_claim(client: CallRunner, claim: Claim) -> None:
-    """Release a key that may be held; on failure it expires with its lease."""
+    """Release a lock key that may be held; on failure it expires with its lease."""
     with suppress(RaftKvError):
         drive(client, claim.abandon(REAL_ENV))
 

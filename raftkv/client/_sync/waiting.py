@@ -36,17 +36,17 @@ def caller() -> object:
 
 
 def current_loop() -> object:
-    """Return the scope in which new connections are usable: None, meaning any thread."""
+    """Return None: blocking connections are not bound to an event loop."""
     return None
 
 
 def has_ended(loop: object) -> bool:
-    """Return False: threads share their connections."""
+    """Return False: the blocking client has no event loop that could close."""
     return False
 
 
 def at_loop_end(method: Callable[[], None]) -> Callable[[], object]:
-    """Do nothing: there is no loop."""
+    """Do nothing: the blocking client has no event loop."""
     return lambda: None
 
 
@@ -73,7 +73,7 @@ def for_each(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
 
 
 def finished(value: object) -> None:
-    """Do nothing: a user callback is finished when it returns."""
+    """Do nothing: a synchronous callback has no result to await."""
 
 
 class Event(threading.Event):
@@ -122,7 +122,7 @@ class Wakeup:
         self._signals: SimpleQueue[None] = SimpleQueue()
 
     def reset(self) -> None:
-        """Do nothing: any thread may wait."""
+        """Do nothing: unlike the asyncio version, this is not bound to an event loop."""
 
     def notify(self) -> None:
         """Wake the waiter."""
@@ -162,4 +162,4 @@ class Worker:
         """Do nothing: the thread exits when its `Wakeup` is stopped."""
 
     def end(self) -> None:
-        """Do nothing: a request still in flight is not worth waiting for."""
+        """Do nothing: the thread is not joined, so closing never waits for its request."""

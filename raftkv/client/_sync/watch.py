@@ -51,7 +51,7 @@ class Watch(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """All changes up to this revision have been returned; resume from the next one."""
+        """The revision up to which all changes have been returned; resume from the next one."""
         return self._watching.revision or 0
 
     def __iter__(self) -> Self:

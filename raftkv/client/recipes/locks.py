@@ -61,12 +61,12 @@ MARK_BYTES: Final = 32
 
 
 def unmarked(holding: Holding[bytes]) -> Holding[bytes]:
-    """Strip the marker from the value."""
+    """Return the holder's value without its unique marker prefix."""
     return holding._replace(value=holding.value[MARK_BYTES:])
 
 
 def to_holding(reply: Any) -> Holding[bytes] | None:
-    """Convert a KV GET reply."""
+    """Convert a KV GET reply to a `Holding`."""
     if not reply:
         return None
     pairs = _fields_of(reply)
@@ -82,13 +82,13 @@ def _fields_of(reply: Any) -> dict[bytes, Any]:
 
 
 def read_holding(key: Text) -> Steps[Holding[bytes] | None]:
-    """Return the holder of a key, or None."""
+    """Read the current holder of a lock key; None if it is free."""
     holding: Holding[bytes] | None = yield Ask(make_call(to_holding, "KV", "GET", key))
     return holding
 
 
 class Claim:
-    """One holder's claim to one of several keys.
+    """Acquires and tracks ownership of one of several candidate lock keys.
 
     Attributes:
         key: The key that is held.
@@ -160,7 +160,7 @@ class Claim:
                 yield Ask(build_lease_revoke(self._lease_id), _CLEANUP_S)
 
     def _choose(self, env: Environment) -> Steps[Text | None]:
-        """Return a key to try, or None if all are taken."""
+        """Return a lock key to try to acquire, or None if all are held."""
         if len(self._keys) == 1:
             return self._keys[0]
         revisions: list[int] = yield Ask(make_call(_to_integers, "KV", "REVISIONS", *self._keys))
@@ -168,7 +168,7 @@ class Claim:
         return free[int(env.rand() * len(free)) % len(free)] if free else None
 
     def _try(self, key: Text, env: Environment) -> Steps[bool | None]:
-        """Try to create a key; return None if another claim holds it."""
+        """Try to acquire a lock key by creating it; return None if it is already held."""
         write: list[Argument] = ["KV", "SET", key, self._value, "LEASE", self._lease_id]
         taking: list[list[Argument]] = [write]
         if self._own_ttl_ms is not None:
@@ -191,7 +191,7 @@ class Claim:
         return True
 
     def release(self, *, end_s: float, env: Environment) -> Steps[bool]:
-        """Delete the key if it has this claim's value, and revoke the claim's own lease.
+        """Delete the lock key if still owned, and revoke the lease unless it is shared.
 
         Returns:
             False if the key was deleted or overwritten.
@@ -247,7 +247,7 @@ class Claim:
     def _if_held(
         self, commands: Sequence[Args], send: Callable[[Call[TxnResult]], Steps[TxnResult]]
     ) -> Steps[TxnResult]:
-        """Execute commands if the key holds this claim's value; otherwise read the key."""
+        """Execute commands only if this claim still owns the lock key; otherwise read the key."""
         while True:
             # Compare the revision, because comparing the value fails on a key of another type.
             unchanged = (self.key, "MODIFY", "=", self._revision)
@@ -298,7 +298,7 @@ class Claim:
 
 
 def verify_claims(claims: Sequence[Claim], *, end_s: float, env: Environment) -> Steps[None]:
-    """Mark the claims whose keys were deleted or overwritten; normally this is one read."""
+    """Mark locks as lost if their keys were deleted or overwritten; normally takes one read."""
     for start in range(0, len(claims), _KEYS_PER_READ):
         some = claims[start : start + _KEYS_PER_READ]
         call = make_call(_to_integers, "KV", "REVISIONS", *(claim.key for claim in some))

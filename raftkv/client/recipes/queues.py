@@ -53,7 +53,7 @@ class Taken(NamedTuple, Generic[V]):
 
 
 class QueueSteps:
-    """The conversations that operate on one queue.
+    """I/O-free operations on one work queue, written as generators.
 
     Args:
         name: Key of the queue's list.
@@ -93,7 +93,7 @@ class QueueSteps:
         return (yield from poll(look, end_s=end_s, env=self._outside))
 
     def _free(self, elements: Sequence[bytes]) -> Steps[list[bytes]]:
-        """Return the unclaimed elements."""
+        """Return the queue items that no worker has claimed."""
         if not elements:
             return []
         keys = [self._claim_key(element) for element in elements]
@@ -137,7 +137,7 @@ class QueueSteps:
         while True:
             try:
                 decided = yield Ask(call, max(0.0, end_s - self._outside.clock()))
-                # After a lost reply, assume that the earlier attempt removed a missing item.
+                # If the item is missing on a retry, assume that the earlier attempt removed it.
                 return bool(decided.holds or (pauses and decided.replies[0] is None))
             except RequestError as error:
                 unknown = still_unknown(unknown, error)
