@@ -271,7 +271,7 @@ class AdminServer:
 
 
 def _is_our_fault(record: logging.LogRecord) -> bool:
-    """Filter malformed requests out of the log, which their sender could otherwise flood."""
+    """Filter out log records about malformed requests, so a client cannot flood the log."""
     return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
 
 

@@ -7,7 +7,7 @@ therefore those of the client port, and nothing here interprets a command.
     /api/client   binary frames with the bytes of both directions
 
 Invariants:
-* No foreign page gets a channel, nor does a user who would need a certificate on the client port.
+* Pages of other sites get no channel, nor do users who would need a certificate on the client port.
 * While the cluster has no password, only the local machine gets a channel, because the admin port
   may be exposed more widely than the client port.
 * A page of this cluster is told why its user was rejected.
@@ -40,10 +40,10 @@ STOPPING: Final = "This node is shutting down."
 
 
 class ClientAcceptor(Protocol):
-    """Accepts pages as clients; implemented by the server."""
+    """Accepts browser connections as Redis clients; implemented by the server."""
 
     def connect(self) -> asyncio.Protocol:
-        """Return the protocol for a new client connection."""
+        """Return the asyncio protocol for a new client connection."""
         ...
 
     def is_unauthenticated(self, client: asyncio.Protocol) -> bool:
@@ -70,7 +70,7 @@ class ClientAcceptor(Protocol):
 
 
 class Channels:
-    """The open channels of one node."""
+    """The WebSocket client connections (channels) that browsers have open to one node."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Channels:
 
     @property
     def count(self) -> int:
-        """Number of open channels."""
+        """Number of open WebSocket client connections."""
         return len(self._open)
 
     def keeps(self, below: asyncio.BaseTransport | None) -> bool:
@@ -159,7 +159,7 @@ class Channels:
     # ------------------------------------------------------------- authorization
 
     def _check_page(self, request: web.Request) -> None:
-        """Reject a foreign page before the WebSocket handshake, so it cannot read the reason.
+        """Reject another site's page before the WebSocket handshake, so it cannot read the reason.
 
         Raises:
             web.HTTPForbidden: The page does not belong to this cluster.
@@ -175,13 +175,13 @@ class Channels:
             raise web.HTTPForbidden(reason="Only pages of this cluster may send commands")
 
     def _check_user(self, *, is_local: bool) -> None:
-        """Check that the page's user may open a client connection.
+        """Check that the browser's user may open a client connection.
 
         Args:
             is_local: The browser runs on the node's own machine.
 
         Raises:
-            SocketClosing: The user may not; it carries the reason.
+            SocketClosing: Access is denied; the exception carries the reason.
         """
         entrance = self._entrance
         if entrance.needs_certificate(is_local=is_local):
@@ -190,10 +190,10 @@ class Channels:
             raise SocketClosing(WSCloseCode.POLICY_VIOLATION, OPEN_CLUSTER)
 
     async def _make_room(self) -> None:
-        """At the channel limit, close the oldest unauthenticated channel.
+        """At the connection limit, close the oldest unauthenticated WebSocket.
 
         Raises:
-            SocketClosing: All channels are authenticated.
+            SocketClosing: All connections are authenticated.
         """
         if len(self._open) < CHANNELS_MAX:
             return

@@ -105,7 +105,7 @@ class EventLog:
             self._kinds.setdefault(name, deque(maxlen=KIND_MAX)).append(event)
 
     def after(self, number: int, count_max: int) -> list[RecordedEvent]:
-        """Return up to `count_max` events after `number`, oldest first."""
+        """Return up to `count_max` events with a sequence number above `number`, oldest first."""
         with self._lock:
             if number >= self._last_number:
                 return []

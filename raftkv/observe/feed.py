@@ -1,9 +1,9 @@
-"""The cluster view shown by a node's open pages, as snapshots and incremental updates.
+"""The cluster view shown on a node's live page, as snapshots and incremental updates.
 
-The view is rebuilt once per beat (update interval) and shared by all pages. `change` is the
-difference from the previous beat, and `snapshot` is the whole view.
+The view is rebuilt once per update interval and shared by all browsers. `beat` numbers the views,
+`change` is the difference from the previous view, and `snapshot` is the whole view.
 
-Invariants: applying change N+1 to beat N gives beat N+1; events are bounded, and each is sent once.
+Invariants: applying change N+1 to view N gives view N+1; events are bounded, and each is sent once.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from raftkv.types import NodeId
 FORMAT: Final = 1
 # Limit: events in the view.
 EVENTS_MAX: Final = 1000
-# A linked node that has not responded for this long is shown as silent.
+# A connected node that has not responded for this long is shown as silent.
 SILENT_S: Final = 1.5
 
 _ENCODER = msgspec.json.Encoder()
@@ -81,7 +81,7 @@ class Feed:
         exchange.on_events = self._take_events
 
     def ask(self, origins: Sequence[str]) -> None:
-        """Take this node's report, and request those of the other members."""
+        """Collect this node's status report, and request those of the other members."""
         own, events = self._exchange.own(self._process, self._last_event)
         self._own, self._process = own, own.started_ms
         if events:
@@ -95,7 +95,7 @@ class Feed:
         return self._exchange.is_waiting(patience_s)
 
     def advance(self) -> None:
-        """Build the next view from the latest reports."""
+        """Build the next cluster view from the latest status reports."""
         own = self._own
         if own is None:
             return
@@ -112,11 +112,11 @@ class Feed:
         self.change = self._message("change", changes, events)
 
     def snapshot(self) -> bytes:
-        """Return the whole latest view as one message."""
+        """Return the latest cluster view in full, as one message."""
         return self._message("snapshot", self._nodes, list(self._events))
 
     def clear(self) -> None:
-        """Drop all state; called when the last page closes."""
+        """Drop all state; called when the last browser disconnects."""
         self.beat = 0
         self._own = None
         self._nodes = {}

@@ -19,7 +19,7 @@ _BOUNDS_S: Final = tuple(bound / 1000 for bound in BOUNDS_MS)
 
 
 class Latencies:
-    """One histogram.
+    """One latency histogram.
 
     Attributes:
         bounds_ms: `BOUNDS_MS`.

@@ -96,14 +96,15 @@ class Live:
         self.exchange.served = self._served
 
     def names(self) -> list[str]:
-        """Return the `host:port` addresses whose hosts browsers may use."""
+        """Return the `host:port` addresses that are accepted in a browser's `Host` header."""
         members = self._views.status().configuration.members
         return [self._admin, *(one for member in members for one in (member.client, member.peer))]
 
     def _served(self) -> list[str]:
-        """Return the addresses of the open pages that this node has verifiably served.
+        """Return the origins of the open browser pages that were verified as served by this node.
 
-        Loopback addresses are omitted if peers may be remote: there they name another machine.
+        Loopback addresses are omitted if peers may be remote, because on a peer they would refer to
+        a different machine.
         """
         status = self._views.status()
         own = status.configuration.member(status.node_id)

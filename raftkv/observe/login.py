@@ -60,7 +60,7 @@ _REJECTIONS: Final = {
 
 
 class AdminAccess(Protocol):
-    """One user's access to the admin port."""
+    """One user's permission to view the cluster through the admin port."""
 
     @property
     def may_see(self) -> bool:
@@ -72,7 +72,7 @@ class AdminAuthenticator(Protocol):
     """Authenticates admin port users; implemented by the server."""
 
     def without_login(self) -> AdminAccess:
-        """Return the access of a user who has not logged in."""
+        """Return the `AdminAccess` of a user who has not logged in."""
         ...
 
     async def log_in(self, name: str, password: str, *, client: str, path: str) -> AdminAccess:
@@ -91,7 +91,7 @@ class AdminAuthenticator(Protocol):
 
 
 class _Login(msgspec.Struct):
-    """The login frame that a page sends."""
+    """The login message that the browser sends over the WebSocket."""
 
     password: str
     user: str = DEFAULT_USER
@@ -124,7 +124,7 @@ async def check_request(request: web.Request, authenticator: AdminAuthenticator)
 async def let_in(
     request: web.Request, socket: web.WebSocketResponse, authenticator: AdminAuthenticator
 ) -> AdminAccess | None:
-    """Authenticate a page if a login is required; return None if that fails."""
+    """Authenticate a browser's WebSocket if a login is required; return None if that fails."""
     visit = authenticator.without_login()
     if visit.may_see:
         return visit

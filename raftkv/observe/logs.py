@@ -30,7 +30,7 @@ LOGGER_NAME: Final = "raftkv"
 # Limit: each kind of event may write this many lines in a burst, then one per period.
 BURST_LINES: Final = 20
 REFILL_PERIOD_S: Final = 1.0
-# Events that outsiders can trigger and whose repeats add nothing: seconds between two lines.
+# Seconds between two lines, for events that any client can trigger and whose repeats add nothing.
 _SLOW_REFILL_S: Final[Mapping[str, float]] = {"tls_on_plain_port": 60.0}
 # Limit: characters per field; an error message may quote an attacker's input.
 FIELD_CHARACTERS_MAX: Final = 1000
@@ -209,7 +209,7 @@ _NEVER_SUPPRESSED: Final = frozenset(("audit",))
 
 
 class _Budget:
-    """Token bucket of one kind of event."""
+    """Token bucket that limits the log rate of one kind of event."""
 
     __slots__ = ("filled_at_s", "left_out", "period_s", "size", "tokens")
 
@@ -221,7 +221,7 @@ class _Budget:
         self.left_out = 0
 
     def take(self, now_s: float) -> bool:
-        """Take one token, or count one suppressed line."""
+        """Consume a token for one log line; if none is left, count the line as suppressed."""
         earned = (now_s - self.filled_at_s) / self.period_s
         self.filled_at_s = now_s
         self.tokens = min(self.size, self.tokens + earned)

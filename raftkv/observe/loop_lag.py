@@ -11,10 +11,10 @@ INTERVAL_S: Final = 0.1
 
 
 class LoopLag:
-    """A periodic timer on the running loop."""
+    """A periodic timer that measures how late the event loop runs it."""
 
     def __init__(self, count: Callable[[float], None]) -> None:
-        """Keep `count`, which is called with each delay in seconds."""
+        """Create the timer; `count` is called with each measured delay in seconds."""
         self._count = count
         self._timer: asyncio.TimerHandle | None = None
 

@@ -1,6 +1,6 @@
 """`Host` and `Origin` checks, and the content security policy of the live page.
 
-A foreign web page could read this node through the user's browser: over a WebSocket, which the
+Another site's page could read this node through the user's browser: over a WebSocket, which the
 same-origin policy does not cover, or by DNS rebinding. A browser must therefore use an IP address
 or one of the cluster's own names, and its request must come from a page of the cluster.
 """
@@ -42,7 +42,7 @@ def is_from_browser(headers: Iterable[str]) -> bool:
 def is_own_host(authority: str, names: Iterable[str]) -> bool:
     """Whether a request's host is an IP address, `localhost`, or a name of the cluster.
 
-    The owner of any other name could point it at this node, which is impossible with an address.
+    Any other name could be pointed at this node by DNS rebinding; an IP address cannot.
 
     Args:
         authority: The `Host` header.
@@ -89,7 +89,7 @@ def is_acting_origin(
 
 
 def is_served_at(origin: str, local: object, names: Iterable[str]) -> bool:
-    """Whether a page's claimed origin is really this node.
+    """Whether a page's `Origin` header really refers to this node.
 
     An attacker who controls the headers can put any address in both `Origin` and `Host`, and the
     other nodes would then trust pages from that address. The origin must therefore be the address

@@ -1,7 +1,7 @@
 """Serves the live page: its static files, and one WebSocket per open page.
 
-All pages share one view of the cluster (`observe.feed`), which is built and encoded once per beat
-(update interval).
+All pages share one view of the cluster (`observe.feed`), which is built and encoded once per update
+interval.
 
     /             the page, for browsers
     /page/...     its scripts and styles
@@ -11,7 +11,7 @@ Invariants:
 * Nothing is computed while no page is open.
 * A page has at most one message in flight. A slow page gets a fresh snapshot instead of the updates
   it missed, so its memory is bounded.
-* A page whose user loses permission is closed at the next beat.
+* A page whose user loses permission is closed at the next update.
 * Nothing that a page sends here changes any state.
 """
 
@@ -64,19 +64,19 @@ class ClusterView(Protocol):
     change: bytes
 
     def ask(self, origins: Sequence[str]) -> None:
-        """Start collecting reports."""
+        """Start collecting status reports from all nodes."""
 
     def is_waiting(self, patience_s: float) -> bool:
         """Whether a request sent within the last `patience_s` seconds is still unanswered."""
 
     def advance(self) -> None:
-        """Build the next view from the latest reports."""
+        """Build the next cluster view from the latest status reports."""
 
     def snapshot(self) -> bytes:
-        """Return the whole latest view as one message."""
+        """Return the latest cluster view in full, as one message."""
 
     def clear(self) -> None:
-        """Drop all state; called when the last page closes."""
+        """Drop all state; called when the last browser disconnects."""
 
 
 class Bundle(NamedTuple):
@@ -104,7 +104,7 @@ class _File(NamedTuple):
 
 
 class _Page:
-    """One open page.
+    """One browser tab that is connected to the live page.
 
     Attributes:
         origin: The page's `host:port` in the browser.
@@ -131,7 +131,7 @@ class _Page:
 
 
 class LivePages:
-    """All open pages of one node."""
+    """Serves the live page, and sends cluster updates to all connected browsers."""
 
     def __init__(
         self,
@@ -166,16 +166,16 @@ class LivePages:
 
     @property
     def count(self) -> int:
-        """Number of open pages."""
+        """Number of connected browser pages."""
         return len(self._pages)
 
     @property
     def served(self) -> dict[str, None]:
-        """The addresses of the open pages that this node has verifiably served."""
+        """The origins of the open browser pages that were verified as served by this node."""
         return dict.fromkeys(page.origin for page in self._pages if page.is_served)
 
     async def beat_always(self) -> None:
-        """Keep updating the view, even with no page open, until cancelled."""
+        """Keep updating the cluster view until cancelled, even if no browser is connected."""
         self._is_steady = True
         self._beating = asyncio.current_task()
         await self._beat()
@@ -271,7 +271,7 @@ class LivePages:
     async def _serve(
         self, request: web.Request, socket: web.WebSocketResponse, visit: AdminAccess | None
     ) -> None:
-        """Send updates while the page is open."""
+        """Send cluster updates to a browser until it disconnects."""
         origin = request.headers.get("Origin", "").lower().partition("://")[2]
         local = None if request.transport is None else request.transport.get_extra_info("sockname")
         is_served = is_served_at(origin, local, self._names())
@@ -294,7 +294,7 @@ class LivePages:
             self._stop_if_alone()
 
     async def _write(self, page: _Page) -> None:
-        """Send each new view once the page has read the previous message."""
+        """Send each new cluster view once the browser has read the previous message."""
         feed = self._feed
         # A browser that disconnects during a send is not an error.
         with contextlib.suppress(ConnectionError, TimeoutError):
@@ -316,7 +316,7 @@ class LivePages:
     async def _close_socket(
         self, socket: web.WebSocketResponse, code: int, reason: str = ""
     ) -> None:
-        """Close a page's socket, and abort it if the page does not read."""
+        """Close a browser's WebSocket, and abort it if the browser is not reading."""
         below = self._sockets.get(socket)
         if below is None:
             return
@@ -325,7 +325,7 @@ class LivePages:
             await socket.close(code=code, message=reason.encode())
 
     async def _beat(self) -> None:
-        """Update the view periodically while a page is open."""
+        """Update the cluster view periodically while a browser is connected."""
         loop = asyncio.get_running_loop()
         while self._pages or self._is_steady:
             next_s = loop.time() + BEAT_S
@@ -345,7 +345,7 @@ class LivePages:
             self._feed.clear()
 
     async def _close_all(self, _application: web.Application) -> None:
-        """Close all pages at shutdown, so that they fail over to another node."""
+        """Close all WebSockets at shutdown, so that the browsers fail over to another node."""
         await asyncio.gather(
             *(
                 self._close_socket(one, WSCloseCode.GOING_AWAY, "shutting down")

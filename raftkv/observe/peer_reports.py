@@ -1,7 +1,7 @@
 """Collects status reports from the other nodes over the peer links, for the live page.
 
 This module owns the two messages, each peer's latest report, and the round-trip times. A node
-answers immediately with its own state. Of a request it keeps only the addresses of the sender's
+answers immediately with its own state. From a request it stores only the origins of the sender's
 open pages, so that those pages can fail over to this node.
 
 Invariants: a node that is not asked computes nothing. At most one request per peer is in flight,
@@ -114,7 +114,7 @@ class Peer:
         return round(statistics.median(self._round_trips_s) * 1000, 1)
 
     def take(self, answer: ReportResponse, now_s: float) -> list[RecordedEvent]:
-        """Record a response, and return its new events."""
+        """Record a peer's response, and return the new events in it."""
         self._round_trips_s.append(now_s - self.sent_s)
         if self.report is None or self.report.started_ms != answer.report.started_ms:
             self.last_event = 0
@@ -175,7 +175,7 @@ class ReportExchange:
         return report, self._journal.after(known, EVENTS_MAX)
 
     def ask(self, nodes: Iterable[NodeId], origins: Sequence[str]) -> None:
-        """Request a report from each linked node in `nodes`, and drop all other peers."""
+        """Request a report from each connected node in `nodes`, and drop all other peers."""
         now_s = self._monotonic_s()
         wanted = list(nodes)
         open_origins, served = list(origins[:ORIGINS_MAX]), list(self.served())[:ORIGINS_MAX]
@@ -203,7 +203,7 @@ class ReportExchange:
         )
 
     def forget(self) -> None:
-        """Drop all peer state; called when the last page closes."""
+        """Drop all peer state; called when the last browser disconnects."""
         self.peers = {}
 
     def received(self, node: NodeId, body: bytes) -> None:

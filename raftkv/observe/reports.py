@@ -1,4 +1,4 @@
-"""The status report that a node sends to the live page and to the nodes that serve one.
+"""The status report that a node provides for its own live page and those of its peers.
 
 A report never contains a key, a value or a secret. Fields may be added with a default, but never
 change their meaning, because nodes of different versions exchange reports during an upgrade.
@@ -14,7 +14,7 @@ from raftkv.observe.latencies import BOUNDS_MS
 from raftkv.replica.log.tail import LogTail
 from raftkv.types import Status
 
-# Shorter silences are reported as 0: they only reflect the gap between messages.
+# Shorter times without a response are reported as 0: they are the normal gap between messages.
 SILENCE_MS_MIN = 1000
 
 

@@ -7,7 +7,7 @@ error, including its code). Types that RESP2 lacks degrade as in Redis; for exam
 flat array.
 
 A large bulk string is appended as its own part, between its header and its line end, so it is not
-copied. The small replies of a run are joined into one part.
+copied. Consecutive small replies are joined into one part.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def encode_results(
     room: int = _ENDLESS,
     bytes_max: int = _ENDLESS,
 ) -> tuple[int, int]:
-    """Encode the results of one run into `parts`, stopping when `room` is used up.
+    """Encode consecutive results into `parts`, stopping when the byte budget `room` is used up.
 
     Args:
         results: One result per command.
@@ -160,7 +160,7 @@ def encode_results(
 
 
 def _join_into(small: list[bytes], parts: list[bytes]) -> None:
-    """Join the pieces in `small` and move them to the end of `parts`."""
+    """Join the byte strings in `small` and move the result to the end of `parts`."""
     if small:
         parts.append(b"".join(small))
         small.clear()
@@ -189,10 +189,10 @@ def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
 def encode_slices(
     elements: list[object], protocol: int, convert: Callable[[Any], object] | None = None
 ) -> Iterator[bytes]:
-    """Yield an encoded array in slices of about 1 ms of work each.
+    """Encode an array incrementally, yielding output after about 1 ms of work each time.
 
-    The list is emptied along the way, because freeing a million elements at once would take as long
-    as ten slices. `convert` is applied to each element first.
+    The list is emptied along the way, because freeing a million elements at once would take about
+    10 ms. `convert` is applied to each element first.
     """
     yield b"*%d\r\n" % len(elements)
     elements.reverse()

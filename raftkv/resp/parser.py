@@ -152,9 +152,9 @@ class RequestParser:
         return self._parse_slowly(data)
 
     def _keep_whole(self, requests: list[Request], data: bytes) -> list[Request]:
-        """Keep the requests that end within `data`, and pass the rest to the slow path.
+        """Return the requests that end within `data`, and parse the remainder on the slow path.
 
-        The reader was also fed the sentinel, which may have completed a bogus last request.
+        hiredis was also fed the `_END` sentinel, which may have completed a bogus last request.
         """
         end = 0
         for count, request in enumerate(requests):

@@ -41,7 +41,7 @@ class AdminLogin:
     def __init__(
         self, accounts: Accounts, session: ClientSession, record: bytes | None = None
     ) -> None:
-        """`record` is the hash of the password that was used, or None if none was needed."""
+        """Create a login; `record` is the hash of the password used, or None if none was needed."""
         self._accounts = accounts
         self._session = session
         self._record = record
@@ -76,7 +76,7 @@ class AdminLogin:
 
 
 class AdminLogins:
-    """Authenticates admin port users; implements `observe.login.AdminLogins`."""
+    """Authenticates admin port users; implements `observe.login.AdminAuthenticator`."""
 
     def __init__(self, service: Service[Any]) -> None:
         self._service = service
@@ -84,7 +84,7 @@ class AdminLogins:
         self._cache: OrderedDict[bytes, AdminLogin] = OrderedDict()
 
     def without_login(self) -> AdminLogin:
-        """Return the access of a request without credentials."""
+        """Return the `AdminLogin` for a request without credentials."""
         return AdminLogin(self._service.accounts, ClientSession(self._service.config))
 
     async def log_in(self, name: str, password: str, *, client: str, path: str) -> AdminLogin:

@@ -112,7 +112,7 @@ def close_after_replies(connection: ManagedConnection) -> None:
 
 
 class ClientHandle:
-    """One client as a command sees it: the caller, or another client of this node.
+    """A command handler's interface to one client: the caller, or another client of this node.
 
     Attributes:
         session: The client's settings.
@@ -247,7 +247,7 @@ class ClientHandle:
 
     @property
     def trace_steps(self) -> list[Step]:
-        """The steps of the last traced request, once it has its reply."""
+        """The RAFT TRACE steps of the last traced request, once it has its reply."""
         trace = self._connection.trace
         return [] if trace is None else trace.steps
 
@@ -282,7 +282,7 @@ class ClientHandle:
 
 
 class ClientControl:
-    """All clients of this node as a command sees them."""
+    """A command handler's interface to all clients of this node."""
 
     __slots__ = ("_services",)
 
@@ -305,11 +305,11 @@ class ClientControl:
 
     @property
     def default_needs_password(self) -> bool:
-        """Whether the `default` user needs a password, by the state this node has applied."""
+        """Whether the `default` user needs a password, according to this node's applied state."""
         return not self._services.accounts.users.by_name[DEFAULT].needs_no_password
 
     def pause(self, until_ms: int, *, all_requests: bool) -> None:
-        """Hold back all requests, or only writes, until the clock time `until_ms`."""
+        """Delay all requests, or only writes, until the clock time `until_ms`."""
         clients = self._services.clients.all()
         self._services.pauses.begin(clients, until_ms, all_requests=all_requests)
 

@@ -37,13 +37,13 @@ class Kind(enum.IntEnum):
     LOCAL = 0  # executed by a handler on this node
     READ = 1
     WRITE = 2
-    SLICED = 3  # a read of the whole store, in slices
+    SLICED = 3  # an incremental read of the whole store
     ALONE = 4  # a read that takes milliseconds: one at a time on each connection
     WATCH = 5  # reads revisions and stores them in the connection
     BLOCKING = 6  # a write that is retried until it finds data
 
 
-# For these, apply decides about maxmemory: growth depends on inner commands or on options.
+# These are checked against maxmemory when applied: growth depends on inner commands or options.
 _GROWING_PERHAPS = frozenset(("outside", "may_grow"))
 _KINDS = {
     "sliced": Kind.SLICED,
@@ -88,7 +88,7 @@ class CommandSpec:
         key_count_at: Position of the `numkeys` argument, or 0.
         categories: ACL categories.
         traits: The `own` field of the catalog row.
-        is_audited: Logged with its user and result, and therefore never part of a run.
+        is_audited: Logged with its user and result, and therefore never grouped with others.
         parse: Converts the arguments of a store command to a `Command`.
         parse_run: Parses many consecutive requests at once; only for the shortest form of the most
             frequent commands.
@@ -179,7 +179,7 @@ class CommandSpec:
         return calls
 
     def make_long_form(self) -> None:
-        """Execute the command as a sliced read when it has optional arguments."""
+        """Execute the command as an incremental whole-store read when it has optional arguments."""
         self.long_form = copy(self)
         self.long_form.kind = int(Kind.SLICED)
 
@@ -205,8 +205,9 @@ def _kind_of(row: Row) -> Kind:
 def check_allowed_in_transaction(spec: CommandSpec) -> None:
     """Reject a command that is not allowed in a transaction.
 
-    Local commands do not go through the log, and commands that scan many keys would stall every
-    node. Those with the trait `inside` have a form of their own for transactions.
+    Node-local commands do not go through the log, and commands that scan many keys would stall
+    every node. Commands marked `inside` in the catalog are allowed: they have a special form for
+    transactions.
 
     Raises:
         CommandError: With Redis' text for such a command.
@@ -341,7 +342,7 @@ class CommandTable:
                 spec.calls += 1
 
     def count_failure(self, args: list[bytes]) -> None:
-        """Count an execution that ended with an error, under the command that counts its calls."""
+        """Count a failed call for INFO commandstats; KV ONCE counts as the command it wraps."""
         spec = self.find(args)
         if spec is self._once and len(args) > ONCE_ARGS:
             spec = self.find(args[ONCE_ARGS:]) or spec

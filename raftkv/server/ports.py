@@ -62,15 +62,15 @@ class ReplicaListener(Protocol):
         ...
 
     def turn_ended(self) -> None:
-        """Called after all results of a turn are delivered, to flush each connection once."""
+        """Called at the end of each replica iteration, to flush each connection's replies once."""
         ...
 
     def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Called when an entry proposed by another node contained these forwarded requests."""
+        """Called when an applied entry that another node proposed has forwarded requests."""
         ...
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
-        """Publish the PUBLISH and SPUBLISH requests of scripts that have been applied."""
+        """Deliver the messages that applied scripts sent with PUBLISH or SPUBLISH."""
         ...
 
 
@@ -141,27 +141,30 @@ class ReplicaControl(Protocol):
         ...
 
     def take_token(self, slot: Completion, *, ask: bool) -> None:
-        """Resolve with a token that covers all replies so far; with `ask`, query the leader."""
+        """Complete with a token: a log position at or after everything replied to so far.
+
+        With `ask`, query the leader, to include replies that other nodes have sent.
+        """
         ...
 
     def await_token(self, term: Term, index: Index, slot: Completion) -> None:
-        """Resolve once the log position of a token is applied."""
+        """Complete once this node has applied the log position in a token from `take_token`."""
         ...
 
     def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
-        """Evaluate a read of the whole store in slices; resolves with one result."""
+        """Read the whole store incrementally, and complete with the combined result."""
         ...
 
     def take_snapshot(self, slot: Completion) -> None:
-        """Write a snapshot; resolves with its index."""
+        """Write a snapshot, and complete with its index."""
         ...
 
     def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
-        """Transfer leadership; resolves with the id of the new leader."""
+        """Transfer leadership, and complete with the id of the new leader."""
         ...
 
     def change_membership(self, change: MembershipChange, slot: Completion) -> None:
-        """Propose a membership change; resolves with one result once it is committed."""
+        """Propose a membership change, and complete once it is committed."""
         ...
 
     def status(self) -> Status:
@@ -192,7 +195,7 @@ class Replica(ReplicaControl, Protocol):
 
     @property
     def accepting(self) -> bool:
-        """False while the replica is overloaded and clients should not be read."""
+        """False while the replica is overloaded and the server should stop reading requests."""
         ...
 
     @property
@@ -212,11 +215,11 @@ class Replica(ReplicaControl, Protocol):
 
     @property
     def busy_ms(self) -> int:
-        """Total time so far in which this node or its leader was executing a long command."""
+        """Total time that this node or its leader has spent executing long commands."""
         ...
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
-        """Report each step of `asker`'s requests to the callback; None stops tracing."""
+        """Report each processing step of `asker`'s requests to the callback; None stops it."""
         ...
 
     def host_scripts(self, host: ScriptHost) -> None:
@@ -228,7 +231,7 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     def propose(self, commands: Sequence[Command], slot: Completion) -> None:
-        """Propose a run of commands, which may include reads, to the log."""
+        """Propose consecutive commands, which may include reads, to the log."""
         ...
 
     def read(self, commands: Sequence[Command], slot: Completion) -> None:
@@ -241,7 +244,7 @@ class Replica(ReplicaControl, Protocol):
 
     @property
     def can_read_by_index(self) -> bool:
-        """Whether `read_by_index` is worth trying."""
+        """Whether this follower can request a read index and its store is nearly up to date."""
         ...
 
     def read_by_index(self, commands: Sequence[Command], slot: Completion) -> None:
@@ -257,9 +260,9 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     def await_keys(self, keys: Collection[bytes]) -> None:
-        """Start recording which of `keys` receive or lose a collection."""
+        """Start recording writes that may unblock clients waiting on `keys`."""
         ...
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return the keys recorded since the last call."""
+        """Return the keys whose blocked clients may have become ready since the last call."""
         ...

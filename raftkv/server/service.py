@@ -1,9 +1,9 @@
 """Builds the components of a node's server and receives the replica's callbacks.
 
-Only `Service` knows all components. Each gets just what it needs: request pipelines a
-`PipelineContext`, command handlers a `CommandContext`. The replica reports here
-(`ports.ReplicaListener`) once per turn, not once per command. This module does no I/O; `listener`
-owns the sockets and the timer.
+Only `Service` knows all components. Each gets just what it needs: request pipelines get a
+`PipelineContext`, and command handlers a `CommandContext`. The replica reports here
+(`ports.ReplicaListener`) once per iteration, not once per command. This module does no I/O;
+`listener` owns the sockets and the timer.
 
 Called only on the thread that owns the state.
 """
@@ -352,7 +352,7 @@ class Service(Generic[C]):
                 yield client.number, client.session.is_subscribed, line
 
     def _route_changes(self) -> None:
-        """Route key changes to tracking while it is in use."""
+        """Subscribe CLIENT TRACKING to key changes while any client uses it."""
         self.watches.on_change = self.tracking.changed if self.tracking else None
 
     # ------------------------------------------------------------ from the replica
@@ -370,7 +370,7 @@ class Service(Generic[C]):
             self._disconnect(error, lambda _client: True)
 
     def _disconnect(self, error: Exception, is_affected: Callable[[C], bool]) -> None:
-        """Close the connections that an internal error may have left waiting or misinformed.
+        """Close the connections that an internal error may have left hanging or inconsistent.
 
         Raises:
             MemoryError: Re-raised, because it is not a bug and must stop the node.
@@ -431,7 +431,7 @@ class Service(Generic[C]):
                 self._disconnect(error, lambda client: client.session.is_subscribed)
 
     def leader_changed(self) -> None:
-        """Retry held requests; after stepping down, close clients that must be redirected."""
+        """Retry waiting requests; after stepping down, close clients that must be redirected."""
         if self.leader_tracker.leader_changed():
             self.forwarder.take_early()
             self.blocked.end_all(NOT_LEADER)
@@ -481,7 +481,7 @@ class Service(Generic[C]):
                     client.stream.break_off(error)
 
     def _wake_watches(self, pause_s: float) -> None:
-        """Schedule a turn for the watches, after a delay of `pause_s` seconds."""
+        """Schedule delivery to the watches, after a delay of `pause_s` seconds."""
         if pause_s:
             self._watches_paused = True
             self.flush_queue.call_later(pause_s, self._resume_watches)

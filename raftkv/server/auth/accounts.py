@@ -1,11 +1,11 @@
 """Maps each client of this node to its user and permissions.
 
-`Accounts` tracks the users that this node has applied, and creates one `Judge` per connected user.
-A client with all permissions has none, so its requests are not checked. A client that has not
-logged in acts as `default`, as long as that user needs no password.
+`Accounts` tracks the users that this node has applied, and creates one `AclChecker` per connected
+user. A client with all permissions has no checker, so its requests are not checked. A client that
+has not logged in acts as `default`, as long as that user needs no password.
 
-A permission change takes effect in the turn that applies it. On the leader, that is before any
-client learns of the change (`LeaderTracker.leads`), so no later write can bypass it.
+A permission change takes effect in the replica iteration that applies it. On the leader, that is
+before any client learns of the change (`LeaderTracker.leads`), so no later write can bypass it.
 
 Runs only on the state thread.
 """
@@ -47,7 +47,7 @@ class Accounts:
         self._checkers.follow(first_password.applied_to(replica.store.users))
 
     def follow(self) -> None:
-        """Pick up the applied users if they have changed."""
+        """Reload the ACL users from the store if they have changed."""
         if self._checkers.follow(self._first_password.applied_to(self._replica.store.users)):
             self.on_change()
 

@@ -115,9 +115,9 @@ class AclLog:
         del self.entries[_ENTRIES_MAX:]
 
     def add_from_store(self, refusal: Refusal, *, user: bytes, leads: bool) -> None:
-        """Record a denial inside a script, or of a logged command.
+        """Record an ACL denial that occurred inside a script or while applying a log entry.
 
-        Every node applies logged commands, and again on restart, so only the leader records those.
+        Every node applies entries, and again on restart, so only the leader records the latter.
         """
         if refusal.reason not in (SESSION, LEASE):
             self.add(refusal, user=user, context="lua")

@@ -1,8 +1,8 @@
 """The initial password of a new cluster, read from `security.password_file`.
 
 The node enforces it from startup, so the cluster is protected before it has committed anything. The
-first leader that is able to writes it to the log. From then on, or once ACL SETUSER has changed
-`default`, only the replicated users count.
+leader writes it to the log once all members support ACL users. From then on, or once ACL SETUSER
+has changed `default`, only the replicated users count.
 
 Runs only on the state thread.
 """
@@ -41,7 +41,7 @@ def read_password_file(path: str) -> SecretFile:
 
 
 def initial_password_warnings(file: SecretFile) -> list[str]:
-    """Return warnings about the file, or about a cluster that 0.2.0 created from it."""
+    """Return warnings about the password file, including how release 0.2.0 misread it."""
     warnings = password_warnings(file)
     lines = file.text.split(b"\n")
     if is_comment(lines[0]) and lines[0].rstrip(b"\r") != password_of(file):
@@ -72,7 +72,7 @@ def open_address(config: Config) -> str:
 
 
 class InitialPassword:
-    """The password of `default` until the log sets one; also the completion of that proposal."""
+    """Enforces the initial password of `default`, and proposes it to the log."""
 
     def __init__(self, path: str, replica: Replica, observer: Observer) -> None:
         """Read the file; with an empty path, the cluster starts without a password.
@@ -93,7 +93,7 @@ class InitialPassword:
                 observer.event("secret_file_warning", reason=warning)
 
     def applied_to(self, users: Users) -> Users:
-        """Return the users in effect on this node."""
+        """Return the ACL users with the initial password applied, unless it was replaced."""
         if not self._rules or users.is_decided:
             return users
         if users is not self._before or self._users is None:
@@ -117,5 +117,5 @@ class InitialPassword:
         self._is_proposing = False
 
     def fail(self, _failure: Failure) -> None:
-        """The proposal may or may not have committed; the next tick checks."""
+        """Handle a failed proposal; the next tick checks whether it committed anyway."""
         self._is_proposing = False

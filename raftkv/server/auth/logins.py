@@ -75,7 +75,7 @@ class Login:
 
 
 class _ReadBarrier:
-    """Completion of the read barrier that precedes a login."""
+    """Continues a login once this node has caught up to the leader's read index."""
 
     __slots__ = ("_login", "_logins")
 
@@ -149,11 +149,11 @@ class Logins:
             self.hold(login)
 
     def hold(self, login: Login) -> None:
-        """Hold a login until there is a leader."""
+        """Queue a login until there is a leader."""
         self._held.append(login)
 
     def tick(self, now_ms: int) -> None:
-        """Retry held logins, or fall back to the local state; called every 50 ms."""
+        """Retry logins that wait for a leader, or use the local users; called every 50 ms."""
         held, self._held = self._held, []
         for login in held:
             if now_ms < login.since_ms + self._leader_wait_ms:

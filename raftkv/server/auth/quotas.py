@@ -1,8 +1,8 @@
 """Per-user and per-address limits on connections, requests, bytes and buffers.
 
-A client slightly above a rate is throttled by delaying reads from its socket. A client more than a
-second in debt gets a definite error instead, so a request is never executed long after its client
-has given up. Everything that arrives in one read is counted together.
+A client slightly above a rate is throttled by delaying reads from its socket. If the delay (its
+*debt*) would exceed a second, its requests are rejected instead, so a request is never executed
+long after its client has given up. Everything that arrives in one read is counted together.
 
 Clients without limits have no quota and cost nothing here. Clients with the same user or address
 share a quota, which outlives them until its usage has drained. Forwarded requests count on the
@@ -26,7 +26,7 @@ from raftkv.server.auth.rate_limiter import RATES, Limited, Meter, Quota
 from raftkv.server.command_table import CommandTable, Kind, RefusedRequest
 from raftkv.server.statistics import Statistics
 
-# Maximum debt of a client before its requests are rejected.
+# Maximum throttling delay; beyond it, a client's requests are rejected.
 PATIENCE_MS: Final = 1000
 _LOG_INTERVAL_MS: Final = 60_000
 _MS: Final = attrgetter("ms")
@@ -61,7 +61,7 @@ def caps_of(limits: Limits) -> dict[str, QuotaLimits]:
 
 
 class _Debt(NamedTuple):
-    """The debt of one meter, as the time until it is within its limit."""
+    """How long one rate limiter needs to get back within its limit."""
 
     ms: float
     quota: Quota
@@ -142,7 +142,7 @@ class Quotas:
         return ""
 
     def _quotas_of(self, client: Limited) -> Iterator[Quota]:
-        """Yield a client's quotas; an unauthenticated client has only that of its address."""
+        """Yield a client's quotas; an unauthenticated client has only the per-address quota."""
         session = client.session
         owners = {"address": client.client_address.rpartition(":")[0]}
         if session.acl_checker is not UNAUTHENTICATED:
@@ -198,7 +198,7 @@ class Quotas:
     def _hold_back(
         self, client: Limited, requests: list[Request], taken: tuple[int, ...]
     ) -> list[Request]:
-        """Throttle a client, or reject its requests, depending on its debt."""
+        """Throttle a client, or reject its requests if it is too far over a rate limit."""
         now_ms = self._clock.now_ms()
         debts = [
             _Debt(meter.behind_ms(now_ms), quota, meter)
@@ -226,7 +226,7 @@ class Quotas:
         return self._refuse(requests, f"{reached}, try again in {before.ms:.0f} ms")
 
     def sent(self, client: Limited, size: int) -> None:
-        """Count output sent to a client; any debt delays its next requests."""
+        """Count output sent to a client; exceeding the rate limit delays its next requests."""
         for quota in client.quotas:
             for meter in quota.meters:
                 if meter.kind == _OUTPUT:
@@ -277,7 +277,7 @@ class Quotas:
                 self._check_buffers([*holders], now_ms)
 
     def second_passed(self, now_ms: int) -> None:
-        """Drop the quotas that have no clients and whose usage has drained."""
+        """Drop the quotas that have no clients and whose rate limit buckets are empty."""
         for key, quota in [*self._left.items()]:
             if quota.is_settled(now_ms):
                 del self._left[key], self._quotas[key]

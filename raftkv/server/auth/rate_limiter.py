@@ -45,11 +45,14 @@ class Meter:
         return amount * 1000 / self.rate
 
     def give_back(self, amount: int) -> None:
-        """Refund usage."""
+        """Subtract usage that was counted earlier from the bucket."""
         self.used = max(0.0, self.used - amount)
 
     def behind_ms(self, now_ms: int) -> float:
-        """Drain the bucket, and return the time until it is within the limit; negative if it is."""
+        """Drain the bucket; return the milliseconds until it is within its limit.
+
+        The result is negative if the bucket is already below the limit.
+        """
         used = self.used - self.rate * (now_ms - self._settled_ms) / 1000
         self._settled_ms = now_ms
         self.used = used if used > 0 else 0.0

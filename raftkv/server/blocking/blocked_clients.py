@@ -4,7 +4,7 @@ A blocking pop is logged as an ordinary non-blocking pop. If it finds nothing, o
 already wait for the key, the client waits on the leader. When an entry adds elements to the key,
 the pop is proposed again for one client per element, longest wait first. Waits are not logged and
 not known to other nodes. A leader that steps down fails its waiting clients so that they are
-rerouted; that failure is definite unless an attempt is in flight.
+rerouted; their pops were certainly not executed, unless an attempt is in flight.
 
 Delivery is at most once: an element is removed only for a client that was still waiting when its
 pop was proposed. If the connection closes after that, the element is lost.
@@ -35,7 +35,7 @@ _FINAL_REASONS: Final = frozenset((NOT_LEADER.reason, SHUTTING_DOWN.reason))
 
 
 class BlockedRun(Run):
-    """The run of one blocking pop; implements `wait_queues.Waiter`.
+    """One pending blocking pop; implements `wait_queues.Waiter`.
 
     Attributes:
         ends_with: If set, the result to reply with instead of waiting any longer.
@@ -61,7 +61,7 @@ class BlockedRun(Run):
             self.deadline_ms = asker.clock.now_ms() + pop.timeout_ms
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Handle an attempt's result; keep waiting if it is empty."""
+        """Handle the result of a pop attempt; keep waiting if it found nothing."""
         (result,) = results
         tried, self.tried = self.tried, None
         if result is None or isinstance(result, NullArray) or self._lost(tried, result):
@@ -72,7 +72,7 @@ class BlockedRun(Run):
             self._clients.look_again((tried,))
 
     def fail(self, failure: Failure) -> None:
-        """Handle a failed attempt."""
+        """Handle a failed pop attempt."""
         tried, self.tried = self.tried, None
         if failure.definite and (self.ends_with is not None or self.asker.quitting):
             self._keep_waiting()
@@ -108,7 +108,7 @@ class BlockedRun(Run):
         super().relay([])
 
     def _keep_waiting(self) -> None:
-        """Keep waiting, unless the wait was ended while the attempt was in flight."""
+        """Keep the client blocked, unless its wait ended while the pop attempt was in flight."""
         if self.asker.quitting:
             self.drop()
         elif self.ends_with is not None:
@@ -117,10 +117,10 @@ class BlockedRun(Run):
             self._clients.wait(self)
 
     def _lost(self, tried: bytes | None, result: object) -> bool:
-        """Whether the key changed type after it became ready, which counts as empty.
+        """Whether a pop failed only because the key changed type, so the client keeps waiting.
 
-        A WRONGTYPE error is a real result for a consumer, whose group is gone, and if it is about
-        the destination of a move.
+        WRONGTYPE is still returned to a stream consumer, whose group no longer exists, and when it
+        concerns the destination key of a move.
         """
         return (
             tried is not None
@@ -158,7 +158,7 @@ class BlockedClients:
         self._waits: WaitList[BlockedRun] = WaitList(
             limits.blocked_keys_max, limits.uncommitted_bytes_max
         )
-        # Keys to check before this turn ends, and at the next tick.
+        # Keys to check before this replica iteration ends, and at the next tick.
         self._again: dict[bytes, None] = {}
         self._later: dict[bytes, None] = {}
         self._replica.await_keys(self._waits.keys)
@@ -192,7 +192,7 @@ class BlockedClients:
         return all(self.type_at(key) in ("none", run.type_name) for key in run.keys)
 
     def wait(self, run: BlockedRun) -> None:
-        """Block a client whose attempt found nothing."""
+        """Block a client whose pop attempt found nothing."""
         if self._leader_tracker.draining:
             run.fail(SHUTTING_DOWN)
         elif not self._replica.is_leader:
@@ -208,7 +208,7 @@ class BlockedClients:
         self._waits.remove(run)
 
     def end(self, run: BlockedRun, result: object) -> None:
-        """End a wait with `result`, unless an attempt in flight finds an element."""
+        """Unblock a client with `result`, unless a pop attempt in flight finds an element."""
         if run.forwarded:
             run.ends_with = result
             self._cancel(run)
@@ -227,7 +227,7 @@ class BlockedClients:
     # -------------------------------------------------------------- all waits
 
     def look_again(self, keys: Sequence[bytes]) -> None:
-        """Check these keys for elements before the turn ends."""
+        """Check these keys for elements before the current replica iteration ends."""
         self._again.update(dict.fromkeys(keys))
 
     def look_later(self, key: bytes | None) -> None:
@@ -236,7 +236,7 @@ class BlockedClients:
             self._later[key] = None
 
     def serve(self) -> None:
-        """Propose pops for the waiters whose keys have elements; called once per turn."""
+        """Propose pops for blocked clients whose keys have elements, once per replica iteration."""
         again, self._again = self._again, {}
         if not self._waits:
             return

@@ -58,7 +58,7 @@ class BlockingPop(NamedTuple):
 
 
 def _reading(arguments: list[bytes], command: Command) -> BlockingPop | None:
-    """Return what XREAD or XREADGROUP waits for; None without BLOCK."""
+    """Return the keys and timeout of an XREAD or XREADGROUP; None without BLOCK."""
     keys_at = _KEYS_AT[command[0]]
     count = command[keys_at - 1]
     timeout_at = block_position(arguments)

@@ -38,7 +38,7 @@ W = TypeVar("W", bound=Waiter)
 
 
 class WaitList(Generic[W]):
-    """All waiters of one node."""
+    """All blocked clients of one node, queued per key."""
 
     def __init__(self, keys_max: int, bytes_max: int) -> None:
         """Set the limits on the total number of keys and the total size of all waiters."""
@@ -108,7 +108,7 @@ class WaitList(Generic[W]):
             self._deadlines.remove((waiter.deadline_ms, number))
 
     def await_any(self, keys: Iterable[bytes], type_name: str) -> bool:
-        """Whether any waiter awaits this type at one of the keys."""
+        """Whether any client is blocked on one of the keys, waiting for a value of this type."""
         return any((key, type_name) in self._by_type for key in keys)
 
     def first(self, key: bytes, type_name: str, count: int) -> list[W]:

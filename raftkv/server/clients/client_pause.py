@@ -1,8 +1,8 @@
 """CLIENT PAUSE: delays the requests of this node's clients until a given time.
 
-A pause holds all requests, or each client's requests from its first write on, in arrival order. A
-client with a held request is not read any further. Requests that arrived before the pause, and
-those forwarded by other nodes, are not affected.
+A pause delays all requests, or each client's requests from its first write on, in arrival order.
+The server stops reading from a client that has a delayed request. Requests that arrived before the
+pause, and those forwarded by other nodes, are not affected.
 
 Outside a pause, only `tick` is called.
 """
@@ -17,7 +17,7 @@ from raftkv.server.clients.request_hooks import HookOrder, RequestHook
 from raftkv.server.command_table import CommandTable, Kind
 
 _WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
-# Other commands that a write pause must also hold.
+# Other commands that a write pause must also delay.
 _LIKE_WRITES: Final = frozenset(("publish", "spublish"))
 
 
@@ -25,7 +25,7 @@ class PausableClient(Protocol):
     """The connection interface that a pause needs."""
 
     def unsubmitted(self) -> list[Request]:
-        """Return the requests that passed the hooks and wait in the MULTI queue or the backlog."""
+        """Return the requests that were accepted but still wait in the MULTI queue or backlog."""
         ...
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
@@ -37,12 +37,12 @@ class PausableClient(Protocol):
         ...
 
     def take(self, requests: list[Request]) -> None:
-        """Execute the held requests."""
+        """Execute the requests that the pause delayed."""
         ...
 
 
 class ClientPause:
-    """The node's pause state; true while a pause is active."""
+    """The node's CLIENT PAUSE state; truthy while a pause is active."""
 
     def __init__(self, table: CommandTable) -> None:
         self._table = table
@@ -54,7 +54,7 @@ class ClientPause:
         return self._until_ms is not None
 
     def begin(self, clients: list[PausableClient], until_ms: int, *, all_requests: bool) -> None:
-        """Start a pause, or extend the active one to the later end and the stricter mode."""
+        """Start a pause; if one is active, keep the later end time and the stricter mode."""
         if self._until_ms is None:
             self._until_ms = until_ms
             self._holds_all = all_requests
@@ -70,11 +70,11 @@ class ClientPause:
         client.set_hook(HookOrder.PAUSE, partial(self._hold, client))
 
     def forget(self, client: PausableClient) -> None:
-        """Drop a disconnected client and its held requests."""
+        """Drop a disconnected client and its delayed requests."""
         self._clients.pop(client, None)
 
     def end(self) -> None:
-        """End the pause and execute all held requests."""
+        """End the pause and execute all delayed requests."""
         self._until_ms = None
         clients, self._clients = self._clients, {}
         for client in clients:

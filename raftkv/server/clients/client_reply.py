@@ -18,7 +18,7 @@ class MutedReplies(ReplyQueue):
     __slots__ = ()
 
     def add(self, reply: bytes, *, slow: bool = False) -> None:
-        """Drop an encoded reply; after a pending run, an empty one keeps the count correct."""
+        """Drop a reply; if earlier requests are pending, queue an empty placeholder instead."""
         if self.queue:
             super().add(b"", slow=slow)
 
@@ -48,7 +48,7 @@ class SkippedReply(ReplyQueue):
             super().add(reply, slow=slow)
 
     def add_confirmation(self, reply: bytes) -> None:
-        """Queue a reply of push messages; it counts as skipped, but is sent."""
+        """Queue a subscription confirmation; it uses up the SKIP, but is still sent."""
         if not self.queue:
             self._left = 0
         super().add_confirmation(reply)
@@ -59,7 +59,7 @@ class SkippedReply(ReplyQueue):
             return super().take()
         messages, self.ready = self.ready, []
         if self.is_amid_reply:
-            # The skipped reply is encoded in slices; discarding them leaves it empty.
+            # The skipped reply is encoded incrementally; discarding the encoder leaves it empty.
             self.queue[0].slices = None
             self._left = 0
             return messages + super().take()

@@ -2,12 +2,12 @@
 
 As in Redis, commands between MULTI and EXEC are looked up on arrival and queued unparsed. EXEC
 combines them with the watched keys and their revisions into one `KV EXEC` request. That is routed
-like any write: proposed as one command, held, redirected, or forwarded once. Other nodes know
-nothing of the transaction before then.
+like any write: it is proposed as one command, waits for a leader, or is redirected or forwarded.
+Other nodes know nothing of the transaction before then.
 
-WATCH reads modify revisions linearizably. Revisions are replicated, so they are valid on every node
-and under every leader; they are compared when EXEC is applied. While keys are watched, the
-connection's reads are linearizable regardless of its read level, because a stale read could be
+WATCH reads each key's modify revision linearizably. Revisions are replicated, so they are valid on
+every node and under every leader; they are compared when EXEC is applied. While keys are watched,
+the connection's reads are linearizable regardless of its read level, because a stale read could be
 older than the WATCH.
 
 PUBLISH may be queued too, because libraries put it after the writes that it announces, and so may
@@ -44,7 +44,7 @@ _REPORTING: Final = frozenset(
     ("info", "config|get", *(row.name.lower() for row in ROWS if row.name.startswith("PUBSUB|")))
 )
 _LOCAL: Final = frozenset(name.upper().encode() for name in _PUBLISHING | _REPORTING)
-# Limit: reporting commands per transaction. Their results may be large, and are all held at once.
+# Limit: INFO, CONFIG GET and PUBSUB per transaction. Their large results are all in memory at once.
 REPORTS_MAX: Final = 100
 # The position and the arguments of each local command in a transaction.
 _Insertions = list[tuple[int, list[bytes]]]
@@ -234,7 +234,7 @@ def commands_of(request: TransactionRequest) -> list[list[bytes]]:
 
 
 class WatchRun(Run):
-    """The run of a WATCH: records the revisions, read locally or by the leader, and replies OK."""
+    """A pending WATCH: records the keys' revisions, read locally or by the leader; replies OK."""
 
     def __init__(
         self, asker: RunOwner, requests: list[list[bytes]], first: int, transaction: Transaction
@@ -273,7 +273,7 @@ class WatchRun(Run):
 
 
 def with_report_limit(execute: Executor, bytes_max: int) -> Executor:
-    """Return an executor that refuses further reports once their results exceed `bytes_max`."""
+    """Wrap `execute` to fail INFO, CONFIG GET and PUBSUB once their results exceed `bytes_max`."""
     room = bytes_max
 
     def limited(args: list[bytes]) -> object:
@@ -294,10 +294,10 @@ def with_report_limit(execute: Executor, bytes_max: int) -> Executor:
 
 
 class LocalCommands:
-    """The local commands of one pipeline's in-flight transactions."""
+    """The unreplicated commands (PUBLISH, INFO, ...) in one client's in-flight transactions."""
 
     def __init__(self, bytes_max: int) -> None:
-        """Keep `bytes_max`, which limits the size of the reports in one run."""
+        """Limit INFO, CONFIG GET and PUBSUB results to `bytes_max` per group of requests."""
         self._bytes_max = bytes_max
         # By id(request); the request is kept so that its id is not reused.
         self._pending: dict[int, tuple[list[bytes], _Insertions, Executor]] = {}
@@ -309,7 +309,7 @@ class LocalCommands:
         noted: list[list[bytes]],
         execute: Executor,
     ) -> list[bytes]:
-        """Build a transaction's request without its local commands, and save those for later."""
+        """Build a `KV EXEC` request without the node-local commands, and save those for later."""
         request = request_of([args for args in queue if not is_local(args)], watched, noted)
         self._pending[id(request)] = (
             request,
@@ -319,7 +319,7 @@ class LocalCommands:
         return request
 
     def run_finished(self, run: Run) -> None:
-        """Execute the local commands of each transaction in `run` that was executed."""
+        """Execute the node-local commands of each transaction in `run` that was applied."""
         failure = run.failure
         if not self._pending or (
             # The run will be rerouted to another leader, so it is not finished.
@@ -346,7 +346,7 @@ class LocalCommands:
 
 
 def _completed(result: object, insertions: _Insertions, execute: Executor) -> object:
-    """Execute the local commands and insert their results, if the transaction was executed."""
+    """If the transaction was applied, run its node-local commands and insert their results."""
     if not isinstance(result, list) or isinstance(result, NullArray):
         return result
     # Copy the list: the original may be cached for a retry.

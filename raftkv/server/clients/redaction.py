@@ -115,7 +115,7 @@ def cut(args: list[bytes], size_max: int = _ARGUMENT_BYTES_MAX) -> list[bytes]:
 
 
 def summary(requests: list[list[bytes]]) -> list[bytes]:
-    """Return the first request, truncated as in Redis' SLOWLOG, and a count of the others."""
+    """Return the first request, truncated as in Redis' SLOWLOG, and how many more there are."""
     args = inside(requests[0])
     shown = cut(
         without_secrets(args)[

@@ -4,8 +4,8 @@ A Sentinel client may have been sent here by a node that did not yet know the ne
 client never follows MOVED, but it looks up the master again when its connection closes.
 
 The close is delayed: closing a socket while pipelined requests are still arriving would discard
-replies in transit, leaving the client unsure of their outcome. This node may have become the right
-one by then, so `service` checks again before it closes.
+replies in transit, leaving the client unsure of their outcome. This node may have become the
+leader by then, so `service` checks again before it closes.
 
 Runs only on the state thread.
 """
@@ -43,7 +43,7 @@ class RedirectedClients:
         self.streams.pop(pipeline, None)
 
     def take_due(self, now_ms: int) -> set[Hashable]:
-        """Remove and return the clients that have gone quiet or reached the maximum delay."""
+        """Remove and return the clients that have stopped sending or reached the maximum delay."""
         due = {
             pipeline
             for pipeline, (first_ms, last_ms) in self.streams.items()

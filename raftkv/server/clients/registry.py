@@ -181,7 +181,7 @@ class ClientRegistry(Generic[C]):
     # ------------------------------------------------------------------- input and memory
 
     def note_large_read(self, client: C, size: int) -> None:
-        """Pause a client until the next loop iteration if this one's read budget is used up."""
+        """Count a large read; pause the client if this loop iteration's read budget is used up."""
         if not self._pass_bytes:
             self._flush_queue.call_soon(self._end_pass)
         self._pass_bytes += size

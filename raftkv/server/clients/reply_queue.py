@@ -1,11 +1,11 @@
 """Keeps a pipeline's replies in request order, and encodes them.
 
 An immediate reply waits here for earlier requests that the replica or another node completes later.
-`take` encodes everything before the first unfinished run. It works in bounded pieces, so large
-values are not copied before the client is ready to read them. Push messages are sent between two
-replies, never inside one.
+`take` encodes everything before the first unfinished `Run` (group of requests). Each call returns a
+bounded amount, so large values are not copied before the client is ready to read them. Push
+messages are sent between two replies, never inside one.
 
-`take` is the only step between results and bytes, and it looks only at runs, so a compiled reply
+`take` is the only step between results and bytes, and it depends only on `Run`, so a compiled reply
 writer could replace it. This module does no I/O.
 """
 
@@ -20,7 +20,7 @@ from raftkv.resp.encoder import ReplyTooLargeError, encode_error, encode_results
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
 from raftkv.server.clients.runs import Run
 
-# Limit: bytes of immediate replies that may wait for an earlier run.
+# Limit: bytes of immediate replies that may wait for earlier requests.
 _WAITING_BYTES_MAX = 1024 * 1024
 # Limit: bytes of immediate replies produced before yielding to other clients and to the socket. A
 # request of a few bytes can ask for megabytes.
@@ -35,7 +35,7 @@ NOT_LEADER_REPLY = encode_error("NOTAPPLIED not leader")
 
 
 class ReplyQueue:
-    """A queue of pending runs and of the encoded replies that follow them.
+    """A queue of pending request groups (runs) and of the encoded replies that follow them.
 
     Attributes:
         queue: Runs, and encoded replies that wait for an earlier run; empty if nothing waits.
@@ -116,7 +116,7 @@ class ReplyQueue:
     # -------------------------------------------------------- adding
 
     def add(self, reply: bytes, *, slow: bool = False) -> None:
-        """Append the next request's encoded reply; a `slow` one makes the pipeline yield."""
+        """Append the next request's encoded reply; if `slow`, yield to other clients after it."""
         if self.queue:
             self.queue.append(reply)
             self.unanswered += 1
@@ -126,11 +126,11 @@ class ReplyQueue:
             self._ready_bytes += len(reply) + (_READY_BYTES_MAX if slow else _READY_REPLY_BYTES)
 
     def add_confirmation(self, reply: bytes) -> None:
-        """Like `add`, for a reply that consists of push messages, which CLIENT REPLY keeps."""
+        """Like `add`, for a subscription confirmation, which CLIENT REPLY never suppresses."""
         ReplyQueue.add(self, reply)
 
     def expect(self, run: Run) -> None:
-        """Reserve the next positions in the reply order for a run."""
+        """Reserve the next positions in the reply order for a group of requests."""
         self.queue.append(run)
         self.unanswered += run.end - run.first
         if run.logged:
@@ -139,7 +139,7 @@ class ReplyQueue:
             self.reads_pending += 1
 
     def withdraw(self, run: Run) -> None:
-        """Undo the last `expect`, for a run that was not started."""
+        """Undo the last `expect`, for requests that were not started after all."""
         self.queue.pop()
         self.unanswered -= run.end - run.first
         self.reads_pending -= 1
@@ -160,7 +160,7 @@ class ReplyQueue:
     # --------------------------------------------------------- taking
 
     def take(self) -> list[bytes]:
-        """Encode and return the replies before the first unfinished run, up to a size limit.
+        """Encode and return the replies before the first pending request, up to a size limit.
 
         Results are not encoded earlier because they only reference values in the store.
         """
@@ -187,7 +187,7 @@ class ReplyQueue:
                         results = [self._encodable(head, result) for result in results]
                         done, room = encode_results(results, head.protocol, ready, room)
                     if room != before:
-                        # Every error uses room; small strings and numbers do not.
+                        # Errors always reduce `room`; small strings and numbers do not.
                         head.count_errors(results[:done])
                     if done < len(results):
                         head.results = results[done:]
@@ -197,7 +197,7 @@ class ReplyQueue:
                 elif head.replies is not None:
                     piece = None if head.slices is None else next(head.slices, None)
                     if piece is not None:
-                        # Yield to other clients before encoding the next slice.
+                        # Yield to other clients before encoding more of this reply.
                         ready.append(piece)
                         room = 1
                         break
@@ -251,12 +251,12 @@ class ReplyQueue:
 
     @property
     def is_amid_reply(self) -> bool:
-        """Whether a reply is being sent in slices."""
+        """Whether a large reply has been only partly encoded and sent."""
         head = self.queue[0] if self.queue else None
         return head is not None and head.__class__ is not bytes and head.slices is not None
 
     def finished_bytes(self) -> int:
-        """Return the total size of the replies before the first unfinished run."""
+        """Return the total size of the replies before the first pending request."""
         size = 0
         for head in self.queue:
             if head.__class__ is bytes:
@@ -270,7 +270,7 @@ class ReplyQueue:
     # ------------------------------------------------------------ failures
 
     def _answer_failure(self, run: Run, failure: Failure, ready: list[bytes]) -> bool:
-        """Append the error replies for a failed run; return False if they are not due yet."""
+        """Append an error reply per failed request; return False if none is to be sent now."""
         count = run.end - run.first
         if not failure.definite:
             ready += [encode_error(f"UNKNOWN {failure.reason}")] * count
@@ -283,7 +283,7 @@ class ReplyQueue:
         return True
 
     def _answer_not_leader(self, run: Run, ready: list[bytes]) -> bool:
-        """Return an unproposed run for rerouting if that preserves order; otherwise reject it."""
+        """Reroute requests rejected with NOT_LEADER if that keeps their order; else fail them."""
         requests: list[list[bytes]] = []
         messages: list[bytes] = []
         for later in self.queue:
@@ -309,7 +309,7 @@ class ReplyQueue:
 
 
 def _size_of(results: Sequence[object]) -> int:
-    """Return the bytes of the values among results."""
+    """Return the total length of the byte strings in `results`, including nested ones."""
     size = 0
     for value in results:
         if isinstance(value, bytes):

@@ -12,12 +12,12 @@ from collections.abc import Callable
 
 from raftkv.resp.parser import Request, RequestParser
 
-# Receives complete requests and returns those that continue.
+# Receives complete requests and returns those that may proceed.
 RequestHook = Callable[[list[Request]], list[Request]]
 
 
 class HookOrder(enum.IntEnum):
-    """Order of the hooks; a request held by one hook is not seen by later ones."""
+    """Order of the request hooks; later hooks do not see requests that an earlier one delays."""
 
     PAUSE = 0
     MONITOR = 1

@@ -18,7 +18,7 @@ from raftkv.server.clients.session import ClientSession
 
 
 class RunOwner(Protocol):
-    """The pipeline interface that a run needs.
+    """The pipeline interface that a `Run` (group of pending requests) needs.
 
     Attributes:
         session: The client's connection settings.
@@ -33,7 +33,7 @@ class RunOwner(Protocol):
     quitting: bool
 
     def run_finished(self, run: Run) -> None:
-        """Called when a run has its results or has failed."""
+        """Called when a group of requests has its results or has failed."""
         ...
 
     def count_errors(self, requests: list[list[bytes]], results: Sequence[object]) -> None:
@@ -70,7 +70,7 @@ class Run:
             to wait for a leader.
         results: One result per request, once available.
         replies: Encoded replies from another node, instead of `results`.
-        slices: Output that precedes `replies`, encoded one slice per loop iteration.
+        slices: Output that precedes `replies`, encoded incrementally over loop iterations.
         failure: Why the run has no results.
     """
 
@@ -97,25 +97,25 @@ class Run:
 
     @property
     def finished(self) -> bool:
-        """Whether results, replies or a failure have arrived."""
+        """Whether the requests have completed, with results, relayed replies or a failure."""
         return self.results is not None or self.failure is not None or self.replies is not None
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Complete the run with one result per request, in order."""
+        """Complete the requests with one result each, in order."""
         self.results = results
         self.asker.run_finished(self)
 
     def count_errors(self, results: Sequence[object]) -> None:
-        """Count the errors among the run's next results, for INFO commandstats."""
+        """Count the errors among the results being sent, for INFO commandstats."""
         self.asker.count_errors(self.requests[self.first : self.first + len(results)], results)
 
     def relay(self, replies: list[bytes]) -> None:
-        """Complete the run with another node's encoded replies."""
+        """Complete the requests with the encoded replies from another node."""
         self.replies = replies
         self.asker.run_finished(self)
 
     def fail(self, failure: Failure) -> None:
-        """Fail the whole run."""
+        """Fail all requests of this group."""
         self.failure = failure
         self.asker.run_finished(self)
 
@@ -128,7 +128,7 @@ class AclCheckedRun(Run):
     """
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Complete the run, replacing the results of requests that are now denied."""
+        """Repeat the ACL check, and complete the reads; denied ones get an error instead."""
         self.asker.refresh_permissions()
         acl_checker = self.asker.session.acl_checker
         if acl_checker is not None:
@@ -141,10 +141,10 @@ class AclCheckedRun(Run):
 
 
 class SlicedRun(Run):
-    """The run of one whole-keyspace read, whose reply is encoded in slices."""
+    """A pending read of the whole keyspace, whose reply is encoded incrementally."""
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Complete the run; a long list is encoded incrementally as it is written."""
+        """Complete the request; a long list is encoded incrementally as it is written."""
         (result,) = results
         if type(result) is list and len(result) > SLICE_ELEMENTS:
             # Only KEYS has such a result.
@@ -156,10 +156,10 @@ class SlicedRun(Run):
 
 
 class TimedCompletion:
-    """Enforces the remaining timeout of a run whose requests have already waited.
+    """Enforces the remaining timeout of requests that have already waited for a leader.
 
-    The replica gives every run the full `timing.request_timeout_ms`. This wrapper fails the run at
-    its original deadline, and ignores any later result.
+    The replica always allows the full `timing.request_timeout_ms`. This wrapper fails the requests
+    at their original deadline, and ignores any later result.
     """
 
     __slots__ = ("_deadline_ms", "_run", "asker")
@@ -170,19 +170,19 @@ class TimedCompletion:
         self._deadline_ms = deadline_ms
 
     def resolve(self, results: Sequence[object]) -> None:
-        """Pass on the results, unless the run has timed out."""
+        """Pass on the results, unless the requests have timed out."""
         run, self._run = self._run, None
         if run is not None:
             run.resolve(results)
 
     def fail(self, failure: Failure) -> None:
-        """Pass on the failure, unless the run has timed out."""
+        """Pass on the failure, unless the requests have timed out."""
         run, self._run = self._run, None
         if run is not None:
             run.fail(failure)
 
     def expire(self, now_ms: int) -> bool:
-        """Fail the run if its deadline has passed; return whether it is finished."""
+        """Fail the requests if their deadline has passed; return whether they are finished."""
         if self._run is not None and now_ms >= self._deadline_ms:
             self.fail(TIMEOUT if self._run.logged else READ_TIMEOUT)
         return self._run is None

@@ -33,12 +33,12 @@ SEAM_BYTES: Final = 12
 
 
 def may_hold_prefix(data: bytes) -> bool:
-    """Whether input may contain the start of a reserved key name, in any spelling."""
+    """Whether raw input may contain the reserved database key prefix, even quoted or escaped."""
     return _RAW.search(data) is not None or _ESCAPED.search(data) is not None
 
 
 class SelectedDatabase:
-    """Translates the keys in one client's requests to their stored names."""
+    """Adds the selected database's prefix to the keys in one client's requests."""
 
     __slots__ = ("_database",)
 
@@ -51,7 +51,7 @@ class SelectedDatabase:
         return self._database
 
     def rename(self, requests: list[Request]) -> list[Request]:
-        """Return the requests with stored key names; invalid ones become `RefusedRequest`."""
+        """Add the database prefix to the requests' keys; invalid ones become `RefusedRequest`."""
         renamed: list[Request] = []
         for args in requests:
             if self._database and args[0] in ONE_KEY and len(args) > 1:

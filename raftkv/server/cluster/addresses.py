@@ -37,7 +37,7 @@ class ClientAddresses:
             self._tls_only.add(node)
 
     def of(self, member: Member, *, tls: bool) -> str:
-        """Return the member's TLS or plain client address; empty if it has none that is known."""
+        """Return the member's TLS or plain client address; empty if unknown."""
         if tls:
             return self._tls_addresses.get(member.id, "")
         return "" if member.id in self._tls_only else member.client

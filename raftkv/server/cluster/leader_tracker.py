@@ -54,7 +54,7 @@ class LeaderTracker:
     def leads(self) -> bool:
         """Whether this node is the leader and has applied all earlier entries.
 
-        Until then, it could allow a request by permissions that have been revoked.
+        Before that, it might authorize a request using permissions that have been revoked.
         """
         return self.replica.is_leader and not self.is_catching_up
 
@@ -122,7 +122,7 @@ class LeaderTracker:
         return stepped_down
 
     def catch_up(self) -> bool:
-        """Clear `is_catching_up` and return True if this new leader has now caught up."""
+        """Clear `is_catching_up` and return True once this new leader has applied its log."""
         if self.replica.store.applied_index < self._own_index:
             return False
         # The wait is bounded: a full disk blocks the version change, and reads must continue.

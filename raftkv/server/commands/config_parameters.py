@@ -194,7 +194,7 @@ def _change_exceptions(owners: ParameterOwners, text: str) -> Change:
 
 
 def _cap(owner: str, name: str) -> Setting:
-    """Return a per-user or per-address limit."""
+    """Return the CONFIG parameter for a per-user or per-address limit."""
     high = 1_000_000 if name == "clients_max" else 1 << 50
 
     def prepare(owners: ParameterOwners, text: str) -> Change:
@@ -214,7 +214,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     "auto-aof-rewrite-min-size": _ignored_number(0),
     "auto-aof-rewrite-percentage": _ignored_number(0),
     "bind": _immutable(_listen_host),
-    # No command can block the node until it is killed by hand.
+    # No command can block the node indefinitely, so there is no BUSY state.
     "busy-reply-threshold": _ignored_number(0),
     "client-output-buffer-limit": _derived(
         _buffer_limits,

@@ -46,7 +46,7 @@ class NodeContext:
         saves: For SAVE, BGSAVE and LASTSAVE.
         denials: For ACL LOG.
         resets: For RAFT RESETUSER.
-        shared_settings: For CONFIG SET of a parameter that holds for the whole cluster.
+        shared_settings: For CONFIG SET of a cluster-wide parameter.
     """
 
     config: Config
@@ -69,9 +69,9 @@ class NodeContext:
 
 @dataclass(slots=True)
 class CommandContext:
-    """The calling client and its node.
+    """The calling client and its node, as passed to a command handler.
 
-    Created per call of a handler, so commands of the store such as GET and SET never pay for it.
+    It is created per handler call, so store commands such as GET and SET have no such overhead.
     """
 
     client: ClientHandle

@@ -1,9 +1,9 @@
 """KV: raftkv's additions to the Redis data model (revisions, ranges, transactions, leases).
 
 `KV TXN` is etcd's if/then/else. `KV EXEC` is a whole MULTI in one request; the server converts EXEC
-to it, so a transaction is proposed, held, redirected and forwarded as a single command. Both prefix
-their lists with counts, so any client can send them. They may contain store commands that do not
-scan all keys, and commands with the trait `inside`, which are parsed here.
+to it, so a transaction is routed as a single command. Both prefix their lists with counts, so any
+client can send them. They may contain store commands that do not scan all keys, and commands marked
+`inside` in the catalog, which are parsed here.
 
 The parsers are pure, and `kv.apply.transactions` defines the command layouts. Leases are in
 `kv_lease`, and sessions in `kv_session`.

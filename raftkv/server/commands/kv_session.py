@@ -1,8 +1,7 @@
 """Parsers for KV SESSION, KV ONCE and KV OUTCOME: exactly-once writes.
 
 `KV ONCE <session> <number> <lowest> SET a b` wraps a whole request, so any client can send it, and
-it is proposed, held, redirected or forwarded like any write. It wraps one write, which may be a
-transaction.
+it is routed like any write. It wraps one write, which may be a transaction.
 
 `kv.apply.exactly_once` defines the command layouts.
 """

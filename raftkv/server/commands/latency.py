@@ -144,7 +144,7 @@ def handle_doctor(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def _bound_of(times: WriteTimes, wanted: float) -> str:
-    """Return the lowest bucket bound that covers `wanted` writes, as text."""
+    """Format the lowest histogram bound within which at least `wanted` writes completed."""
     for bound_ms, count in zip(times.bounds_ms, accumulate(times.counts), strict=False):
         if count >= wanted:
             return f"{bound_ms:g} ms"

@@ -48,7 +48,7 @@ def _subscribing(kind: str) -> Handler:
         count = _count(mailbox, kind)
         known = set(getattr(mailbox, kind))
         mailbox.subscribe(kind, arguments[1:])
-        # Ahead of the reply, after which the client may rely on being counted.
+        # Notify peers before replying, so that PUBLISH on any node counts the client from then on.
         context.node.subscriptions.elsewhere.flush()
         for name in arguments[1:]:
             count += name not in known
@@ -103,9 +103,10 @@ def _arity_error(arguments: list[bytes]) -> str:
 
 
 def _serves_as_replica(context: CommandContext) -> bool:
-    """Whether the caller is a cluster client's connection to a follower.
+    """Whether the caller is a Redis Cluster client connected to a follower.
 
-    Such a client adds up the counts of all nodes, and the leader's already include every node.
+    Such a client sums the subscriber counts of all nodes, but the leader's count is already the
+    cluster total.
     """
     replica = context.node.replica
     return (

@@ -18,7 +18,7 @@ _EVENTS: Final = ("script_debug", "script_debug", "script_notice", "script_warni
 
 
 class _ScriptClient(NamedTuple):
-    """Stands in for the caller of a command that needs no more of it than default settings."""
+    """A stand-in client with default settings, for node-local commands that a script calls."""
 
     session: ClientSession
 
@@ -36,7 +36,7 @@ class NodeScriptHost:
         self._tracking = tracking
 
     def execute(self, args: list[bytes]) -> object:
-        """Run the handler of a command that describes the node."""
+        """Execute a node-local command, such as INFO, on behalf of a script."""
         return self._context.node.table.resolve(args).handle(self._context, args)
 
     def receivers(self, channel: bytes, *, sharded: bool) -> int:
@@ -47,7 +47,7 @@ class NodeScriptHost:
         self._observer.event(_EVENTS[level], message=text.decode("utf-8", "backslashreplace"))
 
     def listener_for(self, script: Command) -> CallListener | None:
-        """Return a listener for MONITOR and tracking, whichever are in use."""
+        """Return a callback that reports a script's calls to MONITOR and tracking, if in use."""
         track = self._tracking.listener_for(script)
         if not self._monitors:
             return track

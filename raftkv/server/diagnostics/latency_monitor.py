@@ -39,7 +39,7 @@ class LatencyMonitor:
         event.seconds.append((wall_seconds, taken_ms))
 
     def latest(self) -> list[tuple[str, int, int, int]]:
-        """Return each event's name, latest second, that second's peak, and overall peak."""
+        """Return each event's name, latest sample time, latest latency and all-time maximum."""
         return [
             (name, *event.seconds[-1], event.longest_ms) for name, event in self._events.items()
         ]

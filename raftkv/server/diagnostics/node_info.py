@@ -34,7 +34,7 @@ class ClientGauges(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class NodeInfo:
-    """Reporting state of one node.
+    """The data that INFO reports about one node.
 
     Attributes:
         started_ms: Clock time at startup.

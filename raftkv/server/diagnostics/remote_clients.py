@@ -1,8 +1,8 @@
-"""Asks the other nodes for their named clients, for CLIENT LIST.
+"""Queries the other nodes for their named clients, for CLIENT LIST.
 
-Libraries find their workers by the connection's name, whichever node it is on. One question is in
-flight at a time, and all requests that arrive meanwhile share the next. A peer that is down or does
-not answer in time is left out. Nothing is asked before cluster version 4.
+Libraries find their workers by connection name, on whichever node. One query is in flight at a
+time, and all requests that arrive meanwhile share the next. A peer that is down or does not respond
+in time is left out. No query is sent before cluster version 4.
 
 Runs only on the state thread.
 """
@@ -24,10 +24,10 @@ from raftkv.types import NodeId
 Row = tuple[int, bool, bytes]
 Waiter = Callable[[list[Row]], None]
 
-# Body of a frame: the number of the question, then nil to ask it or the rows to answer it.
+# Body of a frame: the query number, then nil in a query or the rows in a response.
 _BODY: Final = msgspec.msgpack.Decoder(tuple[int, list[Row] | None])
 TIMEOUT_MS: Final = 1000
-# Limit: the lines in one answer, enough for about 10,000 clients.
+# Limit: size of one response, enough for about 10,000 clients.
 _ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
 _QUEUE_SHARE: Final = 4
 # A multiple of this is added to the id of another node's client, so that CLIENT KILL with a listed
@@ -36,16 +36,16 @@ _ID_STEP: Final = 10**12
 
 
 class RemoteClients:
-    """Both sides of the exchange."""
+    """Sends CLIENT LIST queries to peers, and responds to theirs."""
 
     def __init__(
         self, context: PipelineContext, network: PeerLinks, named: Callable[[], Iterable[Row]]
     ) -> None:
-        """Keep `named`, which yields this node's named clients."""
+        """Create the exchange; `named` yields this node's named clients."""
         self._context = context
         self._network = network
         self._named = named
-        # Differs after a restart, so that an answer to an earlier process is not taken.
+        # Differs after a restart, so that a response to an earlier process is ignored.
         self._number = context.clock.now_ms()
         self._deadline_ms = 0
         self._awaited: dict[NodeId, int] = {}  # with the offset of their ids
@@ -61,7 +61,7 @@ class RemoteClients:
         return is_known and bool(context.leader_tracker.linked)
 
     def ask(self, waiter: Waiter) -> None:
-        """Call `waiter` with the named clients of the other nodes, within two timeouts."""
+        """Call `waiter` with the other nodes' named clients, after at most 2 * `TIMEOUT_MS`."""
         self._next.append(waiter)
         self._advance()
 
@@ -75,7 +75,7 @@ class RemoteClients:
             self._advance()
 
     def _advance(self) -> None:
-        """Complete the current question if no answer is awaited, and send the next."""
+        """Complete the current query if no response is outstanding, and send the next."""
         while not self._awaited and (self._current or self._next):
             waiters, rows = self._current, sorted(self._rows)
             self._current, self._rows = [], []
@@ -106,7 +106,7 @@ class RemoteClients:
         return share - self._network.queued_bytes(node)
 
     def received(self, node: NodeId, body: bytes | memoryview) -> None:
-        """Answer a peer's question, or take its answer; log a malformed frame."""
+        """Respond to a peer's query, or record its response; log a malformed frame."""
         try:
             number, rows = _BODY.decode(body)
         except msgspec.DecodeError as error:

@@ -1,4 +1,4 @@
-"""The entries behind SLOWLOG, newest first.
+"""Stores the SLOWLOG entries, newest first.
 
 Their number is bounded and each is truncated. `slowlog_sampler` supplies them.
 """
@@ -21,7 +21,7 @@ _KEPT_BYTES_MAX = 4096
 
 
 class SlowEntry(NamedTuple):
-    """The SLOWLOG GET entry for one run of requests.
+    """The SLOWLOG GET entry for one request, or for several executed together.
 
     Attributes:
         number: Unique until the node restarts.
@@ -54,7 +54,7 @@ class _StoredEntry(NamedTuple):
 
 
 class SlowLog:
-    """A bounded list of the newest slow runs."""
+    """A bounded list of the newest SLOWLOG entries."""
 
     def __init__(self) -> None:
         self._entries: deque[_StoredEntry] = deque(maxlen=_LENGTH_MAX)
@@ -81,7 +81,7 @@ class SlowLog:
         address: str,
         name: bytes,
     ) -> None:
-        """Add an entry for a run, dropping the oldest if the log is full."""
+        """Add an entry for slow requests, dropping the oldest if the log is full."""
         args = summary(requests)
         entry = SlowEntry(
             self._next_number, wall_seconds, taken_us, args, address.encode(), name[:128]

@@ -1,15 +1,15 @@
-"""Finds slow requests at the end of each turn, for SLOWLOG and LATENCY.
+"""Finds slow requests at the end of each replica iteration, for SLOWLOG and LATENCY.
 
 The unit of measurement is a run: requests that a client sent together and that were executed
 together. Without pipelining, a run is one request. It is timed from read to reply, including waits
 for the disk, other nodes and a leader.
 
-Runs that finish in the same turn were in the same batches and took about equally long. So three
-samples decide whether to inspect them all, and fast requests cost nothing.
+Runs that finish in the same iteration were in the same batches and took about equally long. So
+three are sampled first, and the rest are inspected only if one of those may be slow.
 
 Not measured: waits that the client asks for (`BLPOP`), and requests that this node answers at once,
-such as `PING` and reads at the levels `lease`, `bounded` and `stale`. A threshold of 0 logs
-these too, as taking no time, and gives each command of a run or transaction its own entry.
+such as `PING` and reads at the levels `lease`, `bounded` and `stale`. A threshold of 0 logs these
+too, as taking no time, and gives each command of a run or transaction its own entry.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _LOG_SLOWER_THAN_US = 10_000
 
 
 class SlowlogSampler:
-    """Holds the thresholds, and inspects the runs that finished in a turn.
+    """Compares finished requests with the SLOWLOG and LATENCY thresholds.
 
     Attributes:
         log: The SLOWLOG entries.
@@ -77,7 +77,7 @@ class SlowlogSampler:
         self.slow_ms = min(thresholds, default=None)
 
     def look(self, writers: list[Flushable]) -> None:
-        """Record the slow runs among the replies that are about to be written."""
+        """Record the slow requests among those whose replies are about to be written."""
         assert self.slow_ms is not None
         now_ms = self._clock.now_ms()
         suspect_ms = now_ms - self.slow_ms // 2
@@ -141,5 +141,5 @@ class SlowlogSampler:
 
 
 def _is_rerouted(run: Run) -> bool:
-    """Whether a run is sent to another leader instead of getting its reply now."""
+    """Whether the requests will be sent to another leader instead of getting their replies now."""
     return run.failure is not None and run.failure.reason == NOT_LEADER.reason

@@ -1,10 +1,10 @@
 """One client's socket: parses requests for the pipeline and writes its replies.
 
 `ClientConnection` is an asyncio protocol, and the only part of a connection that touches the
-socket. It parses everything that a read returns, and writes a turn's replies with one call. Reading
-pauses while requests are waiting, while the client is not reading its replies, and while the
-replica is overloaded. Large replies are written in pieces as the client reads them; a client that
-reads nothing while its output exceeds the limit is disconnected.
+socket. It parses everything that a read returns, and writes the replies of one replica iteration
+with one call. Reading pauses while requests are waiting, while the client is not reading its
+replies, and while the replica is overloaded. Large replies are written incrementally as the client
+reads them; a client that reads nothing while its output exceeds the limit is disconnected.
 
 A half-closed connection (`printf ... | nc`) gets its replies before it is closed, but requests
 waiting for a leader are dropped.
@@ -79,7 +79,7 @@ def _keep_alive(opened: socket.socket, idle_seconds: int) -> None:
 
 
 class ClientConnection(asyncio.Protocol):
-    """The asyncio protocol of one accepted socket; implements `reply_sink.Client`.
+    """The asyncio protocol of one accepted socket; implements `reply_sink.ReplySink`.
 
     Attributes:
         service: State shared by this node's clients.
@@ -259,7 +259,7 @@ class ClientConnection(asyncio.Protocol):
         self._previous_tail = (tail + data[-SEAM_BYTES:])[-SEAM_BYTES:]
 
     def take(self, requests: list[Request]) -> None:
-        """Execute requests that were read earlier and held back."""
+        """Execute requests that were read earlier but delayed."""
         stream = self.stream
         try:
             if isinstance(self._parser, HookedParser):
@@ -364,7 +364,7 @@ class ClientConnection(asyncio.Protocol):
                 transport.pause_reading()
 
     def intake_changed(self) -> None:
-        """Update reading after the pipeline stopped or resumed; track a blocked client's memory."""
+        """Pause or resume reading to match the pipeline; track a blocked client's memory."""
         if self.stream.blocked is not None:
             self.service.clients.memory.holders.add(self)
         self.update_reading()
@@ -398,7 +398,7 @@ class ClientConnection(asyncio.Protocol):
         return self.stream.is_idle and not self._receives_pushes
 
     def close_if_redirected(self) -> None:
-        """Close the connection after its last reply if this non-leader would redirect it.
+        """Close the connection after its last reply if its requests would get MOVED here.
 
         Subscribers stay: any node serves them, and they would miss messages while reconnecting.
         """
@@ -458,7 +458,7 @@ class ClientConnection(asyncio.Protocol):
             self.translate_keys()
 
     def translate_keys(self) -> SelectedDatabase:
-        """Translate the key names of all requests that are read from now on."""
+        """Add the database prefix to the keys of all requests that are read from now on."""
         session = self.session
         if session.selected is None:
             session.selected = SelectedDatabase(session.database)

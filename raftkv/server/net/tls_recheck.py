@@ -43,7 +43,7 @@ class CertificateRecheck:
     def __init__(
         self, context: Callable[[], ssl.SSLContext], clients: Callable[[], Iterable[TlsClient]]
     ) -> None:
-        """`context` returns the current SSL context, and `clients` the open TLS connections."""
+        """Start watching; `context` returns the SSL context, `clients` the TLS connections."""
         self._context = context
         self._clients = clients
         self._current = context()

@@ -21,7 +21,7 @@ INTERNAL_ERROR: Final = (
 
 
 class WebSocketConnection(ClientConnection):
-    """The asyncio protocol of one page's connection.
+    """The asyncio protocol of one browser's WebSocket connection.
 
     Attributes:
         close_reason: The disconnect reason shown on the page; empty if there is none.
@@ -48,7 +48,7 @@ class WebSocketConnection(ClientConnection):
 
 
 class WebSocketAcceptor:
-    """Accepts pages as clients; implements `observe.console_socket.ClientAcceptor`."""
+    """Accepts browsers as clients; implements `observe.console_socket.ClientAcceptor`."""
 
     def __init__(self, service: ClientService) -> None:
         self._service = service

@@ -26,7 +26,7 @@ _ANY_READ: Final = (int(Opcode.ACL_USERS),)
 
 
 class _Confirmation:
-    """Completion of the read-index request that precedes the second ACL check."""
+    """Receives the result of the read-index request that precedes the second ACL check."""
 
     __slots__ = ("_pipeline", "_run")
 
@@ -45,7 +45,7 @@ class _Confirmation:
 
 
 class AclCheck:
-    """ACL checks for the requests that the dispatcher handles, outside runs."""
+    """ACL checks for the requests that the dispatcher executes individually."""
 
     def __init__(self, context: PipelineContext) -> None:
         self._context = context

@@ -45,7 +45,7 @@ class PasswordResets:
         self._key = secrets.token_bytes(32)
 
     def challenge(self, number: int) -> bytes:
-        """Return the challenge that a proof from connection `number` must cover."""
+        """Return the challenge that connection `number` must sign with the peer secret."""
         text = b"%d" % number
         return hashlib.blake2b(text, key=self._key, digest_size=32).hexdigest().encode()
 

@@ -1,9 +1,9 @@
 """The audit trail of administrative commands: changes of members, users or settings, flushes.
 
 Each such request from a client of this node produces one log event with its outcome. The command
-catalog marks them as `audited`; they never join a run, so other requests pay nothing. Commands
-called by a script are logged by the leader, the only node that knows them. Passwords are never
-logged.
+catalog marks them as `audited`; they are executed individually, so other requests have no overhead.
+Commands called by a script are logged by the leader, the only node that knows them. Passwords are
+never logged.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def _client_fields(pipeline: RequestPipeline) -> dict[str, str]:
 
 
 def _redact_outcome(action: str, outcome: str) -> str:
-    """Redact quoted arguments in an error that are redacted in the action."""
+    """Redact secret arguments that an error message quotes from the request."""
     hidden = HIDDEN.decode()
     if hidden not in action:
         return outcome
@@ -122,7 +122,7 @@ def _outcome(result: object) -> str:
 
 
 class AuditedRun(Run):
-    """The run of a single request whose result goes to the audit log."""
+    """A single pending request whose result goes to the audit log."""
 
     def __init__(
         self, pipeline: RequestPipeline, requests: list[Request], at: int, note: Note

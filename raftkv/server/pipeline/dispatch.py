@@ -1,10 +1,11 @@
-"""Executes the requests that do not join a run, along the route that `router` chose.
+"""Executes requests that cannot be grouped into a `Run`, along the route that `router` chose.
 
-The dispatcher calls the replica, forwards, blocks or holds the request, or replies itself. It keeps
-no per-client state: that is in the pipeline. It also queues the requests between MULTI and EXEC.
+The dispatcher calls the replica, forwards or blocks the request, makes it wait for a leader, or
+replies itself. It keeps no per-client state: that is in the pipeline. It also queues the requests
+between MULTI and EXEC.
 
-Every rejection here is definite: nothing was proposed or forwarded. `forwarding` handles everything
-after a forward has been sent.
+A request rejected here was never proposed or forwarded. `forwarding` handles everything after a
+request has been forwarded.
 
 Runs only on the state thread.
 """
@@ -97,7 +98,7 @@ class Forwards(Protocol):
     """Sends requests to the leader."""
 
     def forward(self, run: Run, node: NodeId) -> bool:
-        """Forward a run; return False, having sent nothing, if the link is down or full."""
+        """Forward requests; return False, having sent nothing, if the link is down or full."""
         ...
 
 
@@ -277,7 +278,7 @@ class RequestDispatcher:
         return int(not pipeline.quitting)
 
     def _propose(self, pipeline: RequestPipeline, single: Single) -> int:
-        """Propose a write that cannot join a run, such as a blocking pop."""
+        """Propose a write that cannot be grouped with others, such as a blocking pop."""
         requests, position, spec, command = single
         spec.calls += 1
         if spec.kind == _BLOCKING:
@@ -391,7 +392,7 @@ class RequestDispatcher:
         return len(commands)
 
     def _forward(self, pipeline: RequestPipeline, single: Single) -> int:
-        """Forward consecutive requests to the leader; one forward at a time preserves order."""
+        """Forward consecutive requests to the leader, one group at a time to preserve order."""
         leader = self._replica.leader
         assert leader is not None
         requests, position, spec, command = single
@@ -424,7 +425,7 @@ class RequestDispatcher:
     def _forward_end(
         self, pipeline: RequestPipeline, requests: list[list[bytes]], first: int
     ) -> int:
-        """Return the end of the consecutive requests that fit in one forward."""
+        """Return the position after the last request that fits in one message to the leader."""
         size_max = min(FORWARD_BYTES_MAX, self._limits.peer_frame_bytes_max - OVERHEAD_BYTES)
         size = 0
         position = first
@@ -459,7 +460,7 @@ class RequestDispatcher:
     def _blocked_run(
         self, pipeline: RequestPipeline, arguments: list[bytes], command: Command
     ) -> BlockedRun | None:
-        """Return the run for a blocking request; None if this request does not block."""
+        """Return the `BlockedRun` for a blocking request; None if this request does not block."""
         pop = blocking_pop(arguments, command)
         if pop is None:
             return None
@@ -481,7 +482,7 @@ class RequestDispatcher:
         requests: list[list[bytes]],
         position: int,
     ) -> int:
-        """Queue or execute a request inside MULTI; the result is that of `execute`."""
+        """Queue or execute a request inside MULTI; return the number consumed, or 0 to stop."""
         arguments = requests[position]
         try:
             spec = self._table.resolve(arguments)
@@ -516,7 +517,7 @@ class RequestDispatcher:
         spec: CommandSpec,
         arguments: list[bytes],
     ) -> None:
-        """Queue one command, unless EXEC is already known to be redirected.
+        """Queue one command, or reply MOVED if EXEC would be redirected anyway.
 
         Raises:
             CommandError: The command is not allowed in a transaction, or exceeds a limit.
@@ -542,7 +543,7 @@ class RequestDispatcher:
         requests: list[list[bytes]],
         position: int,
     ) -> int:
-        """Submit the transaction as one request; the result is that of `execute`."""
+        """Submit the transaction as one request; return the number consumed, or 0 to stop."""
         queue, watched, has_failed = transaction.take()
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
@@ -555,7 +556,7 @@ class RequestDispatcher:
             self._table.count_failure(requests[position])
             pipeline.reply_error(CommandError(ABORTED))
         elif len(local) == len(queue) and not watched and not any(map(publishes, local)):
-            # Nothing needs the leader, or has to follow the client's earlier writes.
+            # No command needs the leader or has to wait for the client's earlier writes.
             self._table.count(queue)
             results = [*map(with_report_limit(self._executor_for(pipeline), bytes_max), queue)]
             pipeline.replies.add(encode(results, pipeline.session.protocol))
@@ -579,7 +580,7 @@ class RequestDispatcher:
         return 1
 
     def _executor_for(self, pipeline: RequestPipeline) -> Callable[[list[bytes]], object]:
-        """Return a function that executes a transaction's local commands, even after a close."""
+        """Return a function that runs a transaction's local commands, even after a disconnect."""
         context = self._command_context(pipeline.client)
 
         def execute(args: list[bytes]) -> object:
@@ -603,7 +604,7 @@ def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
 
 
 def _run_of(pipeline: RequestPipeline, single: Single) -> Run:
-    """Return the run for a single request; audited commands and WATCH inspect the result."""
+    """Create the `Run` for one request; audited commands and WATCH need a subclass."""
     requests, position, spec, _ = single
     if _is_audited(spec, requests[position]):
         note = note_for(pipeline.context.observer, pipeline, requests[position])

@@ -1,4 +1,4 @@
-"""Recovers the outcome of forwards whose replies were lost, from this node's own log.
+"""Recovers the outcome of forwarded requests whose replies were lost, from this node's log.
 
 The leader logs a marker before the commands that it executes for another node
 (`kv.apply.forward_markers`). If the leader then fails, the forwarding node learns the outcome from
@@ -22,7 +22,7 @@ from raftkv.types import Term
 
 
 class MarkedCompletion:
-    """The leader's completion for marked commands; strips the marker's result."""
+    """Receives the results of forwarded commands on the leader; strips the marker's result."""
 
     __slots__ = ("_slot", "asker")
 
@@ -45,7 +45,7 @@ def propose_marked(
     commands: Sequence[Command],
     slot: Completion,
 ) -> None:
-    """Propose commands, preceded by a forward marker.
+    """Propose forwarded commands, preceded by a marker that identifies them in the log.
 
     Args:
         replica: This node's replica.
@@ -66,7 +66,7 @@ def propose_marked(
 
 
 class Sent:
-    """A forward whose marker may appear in the log.
+    """A group of forwarded requests (a forward) whose marker may appear in the log.
 
     Attributes:
         number: The forward's number.
@@ -86,15 +86,15 @@ class Sent:
         self._store = replica.store
 
     def is_seen_by(self, replica: Replica) -> bool:
-        """Whether the node has applied every entry itself since the forward was sent."""
+        """Whether this node applied every entry since forwarding, skipping none via a snapshot."""
         return replica.store is self._store
 
 
 class LostForwards:
-    """Forwards that wait for the log to reveal their outcome."""
+    """Forwarded requests whose outcome may have to be recovered from the log."""
 
     def __init__(self, replica: Replica, give_up: Callable[[Run], None]) -> None:
-        """Keep `give_up`, which replies to a run whose outcome stays unknown."""
+        """Create the tracker; `give_up` replies to requests whose outcome stays unknown."""
         self._replica = replica
         self._give_up = give_up
         # Includes forwards whose replies may still arrive.
@@ -105,16 +105,16 @@ class LostForwards:
         return bool(self._lost)
 
     def expect(self, number: int, run: Run) -> None:
-        """Start watching for the marker of an outgoing forward."""
+        """Start watching the log for the marker of requests that are being forwarded."""
         name = name_of(self._replica.node_id, number)
         self._sent[name] = Sent(self._replica, number, run)
 
     def answered(self, number: int) -> None:
-        """Stop watching for a forward's marker."""
+        """Stop watching the log for the marker of forwarded requests."""
         self._sent.pop(name_of(self._replica.node_id, number), None)
 
     def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Record the results of this node's forwards among an applied entry's markers."""
+        """Extract the results of this node's forwarded requests from an applied entry."""
         for name in marks:
             sent = self._sent.get(name.removesuffix(PART))
             if sent is None:
@@ -127,7 +127,7 @@ class LostForwards:
                 sent.results = results[first : first + sent.run.end - sent.run.first]
 
     def lose(self, number: int) -> bool:
-        """Leave a forward's outcome to the log; return False if the forward has no marker."""
+        """Start recovering lost replies from the log; return False if there is no marker."""
         name = name_of(self._replica.node_id, number)
         sent = self._sent.get(name)
         if sent is None:
@@ -136,7 +136,7 @@ class LostForwards:
         return True
 
     def settle(self, now_ms: int, timeout_ms: int) -> None:
-        """Complete the lost forwards whose outcome is now known, or whose deadline has passed."""
+        """Complete the requests with lost replies whose outcome is now known or that timed out."""
         for name, sent in list(self._lost.items()):
             run = sent.run
             is_late = now_ms >= run.arrived_ms + timeout_ms

@@ -9,8 +9,8 @@ sending an empty forward with the same number.
 
 A forward ends in exactly one of three ways:
 * It is answered.
-* It is rejected by a node that is not the leader. That is definite, and it is rerouted.
-* It is lost with the link or times out. That is `UNKNOWN` for writes and definite for reads.
+* It is rejected by a node that is not the leader. Nothing was executed, so it is rerouted.
+* It is lost with the link or times out. Writes get `UNKNOWN`, and reads `NOTAPPLIED`.
 
 A forward is never resent once its outcome is uncertain. Frame bodies: docs/reference/forwards.md.
 
@@ -87,12 +87,12 @@ _DEPOSED = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
 
 
 def forward_bytes(request: Sequence[bytes]) -> int:
-    """Return an upper bound on a request's size in a forward."""
+    """Return an upper bound on a request's encoded size when it is forwarded."""
     return sum(map(len, request)) + ARGUMENT_OVERHEAD_BYTES * len(request)
 
 
 class _Forward:
-    """A forward that awaits its replies."""
+    """A group of forwarded requests that awaits the leader's replies."""
 
     __slots__ = ("deadline_ms", "node", "pieces", "run", "size")
 
@@ -105,7 +105,7 @@ class _Forward:
 
 
 class Forwarder:
-    """Sends forwards to the leader, and executes those of other nodes.
+    """Forwards requests to the leader, and executes those that other nodes forward here.
 
     Attributes:
         pending_bytes: Size of the forwards in flight, by destination node.
@@ -142,7 +142,7 @@ class Forwarder:
     # ----------------------------------------------------------- sending
 
     def forward(self, run: Run, node: NodeId) -> bool:
-        """Send a run to the leader.
+        """Send a group of requests to the leader.
 
         Returns:
             False, with nothing sent, if the link is down or full.
@@ -182,7 +182,7 @@ class Forwarder:
         )
 
     def _head(self, run: Run) -> list[bytes]:
-        """Return the header of a run's forward.
+        """Return the header of the frame that forwards `run`.
 
         Members that predate ACL users accept only version 1. While such members may exist there is
         only one user, and only the client's node checks permissions.
@@ -206,7 +206,7 @@ class Forwarder:
         return self._context.replica.store.cluster_version < cluster_version.VERSION_3
 
     def _deadline_ms(self, run: Run) -> int:
-        """Return a forward's deadline; 0 if it waits until the link is lost."""
+        """Return the deadline of forwarded requests; 0 if they wait until the link is lost."""
         end_ms = run.arrived_ms + self._context.config.timing.request_timeout_ms
         if not isinstance(run, BlockedRun):
             return end_ms
@@ -222,11 +222,11 @@ class Forwarder:
                 break
 
     def peer_up(self, node: NodeId) -> None:
-        """Allow forwards to a node."""
+        """Allow forwarding to a node whose link is now up."""
         self._down.discard(node)
 
     def peer_down(self, node: NodeId) -> None:
-        """Handle a lost link: forwards in flight may or may not have been executed."""
+        """Handle a lost link: forwarded requests in flight may or may not have been executed."""
         self._down.add(node)
         for number, forward in list(self._forwards.items()):
             if forward.node == node:
@@ -238,7 +238,7 @@ class Forwarder:
         self._context.flush_queue.end_turn()
 
     def expire(self, now_ms: int) -> None:
-        """Time out overdue forwards; time spent in long commands does not count."""
+        """Time out overdue forwarded requests; time spent in long commands does not count."""
         busy_ms = self._context.replica.busy_ms
         paused_ms, self._busy_ms = busy_ms - self._busy_ms, busy_ms
         # Deadlines are not in order: a forward that waited for a leader has less time left.
@@ -256,12 +256,12 @@ class Forwarder:
         return forward
 
     def settle(self) -> None:
-        """Complete the lost forwards whose outcome the log has revealed."""
+        """Complete forwarded requests whose replies were lost but whose outcome is in the log."""
         context = self._context
         self.lost.settle(context.clock.now_ms(), context.config.timing.request_timeout_ms)
 
     def _lose(self, number: int, reason: str) -> None:
-        """Handle a forward whose replies will not arrive."""
+        """Handle forwarded requests whose replies will not arrive."""
         run = self._finish(number).run
         if isinstance(run, BlockedRun) and reason != _TOO_LARGE_REASON:
             # Disconnect, as if a single Redis server had crashed: the client may have lost an
@@ -275,7 +275,7 @@ class Forwarder:
         self._give_up(run, reason)
 
     def _give_up(self, run: Run, reason: str) -> None:
-        """Reply UNKNOWN to a run's writes and NOTAPPLIED to its reads."""
+        """Reply UNKNOWN to the forwarded writes and NOTAPPLIED to the reads."""
         replies: list[bytes] = []
         for request in run.requests[run.first : run.end]:
             spec = self._context.table.find(request)
@@ -289,7 +289,7 @@ class Forwarder:
     # ------------------------------------------------------- receiving
 
     def received(self, node: NodeId, kind: int, body: bytes | memoryview) -> None:
-        """Handle a peer's frame of kind 16 or 17; a malformed one is logged and dropped."""
+        """Handle a frame of forwarded requests or replies; log and drop a malformed one."""
         try:
             if kind == PEER_FORWARD:
                 self._execute_forward(node, bytes(body))
@@ -331,7 +331,7 @@ class Forwarder:
     # ------------------------------------------- executing on the leader
 
     def take_early(self) -> None:
-        """Execute or reject the forwards that arrived while this node was catching up."""
+        """Execute or reject the requests forwarded while this new leader was catching up."""
         early, self._early = self._early, []
         for node, body in early:
             self.received(node, PEER_FORWARD, body)
@@ -398,11 +398,11 @@ class Forwarder:
             self._context.flush_queue.end_turn()
 
     def forget(self, node: NodeId, number: int) -> None:
-        """Stop tracking another node's forward."""
+        """Stop tracking requests that another node forwarded here."""
         self._relayed.pop((node, number), None)
 
     def reply(self, node: NodeId, number: int, outcome: int, parts: Sequence[bytes]) -> None:
-        """Send the encoded replies of a forward back, in frames of bounded size."""
+        """Send encoded replies back to the forwarding node, in frames of bounded size."""
         self.forget(node, number)
         data = b"".join(parts)
         frame_bytes_max = self._context.config.limits.peer_frame_bytes_max
@@ -437,7 +437,7 @@ class RelayedClient:
     )
 
     def __init__(self, forwarder: Forwarder, node: NodeId, number: int, count: int) -> None:
-        """Collect the replies to the `count` requests of forward `number` from `node`."""
+        """Collect the replies to `count` requests that `node` forwarded under id `number`."""
         self.writable = True
         self._forwarder = forwarder
         self._node = node
@@ -479,7 +479,7 @@ class RelayedClient:
             self._parts += parts
 
     def all_answered(self) -> None:
-        """Send the replies back."""
+        """Send the collected replies back to the forwarding node."""
         pipeline, self._pipeline = self._pipeline, None
         if pipeline is None:
             return

@@ -1,4 +1,4 @@
-"""Requests that a node sends on its own authority, once it has authorized a client's wish.
+"""Privileged requests that a node submits itself, on behalf of a client it has authorized.
 
 Such a request is proposed or forwarded to the leader like any other, and never redirected. Only it
 runs with operator permissions; the client's connection gains none.
@@ -19,7 +19,7 @@ from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 
 class InternalRequests:
-    """Submits each request through a pipeline of its own."""
+    """Submits the node's own privileged requests, each through a separate pipeline."""
 
     def __init__(
         self,
@@ -27,7 +27,7 @@ class InternalRequests:
         open_pipeline: Callable[[ReplySink, ClientSession], RequestPipeline],
         answered: Callable[[], None],
     ) -> None:
-        """Keep `answered`, which triggers the flush of the clients' replies."""
+        """Create the submitter; `answered` triggers the flush of the clients' replies."""
         self._config = config
         self._open_pipeline = open_pipeline
         self._answered = answered

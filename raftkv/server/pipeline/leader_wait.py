@@ -1,8 +1,7 @@
-"""Holds requests while no leader is known, and enforces their timeouts.
+"""Queues requests while no leader is known, and enforces their timeouts.
 
-Held requests are retried when the leadership state changes. The replica gives every run the full
-`timing.request_timeout_ms`, so the shorter remaining timeout of a run that was held is enforced
-here.
+These *held* requests are retried when the leadership state changes. The replica always allows the
+full `timing.request_timeout_ms`, so their shorter remaining timeout is enforced here.
 
 Runs only on the state thread.
 """
@@ -20,11 +19,11 @@ class HeldPipeline(Protocol):
 
     @property
     def held_until_ms(self) -> int:
-        """Clock time at which the held requests are rejected."""
+        """Clock time at which requests still waiting for a leader are rejected."""
         ...
 
     def try_again(self, *, expired: bool = False) -> None:
-        """Reroute the held requests; if `expired`, reject those that still have no route."""
+        """Reroute requests that wait for a leader; if `expired`, reject those with no route."""
         ...
 
 
@@ -42,13 +41,13 @@ class LeaderWait:
         self._request_timeout_ms = request_timeout_ms
 
     def timed(self, run: Run) -> TimedCompletion:
-        """Return a completion that fails the run at its original deadline."""
+        """Wrap `run` so that its requests fail at their original deadline."""
         slot = TimedCompletion(run, run.arrived_ms + self._request_timeout_ms)
         self._timed.append(slot)
         return slot
 
     def retry(self) -> None:
-        """Retry the held requests if a leader is known or the node is draining."""
+        """Retry the waiting requests if a leader is known or the node is draining."""
         leader_tracker = self._leader_tracker
         if self.streams and (
             leader_tracker.leads or leader_tracker.leader is not None or leader_tracker.draining
@@ -63,6 +62,6 @@ class LeaderWait:
                 pipeline.try_again(expired=True)
 
     def expire(self, now_ms: int) -> None:
-        """Fail the runs whose deadline has passed."""
+        """Fail the submitted requests whose original deadline has passed."""
         if self._timed:
             self._timed = [slot for slot in self._timed if not slot.expire(now_ms)]

@@ -29,7 +29,7 @@ _CONDITION_FIELDS: Final = {int(Opcode.EXEC): 2, int(Opcode.TXN): 4}
 
 
 def on_behalf_of(session: ClientSession, command: Command) -> Command:
-    """Return a client's command in the form in which it is logged."""
+    """Return a command as it is logged, with the client's user added where the store needs it."""
     opcode, user = command[0], session.user_number
     if opcode == _OPEN:
         return (*command, user)

@@ -1,4 +1,4 @@
-"""Removes database prefixes from the keys in a run's results.
+"""Removes database prefixes from the keys in command results.
 
 The node that encodes the results converts them first. Only during an upgrade to cluster version 4
 does a leader send encoded replies with prefixes; those are decoded and converted here.
@@ -19,7 +19,7 @@ from raftkv.server.clients.runs import Run
 
 
 def remove_prefixes(run: Run, version: int) -> None:
-    """Convert the results or replies of a finished run in database 1 to 15."""
+    """Strip the database prefix from the keys in the results or replies, for databases 1 to 15."""
     if run.results is not None:
         if may_hold_keys(run.results):
             run.results = [
@@ -58,7 +58,7 @@ class _Encoded(bytes):
 
 
 def _decoded(data: bytes, position: int) -> tuple[Any, int]:
-    """Decode a value so that `_encoded` restores its bytes; return it and its end position."""
+    """Decode a RESP value losslessly (see `_encoded`); return it and its end position."""
     end = data.index(b"\r\n", position)
     kind, line = data[position : position + 1], data[position + 1 : end]
     end += 2

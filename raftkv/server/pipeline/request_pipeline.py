@@ -70,7 +70,7 @@ def _holds_scripts(spec: CommandSpec) -> bool:
 
 
 class Dispatcher(Protocol):
-    """Executes the requests that do not join a run; implemented in `dispatch`."""
+    """Executes the requests that cannot be grouped into a `Run`; implemented in `dispatch`."""
 
     def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int) -> int:
         """Execute the request at `position`; return the number consumed, or 0 to stop."""
@@ -172,7 +172,7 @@ class RequestPipeline:
         self._rerouting = False  # that run is rerouted once the earlier ones finish
 
     def update_run_commands(self) -> None:
-        """Allow runs, except inside MULTI and for a RESP2 subscriber."""
+        """Enable grouping of requests, except inside MULTI and for a RESP2 subscriber."""
         transaction = self.transaction
         is_plain = not self.session.is_restricted and (
             transaction is None or transaction.queue is None
@@ -198,7 +198,7 @@ class RequestPipeline:
             self._take_rest(requests, 0, leads=False)
 
     def _take_rest(self, requests: list[list[bytes]], position: int, *, leads: bool) -> None:
-        """Process the remaining requests, starting with one that does not join a run."""
+        """Process the remaining requests, starting with one that cannot be grouped."""
         count = len(requests)
         while position < count:
             done = self._dispatcher.execute(self, requests, position)
@@ -209,7 +209,7 @@ class RequestPipeline:
                 position = self._gather(requests, position)
 
     def _gather(self, requests: list[list[bytes]], first: int) -> int:
-        """Submit the longest possible run that starts at `first` to the replica.
+        """Submit as many consecutive requests as possible, from `first` on, as one `Run`.
 
         Returns:
             The position after the run; `first` if that request needs the dispatcher.
@@ -231,7 +231,7 @@ class RequestPipeline:
             spec = specs.get(arguments[0])
             if spec is None or not spec.low <= len(arguments) <= spec.high:
                 spec = self._find_unusual(arguments)
-                # The log does not name user 0 in KV ONCE, the most common of these commands.
+                # KV ONCE, the most common of these commands, needs no user in the log for user 0.
                 needs_user |= spec.group in _KV_GROUPS and (
                     spec.name != "kv|once"
                     or session.user_number != 0
@@ -271,7 +271,7 @@ class RequestPipeline:
             replies.expect(run)
             self.propose(self.for_log(commands) if needs_user else commands, slot)
         elif session.lease_reads and not replies.reads_pending:
-            # A lease read must not overtake a read that waits for its round.
+            # A lease read must not overtake a read that waits for quorum confirmation.
             replies.expect(run)
             self._replica.read_leased(commands, slot)
         else:
@@ -282,7 +282,7 @@ class RequestPipeline:
     def _end_of_allowed(
         self, acl_checker: AclChecker, requests: list[list[bytes]], first: int, end: int
     ) -> int:
-        """Return the position of the first request that may not join a run, or `end`.
+        """Return the position of the first request that cannot be grouped, or `end`.
 
         That is a request which the ACL denies, or which has a script that needs to know the user.
         """
@@ -307,7 +307,7 @@ class RequestPipeline:
         """Look up a command with a mixed-case name or a subcommand.
 
         Returns:
-            `INVALID_SPEC` if the request is invalid or may not join a run.
+            `INVALID_SPEC` if the request is invalid or cannot be grouped.
         """
         if not self._specs:
             return INVALID_SPEC
@@ -320,27 +320,27 @@ class RequestPipeline:
     # ------------------------------------------------------------ for the dispatcher
 
     def for_log(self, commands: list[Command]) -> list[Command]:
-        """Add the user to those commands for which the store needs it."""
+        """Add the client's user to the commands that need it when they are applied."""
         if self._replica.store.cluster_version < cluster_version.VERSION_4:
             return commands
         return [on_behalf_of(self.session, command) for command in commands]
 
     def begin(self, run: Run) -> Completion:
-        """Reserve a run's position in the reply order; return its completion for the replica."""
+        """Reserve reply positions for `run`; return the completion to pass to the replica."""
         self.replies.expect(run)
         return self.timed(run)
 
     def begin_alone(self, run: Run) -> Completion:
-        """Like `begin`, for a run that blocks all later requests."""
+        """Like `begin`, but block all later requests until `run` finishes."""
         self.block_later_requests(run)
         return self.begin(run)
 
     def block_later_requests(self, run: Run) -> None:
-        """Block all later requests until a started run finishes."""
+        """Block all later requests until the already started `run` finishes."""
         run.exclusive = self._exclusive = True
 
     def timed(self, run: Run) -> Completion:
-        """Return a completion that enforces the run's remaining timeout."""
+        """Wrap `run` so that its requests fail at their original deadline."""
         return self.context.holding.timed(run) if self.waiting_since_ms else run
 
     def wait(self, requests: list[list[bytes]], position: int) -> None:
@@ -424,16 +424,16 @@ class RequestPipeline:
 
     @property
     def held_until_ms(self) -> int:
-        """Clock time at which held requests are rejected."""
+        """Clock time at which requests still waiting for a leader are rejected."""
         return self.waiting_since_ms + self.context.config.timing.leader_wait_ms
 
     @property
     def gives_up(self) -> bool:
-        """Whether held requests may no longer wait for a leader."""
+        """Whether requests in the backlog may no longer wait for a leader."""
         return self.is_late or (not self.is_patient and self.context.leader_tracker.leader is None)
 
     def try_again(self, *, expired: bool = False) -> None:
-        """Reroute the held requests; if `expired`, reject those that still have no route."""
+        """Reroute requests that wait for a leader; if `expired`, reject those with no route."""
         self.release()
         self.is_patient = not expired
         self.flush()
@@ -449,7 +449,7 @@ class RequestPipeline:
     # ------------------------------------------------------------ replies
 
     def run_finished(self, run: Run) -> None:
-        """Record that a run has its results or has failed; `flush` writes the replies."""
+        """Record that a group of requests has completed or failed; `flush` writes the replies."""
         if run.database:
             remove_prefixes(run, self._replica.store.cluster_version)
         if self.local_commands is not None:
@@ -527,14 +527,14 @@ class RequestPipeline:
             self.break_off(error)
 
     def _write(self) -> None:
-        """Write the replies before the first unfinished run while the client accepts them."""
+        """Write the replies before the first pending request while the client accepts them."""
         while self._write_piece() and self.client.writable:
             pass
         if self.replies.has_messages:
             self._write_messages()
 
     def _write_piece(self) -> bool:
-        """Write one bounded piece of the replies; return whether there may be more."""
+        """Write a bounded amount of reply data; return whether there may be more."""
         replies, client = self.replies, self.client
         if client.writable:
             ready = replies.take()

@@ -1,8 +1,8 @@
-"""CONFIG SET of a parameter that holds for the whole cluster.
+"""CONFIG SET of a cluster-wide parameter.
 
 Clients send CONFIG SET to any node and expect no redirect, so the node submits RAFT CONFIG SET
 itself. It replies once it has applied the entry, so that CONFIG GET there shows the new value.
-Before cluster version 4, the log cannot hold settings, and the value holds for this node only.
+Before cluster version 4, the log cannot store settings, and the value applies to this node only.
 
 Runs only on the state thread.
 """
@@ -20,7 +20,7 @@ from raftkv.server.ports import Replica
 
 
 class SharedSettings:
-    """Changes settings through the log."""
+    """Changes cluster-wide settings through the Raft log."""
 
     def __init__(self, replica: Replica, requests: InternalRequests) -> None:
         self._replica = replica
@@ -28,7 +28,7 @@ class SharedSettings:
 
     @property
     def is_available(self) -> bool:
-        """Whether the log can hold settings, or is about to."""
+        """Whether the cluster version supports replicated settings, or is about to."""
         return not self._is_old or self._replica.is_raising_cluster_version
 
     @property
@@ -38,7 +38,7 @@ class SharedSettings:
     def change(
         self, name: bytes, value: bytes, origin: str, run: Run, then: Callable[[bool], None]
     ) -> None:
-        """Set a valid value, and complete the run.
+        """Replicate an already validated value, and reply to the client.
 
         Args:
             name: The parameter.

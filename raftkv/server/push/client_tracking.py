@@ -40,14 +40,14 @@ from raftkv.server.push.watch_index import Watch, WatchIndex
 BYTES_MAX: Final = 64 * 1024 * 1024
 _KEY_BYTES: Final = 400
 _READER_BYTES: Final = 100
-# Limit: clients notified per turn.
+# Limit: clients notified per replica iteration.
 _CLIENTS_PER_TURN: Final = 64
-# Limit: keys evicted per turn while over the memory limit.
+# Limit: keys evicted per replica iteration while over the memory limit.
 _EVICTIONS_PER_TURN: Final = 256
 
 
 class Tracking:
-    """The tracking table of one node; true while any client has tracking on.
+    """The tracking table of one node; truthy while any client has tracking on.
 
     Attributes:
         clients: Tracking state by connection.
@@ -109,7 +109,8 @@ class Tracking:
     ) -> None:
         """Turn tracking on or change its modes, and resolve `slot` once that is in effect.
 
-        Requests pipelined after this one have already been read; they are inspected at that point.
+        Requests pipelined after this one have already been read, so their keys are registered at
+        that point.
         """
         client = self.clients.get(connection)
         if client is None:
@@ -154,7 +155,7 @@ class Tracking:
             self._bytes += _READER_BYTES
 
     def listener_for(self, script: Command) -> CallListener | None:
-        """Return a listener that registers the keys which a script reads, if anyone tracks them."""
+        """Return a callback that registers the keys a script reads, if its caller tracks keys."""
         clients = self._scripts.start(script)
         if not clients:
             return None

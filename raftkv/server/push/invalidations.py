@@ -1,8 +1,8 @@
 """Invalidation messages for client-side caching.
 
-An `QueuedInvalidation` puts an invalidation in the client's reply queue, after all pending
-requests. A pending read may return a value older than the change, so its reply must arrive first.
-The reply queue treats an interjection like a run answered by another node.
+A `QueuedInvalidation` puts an invalidation in the client's reply queue, after all pending requests.
+A pending read may return a value older than the change, so its reply must arrive first. The reply
+queue treats it like a reply relayed from another node.
 """
 
 from __future__ import annotations

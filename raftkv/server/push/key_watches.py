@@ -27,7 +27,7 @@ from raftkv.kv.state.history import Change, CompactedError, History, revision_of
 from raftkv.server.push import watch_messages
 from raftkv.server.push.watch_index import Watch, Watcher, WatchIndex
 
-# Limit: changes examined per turn; this takes about 1 ms.
+# Limit: changes examined per call of `WatchHub.turn`; this takes about 1 ms.
 TURN_CHANGES: Final = 1024
 # Limit: delivery cost per turn, in messages; this takes less than 1 ms. Each client notified in a
 # turn adds WRITE_COST for the socket write, and a large message adds 1 per `_MESSAGE_BYTES`.
@@ -41,7 +41,7 @@ _MESSAGE_BYTES: Final = 16 * 1024
 # few clients that are catching up get no pause, or they would never catch up.
 PAUSE_S: Final = 0.001
 FEW_CLIENTS: Final = 8
-# Limit: changes that one lagging watch examines before the next gets its turn.
+# Limit: changes that one lagging watch examines before the next is served.
 SLICE_CHANGES: Final = 256
 # Interval at which each watch gets a progress message, if its position has advanced.
 PROGRESS_INTERVAL_MS: Final = 5000
@@ -154,7 +154,7 @@ class WatchHub:
         return max(watch.position, self.position) if watch.is_live else watch.position
 
     def _skip_if_unwatched(self) -> None:
-        """Skip to the latest revision if there is no live watch and no listener."""
+        """Skip to the latest revision if no caught-up watch or listener needs the changes."""
         if not self._live and self._on_change is None:
             self.position = max(self.position, self._history().revision)
 
@@ -187,7 +187,7 @@ class WatchHub:
             self._wake(PAUSE_S if pauses else 0.0)
 
     def _deliver_live(self, limit: int) -> int:
-        """Deliver new changes to live watches; return the number of changes examined."""
+        """Deliver new changes to caught-up watches; return the number of changes examined."""
         history = self._history()
         if self.position >= history.revision:
             return 0
@@ -226,7 +226,7 @@ class WatchHub:
     def _deliver(
         self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.EventCache
     ) -> None:
-        """Deliver one revision to a live watch, or mark the watch as lagging."""
+        """Deliver one revision to a caught-up watch, or mark the watch as lagging."""
         if self._cost_left > 0 and watch.watcher.has_room():
             self._push(watch, revision, changes, bodies)
             return
@@ -253,7 +253,7 @@ class WatchHub:
             self._cost_left -= WRITE_COST
 
     def _wait(self, watch: Watch) -> None:
-        """Queue a lagging watch for a later turn, or block it until its client is writable."""
+        """Queue a lagging watch for later delivery, or block it until its client is writable."""
         if watch.watcher.is_writable:
             self._behind.append(watch)
         else:
@@ -321,7 +321,7 @@ class WatchHub:
         watcher.push_parts([message])
 
     def tick(self, elapsed_ms: int) -> None:
-        """Send progress to a share of the watches, covering all once per `PROGRESS_INTERVAL_MS`.
+        """Send progress messages to some watches, reaching each once per `PROGRESS_INTERVAL_MS`.
 
         Args:
             elapsed_ms: Time since the last call.

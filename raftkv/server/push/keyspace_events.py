@@ -17,14 +17,14 @@ from raftkv.kv.state.event_queue import EventQueue
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.pubsub import Subscriptions
 
-# Limits: events delivered per turn. Between them, a turn takes a quarter of the queue, so that
-# delivery keeps up with a steady load, and one large command does not stall the node.
+# Limits: events delivered per call of `turn`. Within them, each call takes a quarter of the queue,
+# so that delivery keeps up with a steady load, and one large command does not stall the node.
 _TURN_EVENTS_MIN: Final = 1024
 _TURN_EVENTS_MAX: Final = 16 * 1024
 
 
 class KeyspaceEvents:
-    """Delivers the events that the store queues.
+    """Publishes the keyspace events that the store queues.
 
     Attributes:
         queue: The events that wait for delivery.
@@ -46,7 +46,7 @@ class KeyspaceEvents:
         return self.queue.setting(store.settings, store.cluster_version)
 
     def turn(self) -> None:
-        """Deliver a bounded number of events, and schedule another turn if more are waiting."""
+        """Deliver a bounded number of events, and schedule another call if more are waiting."""
         context, queue, deliver = self._context, self.queue, self._subscriptions.deliver
         count = min(max(len(queue.events) // 4, _TURN_EVENTS_MIN), _TURN_EVENTS_MAX)
         for key, event in queue.take(count):

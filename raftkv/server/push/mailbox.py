@@ -189,7 +189,7 @@ class Mailbox:
         self._senders.watches.send_progress(self.watches[number])
 
     def forget_watches(self) -> None:
-        """Drop all watches after the hub has dropped them."""
+        """Drop this client's watches after `WatchHub` has discarded them."""
         for number in list(self.watches):
             self.watch_ended(number)
 

@@ -73,7 +73,7 @@ class Line:
 
 
 class Monitors:
-    """All monitors of one node; true while there are any."""
+    """All MONITOR clients of one node; truthy while there are any."""
 
     def __init__(self, table: CommandTable, clock: Clock) -> None:
         self._table = table

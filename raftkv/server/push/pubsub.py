@@ -77,7 +77,7 @@ class Elsewhere(Protocol):
 
     @property
     def is_shared(self) -> bool:
-        """Whether the nodes exchange their counts."""
+        """Whether the nodes exchange their subscriber counts."""
         ...
 
     def pattern_subscribers(self, channel: bytes) -> int:
@@ -89,7 +89,7 @@ class Elsewhere(Protocol):
         ...
 
     def flush(self) -> None:
-        """Send the changes to the other nodes now."""
+        """Send the changed subscriber counts to the other nodes now."""
         ...
 
 

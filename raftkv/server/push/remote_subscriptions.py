@@ -2,8 +2,8 @@
 
 Each node sends its peers the new count of every channel or pattern whose subscribers have changed,
 and all its counts when a link comes up. The counts of a peer are forgotten when its link breaks.
-They serve replies only: messages go to every peer regardless, so a stale count loses none. Nothing
-is sent before cluster version 4.
+Counts affect only replies: messages go to every peer regardless, so a stale count loses none.
+Nothing is sent before cluster version 4.
 
 Invariants:
 * A peer's counts take no more memory than `limits.uncommitted_bytes_max`, as local ones do.
@@ -47,7 +47,7 @@ _COUNT_BYTES: Final = 64
 # A frame ends once its counts have this accounted size.
 _FRAME_BYTES: Final = 256 * 1024
 _QUEUE_SHARE: Final = 4
-# Limit: unsent changes beyond the number of local subscriptions; then the peer starts over.
+# Limit: unsent changes beyond the number of local subscriptions; above it, all counts are resent.
 _BACKLOG_MAX: Final = 4096
 
 
@@ -76,7 +76,7 @@ class RemoteSubscriptions:
 
     @property
     def is_shared(self) -> bool:
-        """Whether all members know the frames."""
+        """Whether all members support the exchange of subscriber counts."""
         return self._context.replica.store.cluster_version >= cluster_version.VERSION_4
 
     def pattern_subscribers(self, channel: bytes) -> int:
@@ -141,7 +141,7 @@ class RemoteSubscriptions:
     # ------------------------------------------------------------ receiving
 
     def received(self, node: NodeId, body: bytes | memoryview) -> None:
-        """Adopt the counts in a peer's frame; log a malformed one."""
+        """Store the subscriber counts from a peer's frame; log a malformed frame."""
         peer = self._peers.get(node)
         if peer is None:
             return
@@ -159,7 +159,7 @@ class RemoteSubscriptions:
             self._set(peer, kind, name, 0)
 
     def _set(self, peer: _Peer, kind: int, name: bytes, count: int) -> None:
-        """Replace one count of a peer, unless it is new and does not fit."""
+        """Update a peer's subscriber count for one name, unless that exceeds its memory limit."""
         before = peer.counts.get((kind, name), 0)
         size = peer.size_bytes + (len(name) + _COUNT_BYTES) * (bool(count) - bool(before))
         if count == before or size > self._context.config.limits.uncommitted_bytes_max:

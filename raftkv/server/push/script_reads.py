@@ -1,8 +1,8 @@
-"""Finds the tracking clients for which a script reads keys, declared or not.
+"""Attributes the keys that a script reads, declared or not, to CLIENT TRACKING clients.
 
-A script does not know its client. So each tracking client's scripts are noted on arrival, and a
-script that starts is matched by its database, text and arguments. Two clients that make the same
-call at once both get the keys of both runs, which errs on the safe side.
+A script does not know its client. So each tracking client's script calls are recorded on arrival,
+and a script that starts is matched by its database, text and arguments. If two clients make the
+same call at once, both track the keys of both executions, which errs on the safe side.
 
 A script that runs on another node reports nothing here. The router avoids that for read-only
 scripts, whose replies clients cache; where it cannot, all keys of the client are invalidated.
@@ -21,18 +21,18 @@ CALLS_MAX: Final = 1024
 
 
 class Caller(Protocol):
-    """A tracking client."""
+    """A client that has CLIENT TRACKING on and may call scripts."""
 
     has_ended: bool
 
     @property
     def is_settled(self) -> bool:
-        """Whether it has no pending request."""
+        """Whether the client has no pending request."""
         ...
 
     @property
     def was_forwarded(self) -> bool:
-        """Whether another node has executed any of its requests."""
+        """Whether another node has executed any of the client's requests."""
         ...
 
 
@@ -43,14 +43,14 @@ class ScriptReads(Generic[C]):
     """The pending scripts of one node's tracking clients."""
 
     def __init__(self, distrust: Callable[[C], None]) -> None:
-        """Keep `distrust`, which invalidates all keys of a client."""
+        """Create the table; `distrust` is called to invalidate all keys of a client."""
         self._distrust = distrust
         self._callers: dict[int, dict[C, None]] = {}
         # For each call of a client, whether it is read-only and has not run on this node.
         self._calls: dict[C, dict[int, bool]] = {}
 
     def expect(self, client: C, script: Command) -> None:
-        """Note a script that has arrived."""
+        """Record a script call that a tracking client has sent."""
         if len(self._calls.get(client, ())) >= CALLS_MAX:
             self._forget(client)
             self._distrust(client)
@@ -75,7 +75,7 @@ class ScriptReads(Generic[C]):
             self._forget(client)
 
     def tick(self) -> None:
-        """Settle all clients, and check those that are still busy."""
+        """Forget finished scripts; invalidate all keys of clients whose scripts ran elsewhere."""
         for client in list(self._calls):
             self._check_ran_here(client)
             self.settle(client)
@@ -93,6 +93,6 @@ class ScriptReads(Generic[C]):
 
 
 def _hash_of(script: Command) -> int:
-    """Identify a call, whichever user makes it."""
+    """Hash a script call, ignoring which user makes it."""
     _, database, _ = unpack_context(script[1])
     return hash((database, *script[2:]))

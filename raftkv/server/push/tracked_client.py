@@ -110,7 +110,7 @@ class TrackedClient:
     # -------------------------------------------------------------------- reads
 
     def see(self, requests: list[Request]) -> list[Request]:
-        """Inspect requests that are about to be executed."""
+        """Register the keys that these requests are about to read."""
         self.has_read = True
         self._scripts.settle(self)
         for args in requests:
@@ -158,7 +158,7 @@ class TrackedClient:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the replies to all reads seen so far precede a message sent now."""
+        """Whether the client has no pending request and no open MULTI."""
         connection = self.connection
         return connection.stream.is_idle and connection.transaction.queue is None
 

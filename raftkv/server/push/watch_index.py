@@ -31,7 +31,7 @@ class Watcher(Protocol):
 
     @property
     def is_writable(self) -> bool:
-        """Whether it will have room again without a call of `WatchHub.resume`."""
+        """Whether the client accepts output; if not, `WatchHub.resume` is called once it does."""
         ...
 
     def push_parts(self, parts: list[bytes]) -> int:
@@ -100,7 +100,7 @@ _Watches = dict[Watch, None]
 
 
 class WatchIndex:
-    """Watches indexed by key or prefix; true while it is not empty."""
+    """Watches indexed by key or prefix; truthy while not empty."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, _Watches] = {}
