@@ -1,4 +1,4 @@
-"""Rebuilds the history from the history pieces of a snapshot.
+"""Rebuilds the MVCC history from a snapshot.
 
 A snapshot lists changes newest first, and stores only the entry before each. The entry after a
 change is the one before the key's next change, or else its current entry. So each entry is stored
@@ -60,7 +60,7 @@ class HistoryLoader:
         self.started = False
 
     def take(self, body: memoryview) -> None:
-        """Load one complete piece.
+        """Load the changes in one piece (length-prefixed block) of a snapshot.
 
         Raises:
             ProtocolError: The piece is invalid or out of order.
@@ -86,7 +86,7 @@ class HistoryLoader:
                 raise ProtocolError(f"unknown or misplaced type {type_code} in snapshot history")
 
     def _extend(self, part: list[Any]) -> None:
-        """Add a part to the incomplete collection, and add its change once it is complete."""
+        """Add elements to a partly loaded collection; once it is complete, add its change."""
         assert self._unfinished is not None
         change, type_code, size, (value, *rest) = self._unfinished
         value = value.extended(part)

@@ -162,7 +162,7 @@ class SnapshotLoader:
         return KvStore.restored(keyspace, meta)
 
     def _take(self, kind: int, body: memoryview) -> None:
-        """Load one complete piece."""
+        """Decode and load one complete piece (length-prefixed block) of the snapshot."""
         if self._ended or (kind == PIECE_META) != (self.meta is None):
             raise ProtocolError("snapshot pieces are out of order")
         try:
@@ -265,7 +265,7 @@ class SnapshotLoader:
             raise ProtocolError("incomplete collection in snapshot")
 
     def _continue_collection(self, number: int, content: dict[bytes, list[Any]]) -> None:
-        """Load further parts of the incomplete collection."""
+        """Load further elements of a collection that began in an earlier snapshot piece."""
         for key, part in content.items():
             if self._unfinished is None:
                 raise ProtocolError("snapshot continues a collection that is already complete")
@@ -275,7 +275,7 @@ class SnapshotLoader:
             self._add_part(value, part)
 
     def _add_part(self, value: Collection, part: list[Any]) -> None:
-        """Extend the incomplete collection, and store it once it is complete."""
+        """Add elements to the partly loaded collection, and store it once it is complete."""
         assert self._unfinished is not None
         number, type_code, key, size, (_, *rest) = self._unfinished
         value = value.extended(part)
@@ -289,7 +289,7 @@ class SnapshotLoader:
             self._unfinished = (number, type_code, key, size, (value, *rest))
 
     def _take_sessions(self, body: memoryview, version: int) -> None:
-        """Load sessions in id order; the first may continue from the previous piece."""
+        """Load sessions in id order; the first may have begun in the previous snapshot piece."""
         if version >= FORMAT_WITH_OWNERS:
             last_id, parts = _SESSIONS.decode(body)
         else:

@@ -167,7 +167,7 @@ class StateSnapshot:
 
     @classmethod
     def of(cls, keyspace: Keyspace, applied_index: int, state_hash: bytes) -> StateSnapshot:
-        """Freeze a keyspace between two batches."""
+        """Capture a point-in-time snapshot of a keyspace; call it between batches."""
         history = keyspace.history
         meta = StateHeader(
             format=cluster_version.snapshot_format(keyspace.cluster_version),
@@ -192,7 +192,7 @@ class StateSnapshot:
 
     @property
     def retains_too_much(self) -> bool:
-        """Whether concurrent writes make it retain so much memory that it should not pause."""
+        """Whether the snapshot should not pause, as concurrent writes make it hold much memory."""
         return self._view.retains_too_much
 
     def slices(self) -> Iterator[bytes]:
@@ -257,7 +257,7 @@ class StateSnapshot:
                 yield from _records_of(change)
 
     def _lease_rows(self) -> Iterator[list[LeaseRow]]:
-        """Group the leases into pieces; `_sections` must have finished."""
+        """Yield the leases in groups that each fit a snapshot piece; call after `_sections`."""
         rows: list[LeaseRow] = []
         count = size = 0
         leases = self._view.leases
@@ -280,7 +280,7 @@ class StateSnapshot:
             yield rows
 
     def _piece(self, kind: int, body: Any) -> Iterator[bytes]:
-        """Encode and hash one piece."""
+        """Encode one piece (length-prefixed block) of the snapshot, and add it to the hash."""
         if type(body) is list and len(body) == 1 and holds_long(body, PIECE_BYTES_MAX):
             yield from self._long_piece(kind, body)
             return
@@ -296,7 +296,7 @@ class StateSnapshot:
         yield piece
 
     def _long_piece(self, kind: int, body: Any) -> Iterator[bytes]:
-        """Like `_piece`, but without copying the long value in the body."""
+        """Encode and hash a snapshot piece that has a long value, without copying the value."""
         parts = encode_around(body, PIECE_BYTES_MAX)
         parts[0] = PIECE_HEADER.pack(sum(map(len, parts)), kind) + parts[0]
         for part in parts:
@@ -307,7 +307,10 @@ class StateSnapshot:
 
 
 def _grouped(parts: Iterable[tuple[T, int, int]]) -> Iterator[list[T]]:
-    """Group (part, weight in keys, bytes) tuples, in order, into lists that each fit a piece."""
+    """Group items, in order, into lists that each fit the size limits of one snapshot piece.
+
+    Each input is (item, cost as a number of keys, size in bytes).
+    """
     group: list[T] = []
     weights = size = 0
     for part, weight, part_size in parts:
@@ -322,7 +325,7 @@ def _grouped(parts: Iterable[tuple[T, int, int]]) -> Iterator[list[T]]:
 
 
 def _records_of(change: Change) -> Iterator[tuple[Record, int, int]]:
-    """Yield the records of one change: one, unless the previous value is a large collection."""
+    """Yield a change's snapshot records; several only if the old value is a large collection."""
     revision, kind, key, before, _ = change
     if before is None:
         yield (revision, kind, key, TYPE_NOTHING, None), 1, len(key)
@@ -334,7 +337,7 @@ def _records_of(change: Change) -> Iterator[tuple[Record, int, int]]:
 
 
 def _session_bodies(view: SessionsView, version: int) -> Iterator[Any]:
-    """Group the sessions into piece bodies; yield none if no session was ever opened."""
+    """Yield the sessions in groups that each fit a snapshot piece; none if none was ever opened."""
     if not view.last_id:
         return
     sessions = iter(view.take_next, None)
@@ -346,7 +349,7 @@ def _session_bodies(view: SessionsView, version: int) -> Iterator[Any]:
 
 
 def _script_parts(scripts: ScriptCache) -> Iterator[tuple[tuple[int, bytes], int, int]]:
-    """Yield each script and library with its weight in keys and its bytes."""
+    """Yield each script and library with its cost, as a number of keys, and its size in bytes."""
     for is_loaded, texts in ((1, scripts.loaded), (0, scripts.passing)):
         for text in texts.values():
             yield (is_loaded, text), 1, len(text)
@@ -356,17 +359,17 @@ def _script_parts(scripts: ScriptCache) -> Iterator[tuple[tuple[int, bytes], int
 
 
 def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:
-    """Yield each user with its weight in keys and its bytes."""
+    """Yield each user with its cost, as a number of keys, and its size in bytes."""
     for name in sorted(users.by_name):
         packed = pack_user((name, users.by_name[name]))
         yield packed, 1, len(packed)
 
 
 def _session_parts(session: OnceSession, version: int) -> Iterator[tuple[Any, int, int]]:
-    """Split a session into parts that fit a piece, in the order of write numbers.
+    """Split a session into parts that each fit a snapshot piece, in the order of write numbers.
 
     Yields:
-        Each part, its weight in keys, and its bytes.
+        Each part, its cost as a number of keys, and its size in bytes.
     """
     head: tuple[int | None, ...] = (session.id, session.ttl_ms, session.deadline_ms, session.lowest)
     if version >= FORMAT_WITH_OWNERS:
@@ -384,7 +387,7 @@ def _session_parts(session: OnceSession, version: int) -> Iterator[tuple[Any, in
 
 
 def _sections_of(number: int, bucket: Bucket) -> Iterator[Measured]:
-    """Sort a bucket by type and key, and split it into sections that fit a piece."""
+    """Sort a bucket by type and key, and split it into sections that each fit a snapshot piece."""
     strings, collections = bucket, []
     values = list(map(_value_of, bucket.values()))
     if not _STRINGS.issuperset(map(type, values)):
@@ -401,17 +404,17 @@ def _sections_of(number: int, bucket: Bucket) -> Iterator[Measured]:
 
 
 def _collection(number: int, key: bytes, entry: Entry) -> Iterator[Measured]:
-    """Yield the sections of one collection; usually just one."""
+    """Yield the snapshot sections that store one collection; usually just one."""
     for code, part, weight, size in _collection_parts(entry):
         yield (number, code, {key: part}), weight, len(key) + size
 
 
 def _collection_parts(entry: Entry) -> Iterator[tuple[int, Any, int, int]]:
-    """Split a collection's entry into parts that fit a piece.
+    """Split a collection's entry into parts that each fit a snapshot piece.
 
     Yields:
-        The type code; the entry with the first part, or a later part alone; its weight in keys; and
-        its bytes.
+        The type code; the entry with the first part, or a later part alone; its cost as a number of
+        keys; and its size in bytes.
     """
     value = entry[VALUE]
     code = value.type_code
@@ -426,7 +429,7 @@ def _collection_parts(entry: Entry) -> Iterator[tuple[int, Any, int, int]]:
 
 
 def _parts_of(bucket: Bucket, size: int) -> Iterator[tuple[Bucket, int]]:
-    """Sort a bucket by key, and split it into parts that fit a piece; usually just one.
+    """Sort a bucket by key, and split it into parts that each fit a snapshot piece; usually one.
 
     Args:
         bucket: Holds only strings.

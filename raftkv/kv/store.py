@@ -67,7 +67,7 @@ _SET: Final = int(Opcode.SET)
 _GET: Final = int(Opcode.GET)
 _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
 _REPORTS_IDLE_TIMES: Final = (int(Opcode.XPENDING), int(Opcode.XINFO))
-# Limit: memory that one turn may drop before some is freed immediately.
+# Limit: memory that one replica iteration may drop before some is freed immediately.
 _UNFREED_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
@@ -76,7 +76,7 @@ _RECORDING_HANDLERS: Final = recording_table()
 
 
 def _read_at_present(handler: Handler, keyspace: Keyspace, command: Command) -> object:
-    """Execute a read outside the log, with idle times measured up to the present."""
+    """Execute a read that bypasses the log, measuring idle times at the current time."""
     local = keyspace.local
     local.present_ms = local.estimate_present_ms()
     try:
@@ -135,12 +135,12 @@ class KvStore:
 
     @property
     def log_time_ms(self) -> int:
-        """Log time after the last batch; deadlines at or before it are past."""
+        """The last batch's timestamp; keys with a deadline at or before it are expired."""
         return self._keyspace.log_time_ms
 
     @property
     def lease_time_ms(self) -> int:
-        """Lease time after the last batch."""
+        """The last batch's time on the lease clock, which advances only while there is a leader."""
         return self._keyspace.lease_time_ms
 
     @property
@@ -155,7 +155,7 @@ class KvStore:
 
     @property
     def forward_markers(self) -> list[bytes]:
-        """Markers of the forwarded requests in the last batch."""
+        """Log markers that identify the requests in the last batch that other nodes forwarded."""
         return self._keyspace.local.forward_markers
 
     @property
@@ -174,7 +174,7 @@ class KvStore:
 
     @property
     def history(self) -> History:
-        """The recent changes; do not modify."""
+        """The MVCC history of recent changes; do not modify."""
         return self._keyspace.history
 
     @property
@@ -263,14 +263,14 @@ class KvStore:
         return self._keyspace.has_due()
 
     def await_keys(self, keys: Collection[bytes]) -> None:
-        """Track which of `keys` receive or lose a collection, for blocking commands.
+        """Track the `keys` of blocked clients, noting when a collection is stored or removed.
 
         The caller keeps updating the container, which is consulted on every such write.
         """
         self._keyspace.local.awaited = keys
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return the awaited keys that received or lost a collection since the last call."""
+        """Return and clear the keys of blocked clients where a collection was stored or removed."""
         return self._keyspace.local.take_ready()
 
     # ------------------------------------------------------------ scripts
@@ -449,9 +449,9 @@ class KvStore:
         return trims_from
 
     def _free_early(self) -> None:
-        """Free memory in the middle of a turn that has dropped a lot of it.
+        """Free memory immediately if the current replica iteration has dropped a lot of it.
 
-        A single large flush or deletion is still freed in slices, between other requests.
+        A single large flush or deletion is still freed incrementally, between other requests.
         """
         keyspace = self._keyspace
         if keyspace.history.dropped_bytes != self._unfreed_bytes:
@@ -515,14 +515,14 @@ class KvStore:
     # ------------------------------------------------------------ reads
 
     def measure_idle_times_with(self, present_ms: Callable[[], int]) -> None:
-        """Set the estimate of the current log time, which stands still while nothing is written.
+        """Set the function that estimates the current time; log time advances only with writes.
 
-        Reads outside the log use it for idle times, but never to decide whether a key exists.
+        Reads that bypass the log use it for idle times, but never to decide whether a key exists.
         """
         self._keyspace.local.estimate_present_ms = present_ms
 
     def execute(self, command: Command) -> object:
-        """Execute a read-only command at the current log time; a sliced read runs to completion."""
+        """Execute a read-only command to completion, at the current log time."""
         return self.execute_all((command,))[0]
 
     def execute_all(self, commands: Sequence[Command]) -> list[object]:
@@ -597,11 +597,11 @@ class KvStore:
 
     @property
     def is_viewed(self) -> bool:
-        """Whether a snapshot or a sliced read is open, which delays some freeing."""
+        """Whether a snapshot or an incremental read is in progress, which delays some freeing."""
         return self._keyspace.is_viewed
 
     def retire(self) -> None:
-        """Queue the content of a replaced store for `free_slice`; it accepts no further entries."""
+        """Queue this store's content for lazy free once replaced; it accepts no further entries."""
         self._failed = True
         self._keyspace.retire()
         self._keyspace.system.sessions.retire()

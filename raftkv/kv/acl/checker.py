@@ -1,6 +1,6 @@
 """Checks a request against a user's permissions, and produces Redis' error for a denial.
 
-A `AclChecker` is built each time a user changes. It precomputes the commands whose arguments need
+An `AclChecker` is built each time a user changes. It precomputes the commands whose arguments need
 no check. Other requests are analyzed by `requests_in` and `key_uses`, which follow the command
 table, so a new command is checked without further code.
 
@@ -35,7 +35,7 @@ AUTH: Final = "auth"
 COMMAND: Final = "command"
 KEY: Final = "key"
 CHANNEL: Final = "channel"
-# Denied only by the store, with its own error texts.
+# Reasons for denials that only the store raises, with its own error texts.
 SESSION: Final = "session"
 LEASE: Final = "lease"
 # If several selectors deny a request, Redis reports the reason that comes last here.
@@ -151,13 +151,13 @@ class _CompiledSelector:
         return first_args is not None and len(args) > 1 and args[1].lower() in first_args
 
     def allows_key(self, key: bytes, uses: int) -> bool:
-        """Whether one pattern allows all of `uses` on the key."""
+        """Whether a single key pattern grants all the access in `uses` (read, write) to the key."""
         return self.has_all_keys or any(
             allowed & uses == uses and matches(key) for matches, allowed in self._keys
         )
 
     def key_prefixes(self, uses: int) -> list[bytes]:
-        """Return the literal key prefixes that allow all of `uses`; other patterns are ignored."""
+        """Return the prefixes of the `prefix*` patterns that grant all the access in `uses`."""
         if self.has_all_keys:
             return [b""]
         # Requests hold stored names, so a database prefix must never count as a match.
@@ -289,7 +289,7 @@ class AclChecker:
 
     @property
     def may_read_all_keys(self) -> bool:
-        """Whether one selector covers reading every key."""
+        """Whether a single selector allows reading every key."""
         return any(one.allows_range(b"", b"") for one in self._selectors)
 
 

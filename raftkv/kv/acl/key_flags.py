@@ -38,7 +38,7 @@ def _uses_of(flags: Sequence[str]) -> int:
 
 
 def _uses_in_order(row: Row) -> tuple[int, int]:
-    """Return a command's `Use` bits for its first key and for its other keys."""
+    """Return the access (`Use` bits) that a command needs to its first key and to the others."""
     first = _uses_of(row.key_flags)
     names = _KEY_WORD.findall(row.syntax)
     if len(names) > 1 and (names[1] == "destination" or names[1].endswith("-key")):

@@ -40,13 +40,13 @@ _RANGE_ARGS: Final = 4
 
 
 class ReadByStoredName(list[bytes]):
-    """A read in database 0 of another database's keys; needs permission to read all keys."""
+    """Marks a request in database 0 that reads another database; needs read access to all keys."""
 
     __slots__ = ()
 
 
 def requests_in(name: bytes, args: Sequence[bytes], depth: int = 0) -> Iterator[Named]:
-    """Yield the commands that must be allowed for a request; usually just the request itself."""
+    """Yield each command that the ACL must allow for a request; usually just the request itself."""
     inside = _WRAPPERS.get(name)
     if inside is None:
         yield name, args
@@ -79,7 +79,7 @@ def _of_once(args: Sequence[bytes], depth: int) -> Iterator[Named]:
 
 
 def _of_transaction(args: Sequence[bytes], depth: int) -> Iterator[Named]:
-    """KV TXN, and KV EXEC, into which the server turns MULTI/EXEC."""
+    """Yield the commands inside a KV TXN or KV EXEC (the server's form of MULTI/EXEC)."""
     name = name_of(args)
     is_exec = name == b"KV|EXEC"
     yield (b"EXEC", (b"EXEC",)) if is_exec else (name, args[:2])
@@ -130,7 +130,7 @@ def _of_range(args: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
     if start.upper() == b"PREFIX":
         yield client_name(end), prefix_end(client_name(end))
     elif prefix := prefix_in(start):
-        # An end outside the database is the same as no end.
+        # An end key outside the database makes the range unbounded.
         yield client_name(start), client_name(end) if end.startswith(prefix) else b""
     else:
         yield start, end

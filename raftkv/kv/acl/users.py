@@ -148,7 +148,7 @@ class Users(NamedTuple):
         return Users(by_name, number, size, self.is_decided or name == DEFAULT)
 
     def without(self, names: Iterable[bytes]) -> Users:
-        """Return the users without those in `names`.
+        """Return a copy with the users in `names` removed.
 
         Raises:
             CommandError: One of the names is `default`.
@@ -161,7 +161,7 @@ class Users(NamedTuple):
         return self._replace(by_name=by_name, size=self.size - size)
 
     def with_user(self, name: bytes, user: User) -> Users:
-        """Return the users with one added from a snapshot.
+        """Return a copy that also contains a user loaded from a snapshot.
 
         Raises:
             ProtocolError: The name is a duplicate, or the number exceeds `last_number`.

@@ -49,7 +49,7 @@ def _series(square: float, terms: tuple[float, ...]) -> float:
 
 
 def sine(angle: float) -> float:
-    """Return the sine of an angle of up to a full turn."""
+    """Return the sine of an angle of at most 2π radians."""
     quarter = round(angle / (PI / 2))
     rest = angle - quarter * (PI / 2)
     if quarter % 2:
@@ -60,12 +60,12 @@ def sine(angle: float) -> float:
 
 
 def cosine(angle: float) -> float:
-    """Return the cosine of an angle of up to a full turn."""
+    """Return the cosine of an angle of at most 2π radians."""
     return sine(PI / 2 - abs(angle))
 
 
 def _arctangent(opposite: float, adjacent: float) -> float:
-    """Return the angle from 0 to a quarter turn whose tangent is `opposite / adjacent`."""
+    """Return the angle from 0 to π/2 whose tangent is `opposite / adjacent`."""
     if opposite > adjacent:
         return PI / 2 - _arctangent(adjacent, opposite)
     tangent = opposite / adjacent if adjacent else 0.0

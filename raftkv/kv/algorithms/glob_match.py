@@ -49,7 +49,10 @@ def _matches_all(_key: bytes) -> bool:
 
 
 def _segments(pattern: bytes) -> list[bytes]:
-    """Translate the segments between stars into regular expressions; adjacent stars are one."""
+    """Translate each segment between `*` wildcards into a regular expression.
+
+    Consecutive wildcards are treated as one.
+    """
     segments = [b""]
     position = 0
     while position < len(pattern):

@@ -67,7 +67,7 @@ def _hash(element: bytes) -> int:
 
 
 def _register_minimums(elements: Iterable[bytes]) -> dict[int, int]:
-    """Map the register of each element to the minimum value that it must have."""
+    """Hash the elements; return the minimum value that each affected register must have."""
     found: dict[int, int] = {}
     for element in elements:
         number = _hash(element)

@@ -20,7 +20,7 @@ Value = TypeVar("Value")
 
 
 def in_order(elements: Iterable[Any]) -> list[Any]:
-    """Like `sorted`, but sorts short runs and merges them."""
+    """Like `sorted`, but sort in small blocks and merge them, to avoid one long C call."""
     source = iter(elements)
     run = sorted(islice(source, RUN_MAX))
     if len(run) < RUN_MAX:
@@ -35,10 +35,10 @@ def in_order(elements: Iterable[Any]) -> list[Any]:
 
 
 def dict_from_keys(keys: Iterable[Key], value: Any = None) -> dict[Key, Any]:
-    """Like `dict.fromkeys`."""
+    """Like `dict.fromkeys`, but without one long C call."""
     return {key: value for key in keys}  # noqa: C420
 
 
 def dict_from_pairs(keys: Iterable[Key], values: Iterable[Value]) -> dict[Key, Value]:
-    """Like `dict(zip(keys, values, strict=True))`."""
+    """Like `dict(zip(keys, values, strict=True))`, but without one long C call."""
     return {key: value for key, value in zip(keys, values, strict=True)}  # noqa: C416

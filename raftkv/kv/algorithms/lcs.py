@@ -51,12 +51,12 @@ def common_length(first: bytes, second: bytes) -> int:
 
 
 def common_pieces(first: bytes, second: bytes) -> list[tuple[int, int, int]]:
-    """Return the contiguous pieces of the longest common subsequence, last piece first.
+    """Return the contiguous matches that form the longest common subsequence, last match first.
 
     If there are several such subsequences, this finds the same one as Redis.
 
     Returns:
-        For each piece, its offset in the first string, its offset in the second, and its length.
+        For each match, its offset in the first string, its offset in the second, and its length.
     """
     rows = _rows(first, second, keep=True)
     row_bytes = (len(second) >> 3) + 1

@@ -23,7 +23,7 @@ from raftkv.kv.algorithms.persistent_list import (
 
 
 def updated_singly(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
-    """Like `persistent_list.updated`, with the tree shape that pending entry lists had."""
+    """Like `persistent_list.updated`, but keep the legacy tree shape of pending entry lists."""
     for one in gone:
         rank = rank_of(node, one)
         node = replaced(node, rank, rank + 1, [])
@@ -34,7 +34,7 @@ def updated_singly(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Nod
 
 
 def updated_in_runs(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
-    """Like `persistent_list.updated`, with the tree shape that sorted sets had."""
+    """Like `persistent_list.updated`, but keep the legacy tree shape of sorted sets."""
     if len(gone) + len(added) > size_of(node) // 8:
         # With this many changes, rebuilding the sequence is cheaper.
         lost = dict_from_keys(gone)
@@ -44,7 +44,7 @@ def updated_in_runs(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> No
 
 
 def _without(node: Node, gone: list[Any]) -> Node:
-    """Remove ascending elements, with one update per run of neighbors."""
+    """Remove the sorted elements `gone`, with one update per group of adjacent elements."""
     position = 0
     while position < len(gone):
         rank = rank_of(node, gone[position])
@@ -62,7 +62,7 @@ def _without(node: Node, gone: list[Any]) -> Node:
 
 
 def _with(node: Node, added: list[Any]) -> Node:
-    """Insert ascending elements, with one update per run that falls into the same gap."""
+    """Insert sorted elements, with one update per group that has the same insertion point."""
     position = 0
     while position < len(added):
         rank = rank_of(node, added[position])

@@ -47,7 +47,7 @@ def parse_integer(text: bytes) -> int | None:
 
 
 def is_infinite(text: bytes) -> bool:
-    """Whether the text is an infinity, which parses but cannot be added."""
+    """Whether the text denotes infinity, which is a valid float but not a valid increment."""
     return _INFINITE.fullmatch(text) is not None
 
 
@@ -156,7 +156,10 @@ def _parse_hexadecimal(match: re.Match[bytes]) -> Fraction | None:
 
 
 def _parse_exponent(text: bytes) -> int:
-    """Parse an exponent, keeping 12 digits: that is out of range anyway, and int() has a limit."""
+    """Parse an exponent, truncated to 12 digits.
+
+    Such an exponent is out of range anyway, and int() rejects very long input.
+    """
     digits = text.lstrip(b"+-").lstrip(b"0")[:12]
     return int(digits or b"0") * (-1 if text.startswith(b"-") else 1)
 

@@ -109,7 +109,7 @@ def _root_of(parts: list[Node]) -> Node:
 
 
 def _replaced(node: Node, first: int, end: int, elements: list[Any]) -> list[Node]:
-    """Return the non-empty nodes, of the same height, that replace `node`."""
+    """Replace a range in a subtree; return the resulting non-empty nodes, of the same height."""
     if type(node) is not Branch:
         return _cut(node[:first] + elements + node[end:])  # type: ignore[index]
     ends, children = node.ends, node.children
@@ -248,7 +248,10 @@ def updated(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
 
 
 def _updated(node: Node, gone: list[Any], added: list[Any]) -> list[Node]:
-    """Return the non-empty nodes that replace `node`. Consumes both lists, which must be sorted."""
+    """Apply removals and insertions to a subtree; return the resulting non-empty nodes.
+
+    Consumes both lists, which must be sorted.
+    """
     if type(node) is not Branch:
         return _cut(_updated_leaf(node, gone, added))  # type: ignore[arg-type]
     children = node.children

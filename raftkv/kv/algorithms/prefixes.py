@@ -1,4 +1,4 @@
-"""The end of the key range that a prefix covers."""
+"""Computes the exclusive upper bound of the keys that start with a prefix."""
 
 from __future__ import annotations
 

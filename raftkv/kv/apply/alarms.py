@@ -24,7 +24,7 @@ class Alarm(NamedTuple):
 
 
 def alarm_of(log_index: int, opcode: int, error: Exception) -> Alarm:
-    """Describe an exception without the keys and values that caused it."""
+    """Build an `Alarm` from an exception, omitting the keys and values that caused it."""
     place, trace = "", error.__traceback__
     while trace is not None:
         place = f"{trace.tb_frame.f_code.co_qualname}, line {trace.tb_lineno}"

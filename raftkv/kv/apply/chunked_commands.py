@@ -24,8 +24,8 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
 
-# These limits decide what is discarded, and so are part of the log format. This one is the log time
-# to wait for the next chunk.
+# These limits decide what is discarded, and so are part of the log format. This one is how long to
+# wait for the next chunk, in log time.
 KEPT_MS: Final = 60_000
 # Incomplete commands kept at a time; a leader sends only one at a time.
 KEPT_MAX: Final = 16
@@ -109,13 +109,16 @@ def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator
 
 
 def store_chunk(keyspace: Keyspace, command: Command) -> object:
-    """(number, bytes of the last argument that are still to come, argument, ...)"""
+    """(number, bytes of the last argument that are still to come, argument, ...)
+
+    These are the operands of PART, which stores one chunk of the large command with that number.
+    """
     keep(keyspace, command, keyspace.log_time_ms + KEPT_MS)
     return "OK"
 
 
 def keep(keyspace: Keyspace, command: Command, ends_ms: int) -> None:
-    """Append a chunk to its command, and keep the command until log time `ends_ms`."""
+    """Append a chunk to an incomplete command, which then expires at log time `ends_ms`."""
     number, missing = command[1], command[2]
     if type(number) is not int or type(missing) is not int or len(command) <= 3:
         raise TypeError("malformed command chunk")
@@ -131,7 +134,7 @@ def keep(keyspace: Keyspace, command: Command, ends_ms: int) -> None:
 
 
 def discard_overdue(keyspace: Keyspace) -> None:
-    """Discard incomplete commands whose time has run out."""
+    """Discard incomplete commands whose next chunk did not arrive in time."""
     now_ms = keyspace.log_time_ms
     if any(ends_ms <= now_ms for ends_ms, *_ in keyspace.system.chunks.values()):
         keyspace.system.chunks = {
@@ -143,7 +146,10 @@ def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
     """Return the handler of WHOLE, which executes a reassembled command through `handlers`."""
 
     def execute(keyspace: Keyspace, command: Command) -> object:
-        """(number)"""
+        """(number)
+
+        This operand of WHOLE identifies the chunked command to reassemble and execute.
+        """
         kept = keyspace.system.chunks.get(command[1])
         if kept is None:
             raise CommandError(TOO_LATE)

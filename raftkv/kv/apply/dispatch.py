@@ -34,7 +34,7 @@ def recording_table() -> dict[int, Handler]:
 
 
 def _unsliced(opcode: Opcode) -> Handler:
-    """Return a handler that runs a sliced read to completion."""
+    """Wrap an incremental (generator) read in a handler that runs it to completion."""
     start = SLICED_HANDLERS[opcode]
 
     def run(keyspace: Keyspace, command: Command) -> object:

@@ -1,6 +1,6 @@
 """Wraps command handlers so that they queue keyspace events.
 
-Each table of handlers has a recording twin, which is used only while `keyspace.local.events` is
+Each table of handlers has a wrapped copy, which is used only while `keyspace.local.events` is
 set. Commands therefore pay nothing while notifications are off.
 
 Invariant: recording changes neither state nor results, not even if a rule fails, because other
@@ -21,7 +21,7 @@ from raftkv.kv.state.keyspace import Keyspace
 
 
 def recording(handlers: Mapping[int, Handler]) -> dict[int, Handler]:
-    """Return the recording twin of a table of handlers."""
+    """Return a copy of the handler table whose handlers also queue keyspace events."""
     return {
         opcode: _recording(handler, RULES[opcode]) if opcode in RULES else handler
         for opcode, handler in handlers.items()
@@ -29,7 +29,7 @@ def recording(handlers: Mapping[int, Handler]) -> dict[int, Handler]:
 
 
 def outermost(handler: Handler) -> Handler:
-    """Wrap the handler of a batch's own command, whose rollback must keep earlier events."""
+    """Wrap a top-level command's handler, so that a rollback drops only that command's events."""
 
     def run(keyspace: Keyspace, command: Command) -> object:
         assert keyspace.local.events is not None

@@ -28,7 +28,7 @@ class Effect(NamedTuple):
         return self.after is not self.before
 
 
-# The flag of its class, its name, its key.
+# (flag of the event class, event name, key)
 Event: TypeAlias = tuple[str, bytes, bytes]
 Events: TypeAlias = Iterator[Event]
 _Describe: TypeAlias = Callable[[Command, Any, list[Effect]], Events]
@@ -37,7 +37,7 @@ _Name: TypeAlias = bytes | Callable[[Command], bytes]
 
 
 class Rule(NamedTuple):
-    """The events of one opcode.
+    """Defines the keyspace events that an opcode emits.
 
     Attributes:
         keys: The fields of a command that are keys it may change, or a function that returns them.
@@ -61,7 +61,7 @@ _RANGE_REMOVALS: Final = {
 
 
 def _events(effect: Effect, event_class: str, *names: bytes) -> Events:
-    """Yield events of a key, after `new` if it was created and before `del` if it was removed."""
+    """Yield a key's events, preceded by `new` if it was created, followed by `del` if removed."""
     if effect.before is None:
         yield "n", b"new", effect.key
     for name in names:
@@ -71,7 +71,7 @@ def _events(effect: Effect, event_class: str, *names: bytes) -> Events:
 
 
 def _rule(event_class: str, name: _Name, keys: slice = _FIRST, *, replaces: bool = False) -> Rule:
-    """Return the rule of a command that has one event for each key that it writes.
+    """Return the rule for a command that emits one event for each key that it writes.
 
     Args:
         event_class: The flag that enables the event.
@@ -91,7 +91,7 @@ def _rule(event_class: str, name: _Name, keys: slice = _FIRST, *, replaces: bool
 
 
 def _always(event_class: str, name: bytes) -> Rule:
-    """Return the rule of a command that has its event whenever the key exists."""
+    """Return the rule for a command that emits its event if the key exists, changed or not."""
 
     def describe(_command: Command, _result: Any, effects: list[Effect]) -> Events:
         if effects[0].before is not None or effects[0].after is not None:
@@ -108,7 +108,7 @@ def _by_field(names: tuple[bytes, bytes], position: int) -> _Name:
 
 
 def _set(position: int) -> Rule:
-    """Return the rule of a command with the operands of SET_WITH from `position` on."""
+    """Return the event rule for a SET variant whose SET_WITH operands start at `position`."""
 
     def describe(command: Command, _result: Any, effects: list[Effect]) -> Events:
         (effect,) = effects
@@ -139,7 +139,7 @@ def _setbit(_command: Command, _result: Any, effects: list[Effect]) -> Events:
 
 
 def _deadline(effect: Effect, *, is_set: bool) -> Events:
-    """Yield the event of a command that has set a key's deadline, or else may have removed it."""
+    """Yield the `expire`, `persist` or `del` event, if any, of a command that changes a TTL."""
     if effect.before is None:
         return
     if effect.after is None:
@@ -159,7 +159,7 @@ def _getex(command: Command, _result: Any, effects: list[Effect]) -> Events:
 
 
 def _transfer(source_name: bytes | None, target_name: bytes) -> Rule:
-    """Return the rule of a command that moves or copies a key; its target always counts as new."""
+    """Return the event rule for a move or copy; the target key emits `new` even if it existed."""
 
     def describe(_command: Command, _result: Any, effects: list[Effect]) -> Events:
         source, target = effects
@@ -252,7 +252,7 @@ def _length(entry: Entry | None) -> int:
 
 
 def _if_counted(name: bytes) -> Rule:
-    """Return the rule of a stream command that has its event unless it returns 0."""
+    """Return the rule for a stream command that emits its event unless it returns 0."""
 
     def describe(_command: Command, result: Any, effects: list[Effect]) -> Events:
         if result:
@@ -262,7 +262,10 @@ def _if_counted(name: bytes) -> Rule:
 
 
 def _consumers(position: int) -> _Describe:
-    """Describe a command that may create or delete a consumer of the group at `position`."""
+    """Return a function that yields the events for a created or deleted stream consumer.
+
+    The command names the group at `position`, followed by the consumer.
+    """
 
     def describe(command: Command, _result: Any, effects: list[Effect]) -> Events:
         group, consumer = command[position : position + 2]

@@ -83,7 +83,10 @@ def session_of_user(session_id: int, user: int) -> bytes:
 
 
 def execute_once(keyspace: Keyspace, command: Command) -> object:
-    """(session, number, lowest unfinished number, opcode, argument, ...)"""
+    """(session, number, lowest unfinished number, opcode, argument, ...)
+
+    These are the operands of ONCE, which executes the wrapped write at most once per write number.
+    """
     number, lowest = command[2:4]
     inner = command[ONCE_HEAD:]
     handler = (_INSIDE if keyspace.local.events is None else _RECORDING_INSIDE).get(inner[0])
@@ -163,7 +166,10 @@ def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:
 
 
 def outcome(keyspace: Keyspace, command: Command) -> object:
-    """(session, number; from cluster version 4, the client's database unless it is 0)"""
+    """(session, number; from cluster version 4, the client's database unless it is 0)
+
+    These are the operands of OUTCOME, which reports whether a numbered write was executed.
+    """
     number = command[2]
     if number < 1:
         raise TypeError("write number must be a positive integer")
@@ -237,7 +243,10 @@ def _opcode_error(opcode: object) -> Exception:
 
 
 def open_session(keyspace: Keyspace, command: Command) -> object:
-    """(ttl in ms; from cluster version 4, the owner's user number)"""
+    """(ttl in ms; from cluster version 4, the owner's user number)
+
+    These are the operands of the command that opens an exactly-once session.
+    """
     ttl_ms, owner = command[1], command[2] if len(command) > 2 else None
     if type(ttl_ms) is not int or ttl_ms < 1:
         raise TypeError("session TTL must be positive")
@@ -248,7 +257,10 @@ def open_session(keyspace: Keyspace, command: Command) -> object:
 
 
 def keep_alive(keyspace: Keyspace, command: Command) -> object:
-    """(session)"""
+    """(session)
+
+    This operand identifies the session whose TTL is restarted.
+    """
     session = _own_session(keyspace, command[1])
     if session is None:
         return 0
@@ -257,7 +269,10 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
 
 
 def close_session(keyspace: Keyspace, command: Command) -> object:
-    """(session)"""
+    """(session)
+
+    This operand identifies the session to close.
+    """
     session = _own_session(keyspace, command[1])
     if session is None:
         return 0
@@ -266,7 +281,10 @@ def close_session(keyspace: Keyspace, command: Command) -> object:
 
 
 def session_info(keyspace: Keyspace, command: Command) -> object:
-    """(session; a plain id means that the user may see all sessions)"""
+    """(session; a plain id means that the user may see all sessions)
+
+    This operand identifies the session to describe.
+    """
     field = command[1]
     if type(field) is bytes:
         session = _own_session(keyspace, field)
@@ -290,7 +308,10 @@ def session_info(keyspace: Keyspace, command: Command) -> object:
 
 
 def session_list(keyspace: Keyspace, command: Command) -> object:
-    """(from cluster version 4, the user's number if other users' sessions must be hidden)"""
+    """(from cluster version 4, the user's number if other users' sessions must be hidden)
+
+    This is the optional operand of the command that lists sessions.
+    """
     sessions, lease_time_ms = keyspace.system.sessions, keyspace.lease_time_ms
     return [
         session.id

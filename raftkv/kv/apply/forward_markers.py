@@ -25,12 +25,15 @@ NOT_KEPT: Final = ErrorReply("UNKNOWN result too large for the log")
 
 
 def name_of(node: str, number: int) -> bytes:
-    """Return the marker for a forward; it also appears among the entry's results."""
+    """Return the log marker that identifies forwarded requests; MARK returns it as its result."""
     return b"%b %d" % (node.encode(), number)
 
 
 def mark(keyspace: Keyspace, command: Command) -> object:
-    """(marker)"""
+    """(marker)
+
+    This operand of MARK identifies the forwarded requests whose commands follow in the entry.
+    """
     name = command[1]
     if type(name) is not bytes:
         raise TypeError("a forward marker must be bytes")

@@ -1,4 +1,4 @@
-"""Finds the commands of a batch that depend on the history.
+"""Finds the commands of a batch that depend on the MVCC history.
 
 Before cluster version 4, the history may be trimmed in the middle of a batch only where no later
 command could observe it.
@@ -19,7 +19,7 @@ _READS_HISTORY: Final = frozenset(
 
 
 def after_last_history_read(commands: Sequence[Command]) -> int:
-    """Return the position from which no command depends on the history.
+    """Return the position after the batch's last command that depends on the MVCC history.
 
     An argument that happens to equal such an opcode counts too, which errs on the safe side.
     """

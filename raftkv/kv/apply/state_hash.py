@@ -54,7 +54,7 @@ def hash_skipped(previous: bytes, index: int) -> bytes:
 def begin_digest(
     previous: bytes, index: int, keyspace: Keyspace, payload: bytes | memoryview
 ) -> blake2b:
-    """Start the digest of a batch that has been executed; its results come next."""
+    """Start the state hash of an executed batch; the caller then adds the results."""
     digest = blake2b(previous, digest_size=STATE_HASH_BYTES)
     digest.update(
         _ENTRY_PREFIX.pack(

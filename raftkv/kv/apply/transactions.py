@@ -58,7 +58,8 @@ _POSITIONS: Final[dict[int, int]] = {
 ABORTED_PREFIX: Final = "EXECABORT Transaction discarded because of: "
 _ABORTED: Final = ABORTED_PREFIX + OUT_OF_MEMORY
 OVERSHOOT: Final = "OOM it would exceed 'maxmemory' by more than 64 MiB."
-# These charge the results of their inner commands, or have no result that could be a copy.
+# Their results are not counted against the memory limit: they count those of their inner commands
+# themselves, or return nothing that could be a copy.
 _CHARGED_INSIDE: Final = frozenset(
     map(int, (Opcode.EXEC, Opcode.TXN, Opcode.SCRIPTED, Opcode.EVAL, Opcode.EVAL_RO))
 )
@@ -128,7 +129,10 @@ def apply_script_effects(
 
 
 def revisions(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)"""
+    """(key, ...)
+
+    The operands are the keys whose modify revisions are returned, for WATCH.
+    """
     return [_modify_revision(keyspace.find(key)) for key in command[1:]]
 
 
@@ -161,7 +165,7 @@ def _commands_at(command: Command, position: int) -> tuple[list[Command], int]:
 
 
 def _holds(keyspace: Keyspace, key: bytes, target: int, comparison: int, operand: Any) -> bool:
-    """Evaluate one compare. A missing key has no value, and 0 for its revisions and version."""
+    """Evaluate one TXN condition. A missing key has no value; its revisions and version are 0."""
     entry = keyspace.find(key)
     compare = _COMPARISONS[comparison]
     if target == CompareTarget.VALUE:
@@ -174,10 +178,12 @@ def _holds(keyspace: Keyspace, key: bytes, target: int, comparison: int, operand
 
 
 def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
-    """Count the result of a command in an entry that has written more than `WRITTEN_BYTES_FREE`.
+    """Count a command's result against the log entry's memory limit.
+
+    Applies once the entry has written more than `WRITTEN_BYTES_FREE`.
 
     Raises:
-        AbortError: The entry has returned too much.
+        AbortError: The entry's results are too large.
     """
     opcode = command[0]
     is_exempt = opcode in _CHARGED_INSIDE or opcode in _NEVER_ABORTED
@@ -324,7 +330,10 @@ def _opcode_error(opcode: object) -> Exception:
 
 
 def _answer(_keyspace: Keyspace, command: Command) -> object:
-    """(AnswerKind, bytes)"""
+    """(AnswerKind, bytes)
+
+    These are the operands of ANSWER, which returns a fixed result inside a transaction.
+    """
     _, kind, text = command
     if kind == AnswerKind.ERROR:
         raise CommandError(text.decode("utf-8", "replace"))

@@ -132,7 +132,7 @@ def positive_expiry(option: bytes, text: bytes, command_name: bytes) -> Expiry:
 
 
 def takes_expiry(option: bytes, present: bytes, arguments: list[bytes], position: int) -> bool:
-    """Whether `option` is EX, PX, EXAT or PXAT, has a value, and agrees with `present`."""
+    """Whether `option` is EX, PX, EXAT or PXAT, has a value, and no other of them is `present`."""
     return option in _EXPIRY_OPTIONS and present in (b"", option) and position + 1 < len(arguments)
 
 

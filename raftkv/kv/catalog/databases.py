@@ -40,7 +40,7 @@ def prefix_of(database: int) -> bytes:
 
 
 def database_of(name: bytes) -> int:
-    """Return the database of a stored name."""
+    """Return the index of the database that a stored key belongs to."""
     if not name.startswith(MARK) or len(name) < PREFIX_BYTES:
         return 0
     return name[len(MARK)] - _FIRST_NUMBER
@@ -58,7 +58,7 @@ def client_name(name: bytes) -> bytes:
 
 
 def bare(name: bytes) -> bytes:
-    """Like `client_name`, but accept any byte after `MARK`, as entries before version 4 do."""
+    """Strip a key's database prefix without validating the index, as before cluster version 4."""
     return name[PREFIX_BYTES:] if name.startswith(MARK) else name
 
 

@@ -118,7 +118,7 @@ class TransactionParts(NamedTuple):
 
 
 def transaction_parts(name: bytes, args: Sequence[bytes]) -> TransactionParts:
-    """Split a KV EXEC or KV TXN into its parts, as far as its counts are valid."""
+    """Locate the conditions and commands of a KV EXEC or KV TXN; stop at an invalid count."""
     width, end = CONDITION_ARGS[name], len(args)
     position = min(3 + width * _count(args, 2), end)
     parts = TransactionParts(range(3, position, width), [])

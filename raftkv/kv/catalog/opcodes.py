@@ -88,7 +88,7 @@ ONCE_OPCODES: Final = (
     WRITE_OPCODES - SESSION_OPCODES - USER_OPCODES - _LEADER_OPCODES - {Opcode.CONFIGURE}
 )
 
-# Reads that examine many keys or changes, and so run in slices over a consistent view.
+# Reads that examine many keys or changes, and so run incrementally over a consistent view.
 SLICED_OPCODES: Final = frozenset(
     (Opcode.KEYS, Opcode.COUNTKEYSINSLOT, Opcode.KV_GET_AT, Opcode.KV_RANGE)
 )
@@ -100,12 +100,12 @@ def is_write(command: Command) -> bool:
 
 
 def is_sliced(command: Command) -> bool:
-    """Whether the command is a read that should run in slices (`KvStore.sliced`)."""
+    """Whether the command is a long read that should run incrementally (`KvStore.sliced`)."""
     return command[0] in SLICED_OPCODES
 
 
 class SetFlag(enum.IntFlag):
-    """Fourth field of `Opcode.SET_WITH`; part of the log format."""
+    """SET options: the fourth field of `Opcode.SET_WITH`; part of the log format."""
 
     NX = 1  # only if the key does not exist
     XX = 2  # only if the key exists
@@ -115,7 +115,7 @@ class SetFlag(enum.IntFlag):
 
 
 class ExpireFlag(enum.IntFlag):
-    """Fifth field of `Opcode.EXPIRE`; part of the log format."""
+    """EXPIRE conditions: the fifth field of `Opcode.EXPIRE`; part of the log format."""
 
     NX = 1  # only if the key has no deadline
     XX = 2  # only if the key has a deadline
@@ -132,26 +132,26 @@ class Extension(enum.IntEnum):
 
 
 class CopyFlag(enum.IntFlag):
-    """Fourth field of `Opcode.COPY`; part of the log format."""
+    """COPY options: the fourth field of `Opcode.COPY`; part of the log format."""
 
     REPLACE = 1
 
 
 class GetexFlag(enum.IntFlag):
-    """Third field of `Opcode.GETEX`; part of the log format."""
+    """GETEX options: the third field of `Opcode.GETEX`; part of the log format."""
 
     PERSIST = 1
 
 
 class HashFlag(enum.IntFlag):
-    """Third field of `Opcode.HSET`; part of the log format."""
+    """Selects the HSET variant: the third field of `Opcode.HSET`; part of the log format."""
 
     NX = 1  # only if the field does not exist (HSETNX)
     OK = 2  # return OK (HMSET)
 
 
 class FieldFlag(enum.IntFlag):
-    """Third field of `Opcode.HGETEX` and `HSETEX`; part of the log format."""
+    """Options in the third field of `Opcode.HGETEX` and `HSETEX`; part of the log format."""
 
     PERSIST = 1
     KEEPTTL = 2
@@ -160,13 +160,13 @@ class FieldFlag(enum.IntFlag):
 
 
 class ListFlag(enum.IntFlag):
-    """Fourth field of `Opcode.LIST_PUSH`; part of the log format."""
+    """Push options: the fourth field of `Opcode.LIST_PUSH`; part of the log format."""
 
     XX = 1  # only if the list exists
 
 
 class ZaddFlag(enum.IntFlag):
-    """Third field of `Opcode.ZADD`; part of the log format."""
+    """ZADD options: the third field of `Opcode.ZADD`; part of the log format."""
 
     NX = 1  # only new members
     XX = 2  # only existing members
@@ -177,7 +177,7 @@ class ZaddFlag(enum.IntFlag):
 
 
 class SortFlag(enum.IntFlag):
-    """Third field of `Opcode.SORT`; part of the log format."""
+    """SORT options: the third field of `Opcode.SORT`; part of the log format."""
 
     DESCENDING = 1
     ALPHA = 2  # compare bytewise instead of numerically
@@ -207,7 +207,7 @@ class TrimKind(enum.IntEnum):
 
 
 class InfoKind(enum.IntEnum):
-    """The subject of `Opcode.XINFO`; part of the log format."""
+    """Selects what `Opcode.XINFO` reports; part of the log format."""
 
     STREAM = 0
     GROUPS = 1
@@ -236,7 +236,7 @@ class Aggregate(enum.IntEnum):
 
 
 class BitOperation(enum.IntEnum):
-    """Second field of `Opcode.BITOP`; part of the log format."""
+    """The bitwise operator: the second field of `Opcode.BITOP`; part of the log format."""
 
     AND = 0
     OR = 1
@@ -261,7 +261,7 @@ class Overflow(enum.IntEnum):
 
 
 class AnswerKind(enum.IntEnum):
-    """Second field of `Opcode.ANSWER`; part of the log format."""
+    """The type of the fixed result that `Opcode.ANSWER` returns; part of the log format."""
 
     TEXT = 0  # a simple string
     BYTES = 1
@@ -269,7 +269,7 @@ class AnswerKind(enum.IntEnum):
 
 
 class ScriptKind(enum.IntEnum):
-    """Second field of `Opcode.EVAL` and `EVAL_RO`, which are never in the log."""
+    """The script action: second field of `Opcode.EVAL` and `EVAL_RO`, which are never logged."""
 
     TEXT = 0
     DIGEST = 1
@@ -299,7 +299,7 @@ class Comparison(enum.IntEnum):
 
 
 class RangeReadFlag(enum.IntFlag):
-    """Sixth field of `Opcode.KV_RANGE`; part of the log format."""
+    """KV RANGE options: the sixth field of `Opcode.KV_RANGE`; part of the log format."""
 
     KEYS_ONLY = 1
     COUNT = 2  # return the number of keys

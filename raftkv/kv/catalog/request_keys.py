@@ -104,7 +104,7 @@ def check_unprefixed(args: Args) -> None:
 
 
 def without_prefixes(args: Args, database: int) -> Args:
-    """Return a qualified request with its keys and patterns as the client wrote them."""
+    """Return a request with the database prefix removed from its keys and patterns."""
     name, prefix = name_of(args), prefix_of(database)
     positions = _range_positions(args) if name == b"KV|RANGE" else _pattern_positions(name, args)
     shown = list(args)
@@ -137,12 +137,12 @@ def _pattern_positions(name: bytes, args: Args) -> list[int]:
 
 
 def _wrapped(outer: bytes, inner: Args, database: int) -> Args:
-    """Qualify a wrapped command, unless the parser will reject it in this wrapper."""
+    """Add the database prefix to a nested command's keys, unless the nesting is invalid."""
     return qualify(inner, database) if inner and may_wrap(outer, name_of(inner)) else inner
 
 
 def _transaction(name: bytes, args: Args, database: int) -> Args:
-    """Qualify the conditions and commands of a KV EXEC or KV TXN."""
+    """Add the database prefix to the keys in the conditions and commands of a KV EXEC or KV TXN."""
     conditions, branches = transaction_parts(name, args)
     position = min(conditions.stop, len(args))
     qualified = args[:position]
@@ -159,7 +159,7 @@ def _transaction(name: bytes, args: Args, database: int) -> Args:
 
 
 def _range(args: Args, database: int) -> Args:
-    """Qualify the bounds of a KV RANGE."""
+    """Add the database prefix to the bounds of a KV RANGE."""
     prefix = prefix_of(database)
     is_prefix = args[2].upper() == b"PREFIX"
     qualified = list(args)

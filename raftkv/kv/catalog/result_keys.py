@@ -30,7 +30,7 @@ _WITHOUT_KEYS: Final = frozenset((int, float, str, type(None)))
 
 
 def client_result(args: Sequence[bytes], result: Any, database: int) -> Any:
-    """Return the result of a request with its keys named as the client names them.
+    """Return the result of a request with the database prefix removed from its keys.
 
     Args:
         args: The request, with stored names.
@@ -49,7 +49,7 @@ def client_result(args: Sequence[bytes], result: Any, database: int) -> Any:
 
 
 def may_hold_keys(results: Iterable[object]) -> bool:
-    """Whether any of `results` may need converting; a quick test that needs no commands."""
+    """Whether any of `results` may contain a prefixed key; a quick test that needs no commands."""
     for one in results:
         if type(one) not in _WITHOUT_KEYS and (type(one) is not bytes or one.startswith(MARK)):
             return True
@@ -84,7 +84,10 @@ def _keys(args: Sequence[bytes]) -> dict[bytes, bytes]:
 
 
 def _of_error(args: Sequence[bytes], error: ErrorReply) -> ErrorReply:
-    """Convert an error. Only NOGROUP quotes a stored name, and only before cluster version 4."""
+    """Remove database prefixes from an error.
+
+    Only NOGROUP quotes a prefixed key, and only before cluster version 4.
+    """
     message = error.message
     if message.isascii() or not message.startswith("NOGROUP"):
         return error
@@ -138,7 +141,7 @@ def of_unknown_command(result: Any, database: int) -> Any:
 def of_transaction(
     result: list[Any], branches: Sequence[Sequence[Any]], convert: Callable[[Any, Any], Any]
 ) -> list[Any]:
-    """Convert the results of a transaction, given the commands of its one or two branches."""
+    """Remove key prefixes from a transaction's results, given the commands of each branch."""
     if len(branches) == 1:
         fits = len(branches[0]) == len(result)
         return _refilled(result, map(convert, branches[0], result)) if fits else result
@@ -156,7 +159,7 @@ def _of_scan(result: list[Any], database: int) -> list[Any]:
 
 
 def _of_range(result: list[Any], _database: int) -> list[Any]:
-    """Convert the map of revision, more, next and items."""
+    """Remove database prefixes from the keys in a KV RANGE result (`next` and `items`)."""
     following, items = result[5], result[7]
     items = _refilled(
         items,

@@ -149,7 +149,7 @@ def _choice(alternatives: list[tuple[Argument, ...]]) -> Argument:
 
 
 def _joined(parts: tuple[Argument, ...]) -> Argument:
-    """Combine several arguments into one; a leading literal becomes its token."""
+    """Combine several syntax arguments into one; a leading keyword becomes its `token`."""
     if len(parts) == 1:
         return parts[0]
     if parts[0].kind == "token":

@@ -20,7 +20,7 @@ A row has three lines:
 * `arity`: the arity in Redis' notation, if Redis is less strict than the syntax.
 * `own`: traits for which Redis has no flag:
   * `read`: reads the store, although Redis does not flag it `readonly`.
-  * `sliced`: reads many keys, in slices.
+  * `sliced`: reads many keys, incrementally.
   * `sliced_when_long`: sliced only if it has optional arguments.
   * `alone`: a read that can take milliseconds; runs one at a time per connection.
   * `watch`: the connection stores the result.

@@ -32,14 +32,14 @@ def quoted_key(key: bytes, version: int) -> str:
 
 
 def utf8_text(text: str) -> str:
-    """Remove database prefixes from a text, and replace other invalid bytes with U+FFFD."""
+    """Remove database prefixes from a text, and replace any remaining invalid UTF-8 with U+FFFD."""
     if text.isascii():
         return text
     return remove_prefixes(text.encode("utf-8", "surrogateescape")).decode("utf-8", "replace")
 
 
 def utf8_result(result: Any) -> Any:
-    """Return a result with every text in it converted; the argument is not modified."""
+    """Return a result with all its texts converted to valid UTF-8; the argument is not modified."""
     if type(result) is str:
         return utf8_text(result)
     if type(result) is ErrorReply:

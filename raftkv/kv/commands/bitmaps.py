@@ -81,7 +81,7 @@ def parse_getbit(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _in_bits(arg: bytes) -> int:
-    """Parse BIT (1) or BYTE (0)."""
+    """Parse the range unit; return 1 for BIT and 0 for BYTE."""
     if arg.upper() not in (b"BIT", b"BYTE"):
         raise CommandError(SYNTAX_ERROR)
     return int(arg.upper() == b"BIT")

@@ -2,7 +2,7 @@
 
 Their results are hashed, so they depend on replicated state only: on log time and the user's rules,
 but neither on the order in which a node stores keys nor on what it has cached. Unlike KEYS outside
-a transaction, they cannot run in slices, so the work of one entry is bounded.
+a transaction, they cannot run incrementally, so the work per log entry is limited.
 
 The operands in the handlers' docstrings are part of the log format.
 """
@@ -22,7 +22,7 @@ from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.keyspace import Keyspace
 
-# The commands that list keys. They end with the name of a user who may not see all keys.
+# The commands that list keys. Their last operand is a user name if that user may not see all keys.
 LISTING_OPCODES: Final = frozenset(map(int, (Opcode.EXEC_KEYS, Opcode.EXEC_SCAN)))
 # Limit: keys that one log entry examines, unless its first command alone needs more.
 EXAMINED_KEYS_MAX: Final = 1_000_000
@@ -70,7 +70,7 @@ def _charge(keyspace: Keyspace, key_count: int) -> None:
 
 
 def _filters(keyspace: Keyspace, name: bytes, users: Command) -> list[Callable[[bytes], bool]]:
-    """Return the filter for the keys that a user may see, unless that is all of them."""
+    """Return the ACL filter for the keys that a user may see; an empty list if all are visible."""
     if not users:
         return []
     user = keyspace.system.users.by_name.get(users[0])
@@ -81,7 +81,7 @@ def _filters(keyspace: Keyspace, name: bytes, users: Command) -> list[Callable[[
 
 
 def rename_listed(command: Command, result: list[Any], *, to_stored: bool) -> list[Any]:
-    """Convert the keys that one of `LISTING_OPCODES` returned to client names, or back."""
+    """Remove or restore the database prefix of the keys in a KEYS or SCAN result."""
     is_page = command[0] == Opcode.EXEC_SCAN
     prefix = prefix_in(command[2 if is_page else 1] or b"")
 

@@ -245,7 +245,7 @@ def _parse_area_option(
 def _parse_other_option(
     found: _Options, name: str, option: bytes, rest: list[bytes]
 ) -> tuple[_Options, int]:
-    """Parse any other option; returns the same as `_parse_area_option`.
+    """Parse a search option other than center and shape; returns the same as `_parse_area_option`.
 
     Raises:
         CommandError: The command has no such option.

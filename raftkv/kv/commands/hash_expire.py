@@ -56,7 +56,7 @@ _UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 
 
 def _expiry(text: bytes, unit_ms: int, *, absolute: bool, name: bytes) -> Expiry:
-    """Parse a time. Only the handler knows the log time, so it checks a TTL's range again."""
+    """Parse a TTL or a timestamp. The handler rechecks a TTL's range against the log time."""
     time = integer_argument(text)
     if time < 0:
         raise CommandError(NEGATIVE_TIME)

@@ -1,6 +1,6 @@
 """The value type of a hash in which some fields have a deadline.
 
-A field is expired for every command from its deadline on, in log time. It stays in the value until
+A field is expired for every command once log time reaches its deadline. It stays in the value until
 a log entry removes it (`Keyspace.expire_due`), because a million fields may expire at once. Readers
 must therefore call `at` first. A hash has this type only while a field has a deadline.
 
@@ -35,7 +35,7 @@ def change_expiring(
     value: Collection,
     revision: int | None = None,
 ) -> None:
-    """Like `collection.change`, for a hash that has or had expiring fields."""
+    """Store a new version of a hash that has or had expiring fields; see `collection.change`."""
     if not value.size:
         change(keyspace, key, entry, value, revision)
         return
@@ -194,7 +194,7 @@ class ExpiringHash(Hash):
             ]
 
     def extended(self, part: Part) -> ExpiringHash:
-        """Add a part of a snapshot. Call `with_deadline` after the last part."""
+        """Add fields loaded from a snapshot. Call `with_deadline` after the last of them."""
         names, deadlines = part[::3], part[2::3]
         if not all(type(one) is int and one >= 0 for one in deadlines):
             raise TypeError("a hash field's deadline must be a non-negative integer")

@@ -265,7 +265,7 @@ def parse_rpoplpush(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _position(text: bytes) -> tuple[int | None, bytes | None]:
-    """Parse an index into (index, error text). Redis validates it only if the key exists."""
+    """Parse a list index into (index, error text); the error applies only if the key exists."""
     try:
         return integer_argument(text), None
     except CommandError as error:

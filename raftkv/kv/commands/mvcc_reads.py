@@ -78,7 +78,8 @@ def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object
     newest = keyspace.revision
     while True:
         check_revision(keyspace, seen)
-        # Add twice the revisions since the last slice, so that writes cannot outrun this loop.
+        # Add twice the revisions written since the last step, so that writes cannot outrun this
+        # loop.
         limit = SLICE_CHANGES + 2 * (keyspace.revision - newest)
         newest = keyspace.revision
         changes = keyspace.history.changes_after(seen, limit)
@@ -108,7 +109,7 @@ def _describe(entry: Entry | None, now_ms: int = 0) -> object:
 
 
 def _describe_legacy(entry: Entry | None) -> object:
-    """Return a string's value and revisions, in the format that predates the other types."""
+    """Return a string's value and revisions in the legacy format, which supports only strings."""
     if entry is None:
         return NullArray()
     _, _, create_revision, modify_revision, version = entry

@@ -1,7 +1,7 @@
 """KV RANGE: read keys in ascending order, as of one revision, one page at a time.
 
 The revision is the current one, or an earlier one that the history still covers. The reader undoes
-later changes in its own copy of the result, so writes can continue between the slices of a page and
+later changes in its own copy of the result, so writes can continue both while a page is read and
 between pages.
 """
 
@@ -74,11 +74,11 @@ class _Past:
         return any(start <= key and (not end or key < end) for start, end in self.spans)
 
     def has(self, key: bytes, entry: Entry) -> bool:
-        """Whether the key with this entry is live for this read."""
+        """Whether the key had not expired, by deadline or lease, at the time of this read."""
         return not 0 < entry[DEADLINE] <= self.now_ms and key not in self.lost
 
     def follow(self, spare: int) -> Generator[None, None, None]:
-        """Undo all changes up to the current revision. The result is valid until the caller yields.
+        """Undo, in this reader's copy, all changes made so far; valid until the caller yields.
 
         Args:
             spare: Extra changes to undo per slice, on top of `SLICE_CHANGES`.
@@ -219,7 +219,8 @@ def _lists(keyspace: Keyspace, past: _Past) -> Generator[None, None, list[list[b
         yield from past.follow(spare)
         if key_order.is_current(keyspace):
             return [*lists, *past.gone]
-        # Each fell behind while the other caught up. Allow both to finish in one slice next time.
+        # The index and `past` each fell behind while the other caught up. Allow both to finish in
+        # one step next time.
         spare = 2 * (keyspace.revision - newest)
 
 

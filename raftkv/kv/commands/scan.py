@@ -1,7 +1,7 @@
 """Commands on the whole keyspace: SCAN, KEYS, RANDOMKEY, DBSIZE, FLUSHDB and control entries.
 
 KEYS and COUNTKEYSINSLOT are generators, so that a large keyspace does not block the node. They open
-a frozen view before their first yield, then walk it in slices.
+a frozen view before their first yield, then read it incrementally.
 
 SCAN visits the buckets in order, and the keys of each bucket in the order of their CRC-32. The
 cursor is a position in that order, which is the same on every node, so a scan can continue on
@@ -52,7 +52,7 @@ SCAN_KEYS_MAX: Final = 10_000
 # keys in the store, that is one bucket per call.
 SCAN_HASHED_KEYS_MAX: Final = 768
 
-# Limit: keys examined per slice of a sliced read, rounded up to the end of a bucket.
+# Limit: keys examined per step of an incremental read, rounded up to the end of a bucket.
 SLICE_KEYS: Final = 768
 _random_key_seeds: Final = count(1)
 
@@ -332,7 +332,7 @@ def flush(keyspace: Keyspace, command: Command) -> object:
 
 
 def checkpoint(keyspace: Keyspace, command: Command) -> object:
-    """Notify the replica that a checkpoint was reached.
+    """Notify the replica of a checkpoint, at which all nodes compare hashes of their state.
 
     No operands; changes no replicated state.
     """

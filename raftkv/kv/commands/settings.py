@@ -1,4 +1,4 @@
-"""Changes the settings that hold for the whole cluster; see `state.settings`."""
+"""Commands that change cluster-wide settings; see `state.settings`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _SHOWN_BYTES_MAX: Final = 128
 
 
 class Source(enum.IntEnum):
-    """Second field of `Opcode.CONFIGURE`; part of the log format."""
+    """Where a setting's value comes from, in `Opcode.CONFIGURE`; part of the log format."""
 
     FILE = 0
     RUN_TIME = 1

@@ -72,7 +72,7 @@ def lex_bound(text: bytes) -> tuple[bytes | None, bool]:
 
 
 def _score_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
-    """Return the first rank inside the bound or, with `upper`, the first rank past it."""
+    """Return the rank at which a score range starts or, with `upper`, its exclusive end."""
     score, excluded = score_bound(text)
     if upper is not excluded:
         if score == inf:
@@ -82,7 +82,7 @@ def _score_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
 
 
 def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> int:
-    """Return the first rank inside the bound or, with `upper`, the first rank past it."""
+    """Return the rank at which a lexicographic range starts or, with `upper`, its exclusive end."""
     name, flag = lex_bound(text)
     if name is None:
         return value.size if flag else 0
@@ -99,7 +99,7 @@ def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> in
 
 
 def _ranks(value: SortedSet, kind: int, low: Any, high: Any, version: int) -> tuple[int, int]:
-    """Return a range as slice bounds of ranks, which are equal if it is empty."""
+    """Convert a range to (start rank, exclusive end rank); they are equal if it is empty."""
     if kind == RangeKind.RANK:
         return positions_of(low, high, value.size)
     if kind == RangeKind.SCORE:
@@ -111,7 +111,7 @@ def _ranks(value: SortedSet, kind: int, low: Any, high: Any, version: int) -> tu
 
 
 class _Form(NamedTuple):
-    """The range options that a command's name implies; None leaves the choice to an option."""
+    """The range options implied by a command's name; None where the request may choose."""
 
     kind: RangeKind | None = None
     reverse: bool | None = None
@@ -190,7 +190,7 @@ def _parse_range(form: _Form) -> Parser:
 
 
 def _selected(value: SortedSet, command: Command, version: int) -> tuple[int, int]:
-    """Return the slice bounds of ranks that `(kind, flags, low, high, offset, limit)` selects."""
+    """Return the (start, exclusive end) ranks selected by a range, its offset and its limit."""
     kind, flags, low, high, offset, limit = command
     reverse = flags & RangeFlag.REVERSE
     first, end = _ranks(value, kind, low, high, version)

@@ -1,7 +1,8 @@
 """Consumer group commands (XREADGROUP, XACK, XCLAIM, ...), with the semantics of Redis 7.4.
 
-Entries before cluster version 4 follow Redis 7.0. Consumers and pending entries hold log times.
-Idle times run up to the entry's log time, or in a read outside the log up to the present.
+Log entries before cluster version 4 follow Redis 7.0. Consumers and pending entries store log
+timestamps. Idle time is measured at the log entry's timestamp or, for a read that bypasses the log,
+at the current time.
 
 In operands, an id takes two numbers: milliseconds and sequence number.
 """
@@ -124,12 +125,12 @@ def _is_legacy(keyspace: Keyspace) -> bool:
 
 
 def _idle_ms(keyspace: Keyspace, since_ms: int) -> int:
-    """Return the time that has passed since a log time."""
+    """Return the milliseconds elapsed since the log timestamp `since_ms`."""
     return max(keyspace.log_time_ms, keyspace.local.present_ms, since_ms) - since_ms
 
 
 def _with_seen(keyspace: Keyspace, group: Group, consumer: bytes, *, is_active: bool) -> Group:
-    """Return the group with a consumer seen now; `is_active` if it takes entries."""
+    """Return the group with a consumer's seen time, and active time if `is_active`, set to now."""
     now_ms = keyspace.log_time_ms
     if _is_legacy(keyspace):
         return group.with_seen(consumer, now_ms, None)
@@ -139,7 +140,7 @@ def _with_seen(keyspace: Keyspace, group: Group, consumer: bytes, *, is_active: 
 
 
 def _with_attempt(keyspace: Keyspace, group: Group, consumer: bytes) -> Group:
-    """Record a read or claim that found nothing; return `group` itself if nothing changes."""
+    """Update a consumer's seen time after an empty read or claim; return `group` if unchanged."""
     before = group.consumers.get(consumer)
     is_recent = before is not None and keyspace.log_time_ms - before.seen_ms < _SEEN_INTERVAL_MS
     if is_recent or _is_legacy(keyspace):
@@ -296,7 +297,7 @@ def _redeliver_pending(
 
 
 def _charge_each(keyspace: Keyspace, entries: Iterable[StreamEntry]) -> None:
-    """Charge entries one at a time, so that even the first result cannot exceed the size limit."""
+    """Count each entry against the result size limit, so even the first result cannot exceed it."""
     for entry in entries:
         charge(keyspace, 1, sum(map(len, entry[2])))
 

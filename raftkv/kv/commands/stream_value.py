@@ -93,7 +93,7 @@ class Consumer(NamedTuple):
 
     @property
     def times(self) -> tuple[int, ...]:
-        """The times that a snapshot holds."""
+        """The consumer's seen and active times, as stored in a snapshot."""
         return (self.seen_ms,) if self.active_ms is None else (self.seen_ms, self.active_ms)
 
 
@@ -116,7 +116,7 @@ class Group(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Number of snapshot items of this group."""
+        """Number of items that this group occupies in a snapshot."""
         return 1 + len(self.consumers) + persistent_list.size_of(self.pending)
 
     @property
@@ -352,7 +352,7 @@ class Stream(Collection):
         return sum(map(len, item[2])) if type(item[0]) is int else 0
 
     def extended(self, part: Part) -> Stream:
-        """Add a part of a snapshot in place, to avoid copying a large number of groups."""
+        """Add items loaded from a snapshot in place, to avoid copying a large number of groups."""
         for kind, run in groupby(part, _kind_of):
             items = list(run)
             if kind == _ENTRY:

@@ -100,7 +100,7 @@ def entries_result(entries: list[StreamEntry]) -> list[list[object]]:
 
 
 def charged(keyspace: Keyspace, entries: list[StreamEntry]) -> list[StreamEntry]:
-    """Charge `entries` against the result size limit, and return them."""
+    """Count `entries` against the result size limit, and return them."""
     charge(keyspace, len(entries), sum(len(item) for entry in entries for item in entry[2]))
     return entries
 

@@ -1,6 +1,7 @@
 """String commands (GET, SET, APPEND, ...), with the semantics of Redis 7.
 
-INCR and its variants are in `counters`. Consecutive plain SETs and GETs take `state.hot_loops`.
+INCR and its variants are in `counters`. Consecutive plain SETs and GETs use the fast path in
+`state.hot_loops`.
 """
 
 from __future__ import annotations
@@ -41,8 +42,8 @@ LENGTH_OR_RANGES: Final = "ERR If you want both the length and indexes, please j
 NOT_TWO_STRINGS: Final = "ERR The specified keys must contain string values"
 TOO_MUCH_COPIED: Final = "ERR pieces of values asked for in one pipeline exceed 64 MiB"
 
-# Limit: bytes copied into the results of one batch or run of reads. The first substring may have
-# any size. Whole values are not copied and do not count.
+# Limit: bytes copied into the results of one batch or group of pipelined reads. The first substring
+# may have any size. Whole values are not copied and do not count.
 COPIED_BYTES_MAX: Final = 64 * 1024 * 1024
 
 # Plain ints: an enum member costs more to encode.

@@ -54,7 +54,8 @@ _HANDLED_BY_SERVER: Final = frozenset(
 )
 _READERS: Final = {**HANDLERS, Opcode.SORT: sort_for_script}
 _CONTAINERS: Final = frozenset(row.name.encode() for row in ROWS if row.is_container)
-# Limit: effects of one script while members of release 0.1.0 may have to take them as one entry.
+# Limit: size of one script's effects while the cluster may have members of release 0.1.0, which
+# need them in a single entry.
 _OLD_EFFECTS_BYTES_MAX: Final = 8 * 1024 * 1024
 # Accounted overhead per operand in a log entry.
 _OPERAND_BYTES: Final = 9
@@ -207,9 +208,9 @@ class Calls:
             self._allow_growth()
 
     def _allow_growth(self) -> None:
-        """Let the script continue at `maxmemory`.
+        """Let the script write even at `maxmemory`, from cluster version 4.
 
-        Before version 4, apply would reject its effects.
+        In earlier versions, its effects would be rejected when the log entry is applied.
         """
         assert self._keyspace is not None
         self._may_grow = (
@@ -253,7 +254,7 @@ class Calls:
         }
 
     def perform(self, command: Command) -> None:
-        """Execute and record a command that changes no keys."""
+        """Execute a command that changes no keys, and record it as an effect of the script."""
         assert self._keyspace is not None
         HANDLERS[command[0]](self._keyspace, command)
         self.note(command)
@@ -304,7 +305,7 @@ class Calls:
         return to_lua(result, self._table_from, self.protocol)
 
     def _end(self, error: Exception) -> Exception:
-        """Mark the script as stopped, even if it catches errors; return the exception to raise."""
+        """Mark the script as stopped, so that `pcall` cannot resume it; return the exception."""
         if isinstance(error, StopScriptError):
             self._fatal = str(error).encode()
         else:
@@ -360,7 +361,7 @@ class Calls:
         return result_keys.client_result(stored, result, database) if database else result
 
     def _ask_host(self, keyspace: Keyspace, name: bytes, args: list[bytes]) -> object:
-        """Execute a command that describes the node."""
+        """Execute a command that needs the node's state instead of the store, such as INFO."""
         if self.host is None:
             raise CommandError(_NOT_ALLOWED)
         # INFO reads the store, which resets this count.
@@ -442,7 +443,7 @@ class Calls:
             raise CommandError(OUT_OF_MEMORY)
 
     def _walk(self, steps: Generator[None, None, object]) -> object:
-        """Run a sliced read to completion, checking the time limit between slices."""
+        """Run an incremental read to completion, checking the time limit between steps."""
         while True:
             try:
                 next(steps)

@@ -152,7 +152,10 @@ class DryRun:
         scripting.begin(version)
 
     def expire_due(self, keys_max: int) -> None:
-        """Expire no more keys than the entry will, and exactly the same sessions and chunks."""
+        """Remove expired keys, sessions and command chunks, as applying the entry will.
+
+        The dry run may remove fewer keys than the entry, never more; the rest is identical.
+        """
         keyspace = self._keyspace
         keyspace.expire_due(keys_max)
         keyspace.system.sessions.expire_due(keyspace.lease_time_ms)
@@ -234,7 +237,7 @@ class DryRun:
         )
 
     def _must_pin(self, command: Command, result: ErrorReply) -> bool:
-        """Whether this error must be logged, because apply might return a different result."""
+        """Whether to log this error in place of the command, whose result might differ at apply."""
         if self._version < cluster_version.VERSION_3:
             return False
         if command[0] == _ONCE and command[ONCE_HEAD] in _SCRIPTS and self._scripting.done:
@@ -328,7 +331,7 @@ def _with_reply(done: ScriptOutcome, result: object) -> DryRunResult:
 
 
 def _counted(commands: tuple[Command, ...]) -> Iterator[Any]:
-    """Flatten commands into the operand format of EXEC."""
+    """Flatten commands into EXEC operands: their count, then each one's length and fields."""
     yield len(commands)
     for command in commands:
         yield len(command)
@@ -338,7 +341,7 @@ def _counted(commands: tuple[Command, ...]) -> Iterator[Any]:
 def _without_scripts(command: Command, done: Iterator[ScriptOutcome]) -> Command:
     """Return the command with each script replaced by its result and effects.
 
-    A script that did not run, because of a watched key or a session, has no effects.
+    A script that was skipped (a watched key changed, or its session prevented it) has no effects.
     """
     opcode = command[0]
     if opcode in _SCRIPTS:

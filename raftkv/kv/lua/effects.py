@@ -108,7 +108,7 @@ class Scripting:
         self.messages = []
 
     def expect(self, result_bytes_max: int, command_bytes: int = 0) -> None:
-        """Start a command that contains scripts.
+        """Reset the recorded outcomes and the limits before a command that contains scripts.
 
         Args:
             result_bytes_max: Maximum size of each logged result; 0 for a standalone script.
@@ -193,13 +193,13 @@ class Scripting:
         return left_ms
 
     def _take_room(self, size: int) -> None:
-        """Charge `size` to the entry; raise `AbortError` if the transaction no longer fits."""
+        """Reserve `size` bytes of the log entry; raise `AbortError` if they do not fit."""
         self._entry_room -= size
         if self._entry_room < 0:
             raise AbortError(f"{TOO_LARGE_FOR_ENTRY} ({self._limits.request_bytes_max} bytes)")
 
     def read(self, keyspace: Keyspace, command: Command) -> object:
-        """Run a read-only script, and charge its reply to the current run of reads.
+        """Run a read-only script, and count its reply against the size limit of pipelined reads.
 
         Raises:
             CommandError: The script failed, was stopped, or tried to write.

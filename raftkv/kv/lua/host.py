@@ -1,6 +1,6 @@
-"""What a script needs from its node besides the store; the server implements it.
+"""The interface through which scripts use node state outside the store; the server implements it.
 
-Only a script's effects are logged, so it may depend on state that differs between nodes.
+Only a script's effects are logged, so a script may depend on state that differs between nodes.
 """
 
 from __future__ import annotations
@@ -33,5 +33,5 @@ class ScriptHost(Protocol):
         ...
 
     def listener_for(self, script: Command) -> CallListener | None:
-        """Return a listener for the commands of a script that starts; None if nobody needs them."""
+        """Return a callback for each command that this script calls, or None if none is needed."""
         ...

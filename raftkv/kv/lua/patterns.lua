@@ -741,7 +741,7 @@ local function lua_gsub(subject, pattern, value, most)
     error("bad argument #3 to 'gsub' (string/function/table expected)", 2)
   end
   known = look_up(for_match, pattern)
-  -- A text that replaces matches is gone through for each of them.
+  -- A replacement string is scanned once per match.
   local steps = kind == "string" and (#subject + 1) * #value / 16 or 0
   if steps > QUICK_STEPS_MAX then
     check_time()

@@ -73,7 +73,7 @@ def to_lua(value: Any, table_from: Callable[[Any], Any], protocol: int) -> Any:
 
 
 def error_table(message: str, table_from: Callable[[Any], Any]) -> Any:
-    """Return an error as `redis.pcall` does."""
+    """Convert an error to the Lua table that `redis.pcall` returns."""
     return table_from({b"err": message.encode("utf-8", "surrogateescape")})
 
 

@@ -75,9 +75,10 @@ def has_producers(value: bytes) -> bool:
 
 
 def _older_stream(value: bytes, reader: Reader) -> bytes:
-    """Drop the idempotent producers, and give released entries to a consumer with an empty name.
+    """Convert a Redis 8.6 or 8.8 stream to the older encoding, dropping idempotent producers.
 
-    XPENDING of Redis shows that name for them, and any consumer can claim them at once.
+    Pending entries without a consumer (after XNACK) go to a consumer with an empty name. Redis'
+    XPENDING shows the same name for them, and any consumer can claim them at once.
     """
     parts = [bytes((STREAM_3,))]
     position = 1
@@ -98,7 +99,7 @@ def _older_stream(value: bytes, reader: Reader) -> bytes:
 
 
 def _fields_of_valkey(value: bytes, reader: Reader) -> bytes:
-    """Move each field's deadline in front of the field."""
+    """Convert a Valkey hash to Redis' layout, in which each deadline precedes its field."""
     fields = counted(reader)
     parts = [value[1 : reader.position]]
     for _ in fields:

@@ -1,4 +1,4 @@
-"""DUMP and RESTORE, with the semantics of Redis 7 and payloads that Redis can exchange.
+"""DUMP and RESTORE, with the semantics of Redis 7 and Redis-compatible payloads.
 
 The parser decodes the payload, and the log holds the decoded value. Replay therefore does not
 depend on Redis' many encodings, and a malformed payload never reaches the log.
@@ -49,7 +49,7 @@ BAD_FREQUENCY: Final = "ERR Invalid FREQ value, must be >= 0 and <= 255"
 
 # The RDB versions that are read: up to Redis 8.8, and Valkey 9.
 _VERSIONS_READ: Final = frozenset((*range(15), VERSION_OF_VALKEY_MIN))
-# The version with which an import seals values; every release of raftkv reads it.
+# The RDB version of the payloads that an import creates; every release of raftkv reads it.
 VERSION_OF_IMPORTS: Final = 11
 # The versions that DUMP writes, each the oldest that supports the encoding.
 _VERSION: Final = 9
@@ -178,7 +178,7 @@ def _checked(kind: str, items: list[Any]) -> list[Any]:
 
 
 def _build(type_code: int, packed: bytes) -> Value:
-    """Build a value from its log form."""
+    """Build a store value from the form in which RESTORE logs it."""
     if type_code == TYPE_STRING:
         return packed
     if type_code == Stream.type_code:

@@ -1,6 +1,6 @@
 """Reads hashes with field deadlines in the RDB format of Redis 7.4 and later.
 
-The input is untrusted, as in `reader`. `writer` has the opposite direction.
+The input is untrusted, as in `reader`. `writer` encodes these hashes.
 """
 
 from __future__ import annotations

@@ -104,7 +104,7 @@ class Reader:
         return data
 
     def claim(self, items: int, size: int) -> None:
-        """Charge decoded items and bytes against the limits.
+        """Count decoded items and bytes against the reader's limits.
 
         Raises:
             CommandError: A limit is exceeded.

@@ -65,7 +65,7 @@ class GroupLayout(NamedTuple):
 
 
 def counted(reader: Reader) -> range:
-    """Read a number of elements, and charge them against the limits."""
+    """Read the number of elements, and count them against the reader's item limit."""
     count = read_length(reader)
     reader.claim(count, 0)
     return range(count)

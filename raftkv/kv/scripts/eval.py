@@ -89,7 +89,7 @@ def unpack_context(where: int) -> tuple[int, int, int | None]:
 
 
 def with_user(where: int, user: int) -> int:
-    """Add a user number to that operand, so that the script runs with the user's permissions."""
+    """Add a user number to EVAL's first operand, so the script has that user's permissions."""
     return where | (user + 1) << (SCRIPT_KIND_BITS + _DATABASE_BITS)
 
 

@@ -9,11 +9,11 @@ from raftkv.kv.state.entry_memory import EntryUsage
 
 
 class BatchState:
-    """Reset for each batch, and therefore equal on all nodes without being in a snapshot.
+    """Scratch state that is reset for each batch, and so is equal on all nodes without a snapshot.
 
     Attributes:
         random_state: State of the random generator for writes, seeded by the leader.
-        copied_bytes: Bytes copied into results by this batch, or by this run of reads.
+        copied_bytes: Bytes copied into results by this batch, or by these pipelined reads.
         usage: Large values that the batch has written and returned.
         run_script: Takes the keyspace and a script command, and runs it. Set only in a dry run.
     """

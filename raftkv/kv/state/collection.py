@@ -21,8 +21,8 @@ from raftkv.kv.state.keyspace import Keyspace
 
 TOO_MUCH_ASKED: Final = "ERR elements asked for in one pipeline exceed 64 MiB"
 
-# Limit: total size of the elements returned by one batch or run of reads. The first result may have
-# any size.
+# Limit: total size of the elements returned by one batch or group of pipelined reads. The first
+# result may have any size.
 RESULT_BYTES_MAX: Final = 64 * 1024 * 1024
 # Accounted overhead of a returned element, in the result list and in the reply.
 _RESULT_ELEMENT_BYTES: Final = 32
@@ -149,10 +149,10 @@ def parts_of(value: Collection) -> Iterator[tuple[Part, int]]:
 
 
 def charge(keyspace: Keyspace, elements: int, content_bytes: int = 0) -> None:
-    """Account for elements that are copied into a result.
+    """Count elements that are copied into a result against the result size limit.
 
     Raises:
-        CommandError: The batch, or run of reads, has exceeded `RESULT_BYTES_MAX`.
+        CommandError: The batch, or group of pipelined reads, has exceeded `RESULT_BYTES_MAX`.
     """
     copied = keyspace.batch.copied_bytes
     keyspace.batch.copied_bytes = asked = copied + elements * _RESULT_ELEMENT_BYTES + content_bytes
@@ -207,7 +207,10 @@ def store_result(keyspace: Keyspace, target: bytes, value: Collection) -> int:
 
 
 def positions_of(first: int, last: int, size: int) -> tuple[int, int]:
-    """Convert an inclusive range, negative from the end, to slice bounds; (0, 0) if it is empty."""
+    """Convert an inclusive index range to slice bounds; (0, 0) if it is empty.
+
+    Negative indexes count from the end.
+    """
     if first < 0:
         first = max(first + size, 0)
     if last < 0:

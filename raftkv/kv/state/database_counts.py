@@ -24,7 +24,7 @@ def key_counts(keyspace: Keyspace) -> dict[int, int]:
         return {0: keyspace.key_count()}
     counts = keyspace.databases.counts.copy()
     due = keyspace.deadlines.irange(None, (keyspace.log_time_ms + 1, b""))
-    # An item with a third element is the expiredline of a hash field, not of the key.
+    # An item with a third element is the deadline of a hash field, not of the key.
     expired = {key for _, key, *fields in due if not fields}
     for key in expired | keyspace.lost_keys():
         counts[database_of(key)] -= 1
@@ -32,7 +32,7 @@ def key_counts(keyspace: Keyspace) -> dict[int, int]:
 
 
 def expiring_count(keyspace: Keyspace, database: int) -> int:
-    """Estimate the number of keys in a database that have a expiredline."""
+    """Estimate the number of keys in a database that have a deadline."""
     if not has_other_databases(keyspace):
         return 0 if database else keyspace.expiring_count()
     deadlines = keyspace.deadlines

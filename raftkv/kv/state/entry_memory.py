@@ -1,4 +1,4 @@
-"""Accounts for the memory that one log entry makes a node hold beyond its dataset.
+"""Accounts for the temporary memory that a node needs to apply one log entry.
 
 A short command can copy a long string, and a result or an undo record then keeps that copy alive
 until the entry ends. `EntryUsage` counts these copies, so that the store can refuse a command
@@ -46,7 +46,7 @@ class SavedUsage(NamedTuple):
 
 
 class EntryUsage:
-    """What the current log entry has written and returned.
+    """Counts the bytes that the current log entry has written and returned.
 
     Attributes:
         written: Bytes of the large values it has stored.
@@ -74,10 +74,10 @@ class EntryUsage:
         self.written_before_flush = self.written
 
     def charge_result(self, result: object) -> None:
-        """Count a result; call it only once `written` exceeds `WRITTEN_BYTES_FREE`.
+        """Count a result's size; call only once `written` exceeds `WRITTEN_BYTES_FREE`.
 
         Raises:
-            AbortError: The entry has returned too much.
+            AbortError: The log entry's results are too large.
         """
         size = _string_bytes(result)
         if size > SMALL_BYTES:

@@ -1,4 +1,4 @@
-"""The keyspace events of applied commands, on their way to this node's subscribers.
+"""Queues the keyspace events of applied commands for this node's subscribers.
 
 The store records events only while the flags enable some and the node has subscribers. The queue is
 not replicated, so no result may depend on it. It outlives a store that a snapshot replaces.
@@ -25,14 +25,14 @@ class EventQueue:
     """Decides which events are enabled, and holds them until the server takes them.
 
     Attributes:
-        configured: The flags in this node's config file, which hold before cluster version 4.
-        override: Flags set on this node before cluster version 4. They hold until flags are set for
-            the cluster.
+        configured: The flags in this node's config file, which apply before cluster version 4.
+        override: Flags set on this node before cluster version 4. They apply until flags are set
+            for the cluster.
         has_own_flags: Whether either of these may enable events.
         flags: The flags of the last batch that was recorded.
         events: The stored key and the name of each event, oldest first.
         dropped: Events that did not fit; the server resets it.
-        failure: An unexpected exception that cost a command's events; the server resets it.
+        failure: An unexpected exception that lost a command's events; the server resets it.
     """
 
     def __init__(self, configured: str = "", has_subscribers: Callable[[], bool] = bool) -> None:
@@ -51,7 +51,7 @@ class EventQueue:
         self.override, self.has_own_flags = flags, bool(flags or self.configured)
 
     def setting(self, settings: Settings, version: int) -> str:
-        """Return the flags in force, given a store's settings and cluster version."""
+        """Return the effective `notify-keyspace-events` flags for these settings and version."""
         shared = settings.get(KEYSPACE_EVENTS, UNSET)
         if shared.override is not None:
             self.override = None
@@ -80,7 +80,7 @@ class EventQueue:
         self.events.append((key, name))
 
     def add_expired(self, key: bytes, entry: Entry, log_time_ms: int) -> None:
-        """Queue the events of a key that is removed because its time or its lease has ended."""
+        """Queue the events for a key that is removed because its TTL or its lease has expired."""
         if 0 < entry[DEADLINE] <= log_time_ms and own_deadline(entry) != entry[DEADLINE]:
             # The last field of a hash has expired.
             self.add("h", b"hexpired", key)
@@ -89,7 +89,7 @@ class EventQueue:
             self.add("x", b"expired", key)
 
     def begin_command(self) -> None:
-        """Make the events so far final."""
+        """Commit the events queued so far, so that `roll_back` keeps them."""
         self._final_count = len(self.events)
 
     def roll_back(self) -> None:

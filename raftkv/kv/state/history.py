@@ -24,7 +24,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from raftkv.kv.state.entries import VALUE, Entry, value_bytes
 
-# A chunk is sealed at this many changes. A run of SETs appends up to as many at once, so a chunk
+# A chunk is sealed at this many changes. Consecutive SETs append up to as many at once, so a chunk
 # may hold almost twice that.
 CHUNK_CHANGES: Final = 512
 # Accounted size of a change besides its key and previous value: roughly its tuples and integers.
@@ -277,12 +277,12 @@ class History:
     # ------------------------------------------------------------ compaction
 
     def bound(self, revisions_kept: int, bytes_kept: int) -> None:
-        """Adopt the bounds logged by the leader."""
+        """Set the retention limits that the leader has logged."""
         self.revisions_kept = revisions_kept
         self.bytes_kept = bytes_kept
 
     def target(self, revisions_kept: int, bytes_kept: int) -> int:
-        """Return the revision up to which to compact in order to meet both bounds."""
+        """Return the revision up to which to compact in order to meet both retention limits."""
         target = max(self.compacted, self.revision - revisions_kept)
         excess = self.byte_count - bytes_kept
         sizes = [*self._chunk_bytes, self._recent_bytes]
@@ -301,7 +301,10 @@ class History:
         return target
 
     def enforce(self) -> None:
-        """Trim the history to its bounds if it exceeds the hard bounds; runs after each entry."""
+        """Trim the history to its retention limits if it exceeds the hard limits.
+
+        Runs after each log entry.
+        """
         is_cut_back, self._is_cut_back = self._is_cut_back, False
         if (
             is_cut_back
@@ -312,9 +315,9 @@ class History:
             self.compact(self.target(self.revisions_kept, self.bytes_kept))
 
     def enforce_early(self) -> None:
-        """Trim the history to its bounds in the middle of an entry.
+        """Trim the history to its retention limits in the middle of a log entry.
 
-        The `enforce` at the end of the entry then leaves what it would have left without this call.
+        The history after the entry's final `enforce` is the same as it would be without this call.
         """
         self.compact(self.target(self.revisions_kept, self.bytes_kept))
         self._is_cut_back = True
@@ -358,7 +361,7 @@ class History:
 
 
 def _events_of(of_one: Iterable[Change]) -> Iterator[KeyEvent]:
-    """Number the changes of one revision."""
+    """Convert the changes of one revision into numbered `KeyEvent`s."""
     changes = list(of_one)
     total = len(changes)
     for position, (revision, kind, key, before, after) in enumerate(changes, 1):

@@ -1,4 +1,4 @@
-"""The hot paths of the store: GET, MGET, and runs of plain SETs and GETs.
+"""The hot paths of the store: GET, MGET, and consecutive plain SETs and GETs.
 
 This is the only code that bypasses the methods of `Keyspace`. To save a function call per key, it
 inlines `bucket_of`, the size formula and the bookkeeping of `put`, so a change to those must be
@@ -62,11 +62,11 @@ def mget(keyspace: Keyspace, command: Command) -> object:
 
 
 def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
-    """Execute consecutive plain SETs from `first`; return the position of the first one left.
+    """Execute consecutive plain SETs from `first`; return the position of the next command.
 
     Equivalent to `strings.set_plain` for a key that is new, or a string with no deadline or lease.
-    Such a SET cannot fail, so it writes the history directly, without an undo record. The run ends
-    before any other command has changed anything, and after `CHUNK_CHANGES` commands.
+    Such a SET cannot fail, so it writes the history directly, without an undo record. Stops at any
+    other command, leaving it unexecuted, or after `CHUNK_CHANGES` commands.
     """
     buckets, orders, history = keyspace.buckets, keyspace.orders, keyspace.history
     bindings = keyspace.leases.bindings if keyspace.leases.bound else None
@@ -121,7 +121,7 @@ def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
 def get_run(
     keyspace: Keyspace, commands: Sequence[Command], first: int, results: list[object]
 ) -> int:
-    """Execute consecutive GETs from `first`; return the position of the first one left.
+    """Execute consecutive GETs from `first`; return the position of the next command.
 
     Appends to `results` what `get` would return, as long as each key is a string or missing.
     """

@@ -1,9 +1,9 @@
 """Sorted index of the keys, for range reads.
 
-The index is one sorted list per bucket. It is built in slices on the first range read and kept for
-the next. Writes do not maintain it: each reader replays the keys that the history shows as created
-or deleted since. If that history has been compacted, the index is rebuilt; `Keyspace.free_slice`
-frees the stale one.
+The index is one sorted list per bucket. It is built incrementally on the first range read and kept
+for the next. Writes do not maintain it: each reader replays the keys that the history shows as
+created or deleted since. If that history has been compacted, the index is rebuilt;
+`Keyspace.free_slice` frees the stale one.
 
 During a build, an open view of the keyspace reports changes to the buckets already sorted.
 """
@@ -66,7 +66,7 @@ def follow(
 
 
 def is_current(keyspace: Keyspace) -> bool:
-    """Whether the order reflects the current revision."""
+    """Whether the sorted key index reflects the current revision."""
     return keyspace.key_order is not None and keyspace.key_order[0] == keyspace.revision
 
 
@@ -92,12 +92,12 @@ class _SortingView(View):
         self.touched: list[bytes] = []
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:
-        """Record a key whose presence the caller must check again."""
+        """Record a key that changed in an already sorted bucket, so that it is checked again."""
         if number < self._next_bucket and buckets is self._buckets:
             self.touched.append(key)
 
     def frontier(self, buckets: list[Bucket]) -> int:
-        """Return 0 while the buckets are current: this view needs changes from the first on."""
+        """Return the first bucket whose writes this view needs: 0; `BUCKET_COUNT` after a flush."""
         return 0 if buckets is self._buckets else BUCKET_COUNT
 
     def take_sorted(self) -> list[bytes]:

@@ -260,7 +260,7 @@ class Keyspace:
         return bool(self.views)
 
     def frontier(self) -> int:
-        """Return the first bucket whose writes an open view needs, or `BUCKET_COUNT`."""
+        """Return the first bucket whose writes must be reported to a view, or `BUCKET_COUNT`."""
         if not self.views:
             return BUCKET_COUNT
         return min(view.frontier(self.buckets) for view in self.views)
@@ -483,7 +483,7 @@ class Keyspace:
         return count
 
     def flush_keys(self, keys: list[bytes]) -> None:
-        """Remove existing keys as a flush, which truncates the history."""
+        """Remove the given existing keys; this counts as a flush, so it truncates the history."""
         self._begin_flush()
         self.lazy_free.discard_flushed([], SortedList(), [], {})
         for key in keys:
@@ -582,7 +582,11 @@ class Keyspace:
                 removed += 1
 
     def _expire_fields(self, key: bytes, keys_max: int) -> int:
-        """Remove a hash's expired fields, or the key if it has expired; return the cost in keys."""
+        """Remove a hash's expired fields, or the whole key if it has expired.
+
+        Returns:
+            The work done, measured in key removals.
+        """
         entry = self.buckets[bucket_of(key)][key]
         # `find_for_write` increments the revision, but an expired key must share the current one.
         self.revision -= 1
@@ -626,7 +630,7 @@ class Keyspace:
             history.cut(revision)
 
     def drop_intermediate(self, undo: list[UndoRecord]) -> None:
-        """Shorten a list of undo records, and free the values that only it held."""
+        """Drop the undo records of intermediate versions, and free the values only they held."""
         if drop_intermediate(undo):
             self.lazy_free.free_nodes()
 
@@ -728,7 +732,7 @@ class Keyspace:
         )
 
     def free_now(self, *, everything: bool) -> None:
-        """Free the changes trimmed from the history without waiting for the end of the turn.
+        """Free the changes trimmed from the history immediately instead of lazily.
 
         Args:
             everything: Also free large collections and flushed keys, which takes longer.

@@ -1,8 +1,8 @@
-"""Lazy free: releases the memory of removed data in bounded slices.
+"""Lazy free: releases the memory of removed data in bounded steps, called slices.
 
 A flush drops all buckets at once, a value may have a million elements, and thousands of changes
 leave the history together. Freeing any of these in one go would stall the node, so they are queued
-here and `free_slice` takes them apart gradually.
+here and `free_slice` frees them gradually.
 
 Invariant: a node of a collection is taken apart only when nothing else references it, and
 `free_slice` takes none apart while a view is open.
@@ -79,10 +79,10 @@ class LazyFree:
         self._skips_slice = False
 
     def exempt_from_backlog(self, changes: int) -> None:
-        """Exempt changes that leave the history in bulk from the backlog that enlarges slices.
+        """Exclude changes dropped in bulk from the backlog, which makes each freeing step larger.
 
-        Also skips the next slice, because dropping them has used up its time. It is not skipped if
-        an earlier flush is still queued, or a flush in every turn would stop all freeing.
+        Also skips the next step, because dropping them has used up its time. The step is not
+        skipped if an earlier flush is still queued, or continuous flushes would stop all freeing.
         """
         self._exempt_changes += changes
         self._skips_slice = len(self.flushed) <= 1
@@ -90,7 +90,7 @@ class LazyFree:
     def discard_flushed(
         self, buckets: list[Bucket], deadlines: Deadlines, bindings: Bindings, lease_keys: LeaseKeys
     ) -> None:
-        """Queue what a flush replaced, except for empty buckets.
+        """Queue the structures that a flush replaced for lazy free, except for empty buckets.
 
         Args:
             buckets: The old buckets; the list is not modified, because open views may read it.
@@ -261,7 +261,7 @@ class LazyFree:
 
 
 def _cost_of(leaf: Any) -> int:
-    """Estimate a leaf's cost, checking on one element whether another version shares them."""
+    """Estimate the cost of freeing a leaf, sampling one element to see if they are shared."""
     for element in leaf:
         if getrefcount(element) > _REFERENCES_OF_AN_ELEMENT:
             return len(leaf) // 8 * _EIGHT_HELD

@@ -5,8 +5,8 @@ which advances only while there is a leader, so an election never shortens a lea
 to at most one lease. It is *lost*, for every command on every node, exactly when its lease's
 deadline is at or before the batch's lease time. A revoked lease has deadline 0.
 
-This module knows neither values nor revisions. The keyspace removes the keys of an expired lease in
-slices; until then the lease is kept but invisible to commands.
+This module knows neither values nor revisions. The keyspace removes the keys of an expired lease
+incrementally; until then the lease is kept but invisible to commands.
 
 Invariants: a bound key appears in its bucket's bindings and in its lease's set, and nowhere else;
 no result depends on the order of a set.

@@ -58,7 +58,7 @@ def on_removed(leases: Leases, number: int, key: bytes, deadline_ms: int) -> Non
 def _count_lease(
     leases: Leases, buckets: list[Bucket], lease_id: int, log_time_ms: int
 ) -> tuple[int, int]:
-    """Count the keys of a lease that are not past their own deadline, and those that have one."""
+    """Count a lease's keys that are not past their own deadline, and how many of those have one."""
     lost = expiring = 0
     for key in leases.keys_of(lease_id):
         deadline_ms = buckets[bucket_of(key)][key][DEADLINE]

@@ -40,7 +40,7 @@ class Savepoint:
         local.ready = {}
 
     def end_command(self) -> None:
-        """Take over the last command's undo records, so that the next rolls back only its own."""
+        """Take the last command's undo records, so the next command rolls back only its own."""
         keyspace = self._keyspace
         undo, lease_undo = keyspace.undo, keyspace.leases.undo
         if undo:

@@ -127,7 +127,7 @@ class ScriptCache(NamedTuple):
         """Return a copy that has room for `coming` more scripts, evicting the oldest from EVAL.
 
         Raises:
-            CommandError: What cannot be evicted is too large by itself.
+            CommandError: The content that cannot be evicted already exceeds the limit.
         """
         passing, size = dict(self.passing), self.size
         while passing and (size > TEXT_BYTES_MAX or len(passing) + coming > EVAL_SCRIPTS_MAX):

@@ -247,7 +247,7 @@ class Sessions:
         return number - session.lowest < WINDOW_NUMBERS_MAX
 
     def has_room(self, session: OnceSession, number: int) -> bool:
-        """Whether a write with a new number may be executed."""
+        """Whether a new write's number is in the session's window and its result can be stored."""
         return (
             self.is_in_window(session, number)
             and session.size_bytes <= SESSION_BYTES_MAX
@@ -315,7 +315,7 @@ class Sessions:
     # ------------------------------------------------------------ memory
 
     def retire(self) -> None:
-        """Queue all sessions for `free_slice`."""
+        """Queue all sessions to be freed incrementally by `free_slice`."""
         self._retired += self.by_id.values()
         self.by_id = {}
         self._due = []

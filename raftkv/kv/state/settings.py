@@ -1,4 +1,4 @@
-"""Settings that hold for the whole cluster, as replicated state.
+"""Cluster-wide settings, stored as replicated state.
 
 The leader logs the value in its config file. A value that was set at run time overrides it until it
 is reset. A setting that has neither is absent, and its value is empty.

@@ -1,4 +1,4 @@
-"""Point-in-time views of the store, for snapshots and for reads that run in slices.
+"""Point-in-time views of the store, for snapshots and for incremental reads.
 
 Opening a view copies no keys. Instead, each write passes the entry it replaces to every open view
 that has not read that bucket yet.
@@ -131,7 +131,7 @@ class View:
         return self._next_bucket if buckets is self._buckets else BUCKET_COUNT
 
     def discard_history(self, chunks: list[Chunk]) -> None:
-        """Queue history chunks for lazy free that were frozen with this view but never read."""
+        """Queue for lazy free the history chunks that this view captured but never read."""
         self._lazy_free.unread += chunks
 
     def close(self) -> None:
