@@ -164,7 +164,7 @@ def _converse_chunk(context: _Context, requests: Sequence[Request]) -> Conversat
         numbers: list[int] = []
         try:
             if not (yield from _take_numbers(context, session, requests, numbers)):
-                return [NotAppliedError("too many writes are unfinished") for _ in requests]
+                return [NotAppliedError("too many pending writes") for _ in requests]
             following = iter(numbers)
             numbered = [
                 NumberedRequest(session, next(following), one.arguments) if one.once else one

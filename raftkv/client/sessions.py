@@ -100,7 +100,7 @@ class NumberedRequest:
 
     @property
     def arguments(self) -> tuple[bytes, ...]:
-        """The write wrapped in KV ONCE, with the session's lowest unfinished sequence number."""
+        """The KV ONCE request for this write, including the lowest pending sequence number."""
         session = self.session
         lowest = session.lowest()
         return (b"KV", b"ONCE", session.encoded_id, b"%d" % self.number, b"%d" % lowest, *self.args)

@@ -1,6 +1,6 @@
-"""The gateway's own connection to a node, over which it asks for the leader and the members.
+"""The connection that the gateway uses to query a node for the leader and the members.
 
-This is the only connection that carries the gateway's login, and no client's bytes enter it.
+Only this connection uses the gateway's credentials; client traffic is never sent over it.
 """
 
 from __future__ import annotations

@@ -268,10 +268,10 @@ class SnapshotLoader:
         """Load further elements of a collection that began in an earlier snapshot piece."""
         for key, part in content.items():
             if self._unfinished is None:
-                raise ProtocolError("snapshot continues a collection that is already complete")
+                raise ProtocolError("snapshot has an extra part of a complete collection")
             expected_number, _, expected_key, _, (value, *_) = self._unfinished
             if (number, key) != (expected_number, expected_key):
-                raise ProtocolError("snapshot continues a collection under a different key")
+                raise ProtocolError("parts of one collection have different keys in snapshot")
             self._add_part(value, part)
 
     def _add_part(self, value: Collection, part: list[Any]) -> None:

@@ -49,7 +49,7 @@ _EPILOG = "\b\nScenarios:\n" + "\n".join(
               help="Repeat scenarios at random for this long.")  # fmt: skip
 @click.option("--seed", type=int, metavar="N", help="Random seed, to repeat a run.")
 @click.option("--base-port", type=click.IntRange(1024, 65000), metavar="PORT",
-              help="First of 40 ports to use.  [default: free ones]")  # fmt: skip
+              help="First port of a range of 40.  [default: any free range]")  # fmt: skip
 @click.option("--keep", is_flag=True, help="Keep the directory, with data and logs.")
 @click.option("--json", "json_output", is_flag=True, help="Write JSON, one event per line.")
 @click.option("--web", is_flag=True,

@@ -257,7 +257,7 @@ def parse_zintercard(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def zintercard(keyspace: Keyspace, command: Command) -> object:
-    """Operands: limit or 0, error text or nil, key, ..."""
+    """Operands: limit (0 for none), error message (nil for none), keys."""
     _, limit, error_text, *keys = command
     sources = _sources(keyspace, tuple(keys), [1.0] * len(keys))
     if error_text is not None:

@@ -187,7 +187,7 @@ class Batches:
 
     @property
     def is_full(self) -> bool:
-        """Whether so much is in flight that more input would only pile up."""
+        """Whether the proposals in flight have reached their limit."""
         limit = self._limits.uncommitted_bytes_max
         return self.uncommitted_bytes >= limit // 2 or self._large.queue_bytes >= limit
 
