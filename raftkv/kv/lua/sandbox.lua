@@ -34,6 +34,7 @@ local OFTEN, SOMETIMES, SELDOM = 50, 200, 1000
 local MUCH_KB, SOME_KB = 8192, 2048
 local interval = SELDOM
 local ended = nil
+local run
 
 local function interval_for(held_kb)
   return held_kb > MUCH_KB and OFTEN or held_kb > SOME_KB and SOMETIMES or SELDOM
@@ -41,7 +42,8 @@ end
 
 local function watch()
   ended = ended or reason_to_end()
-  if ended then error(ended, 0) end
+  -- Once the script has returned to `run`, nothing would catch the error and remove the hook.
+  if ended and getinfo(2, 'f').func ~= run then error(ended, 0) end
   local wanted = interval_for(gcinfo())
   if wanted ~= interval then
     interval = wanted
@@ -441,7 +443,7 @@ end
 
 -- Run a function; return whether it succeeded, and its value or error. Scripts get their keys
 -- and arguments as the globals KEYS and ARGV; library functions get them as parameters.
-local function run(f, is_given, keys, arguments)
+function run(f, is_given, keys, arguments)
   -- Garbage from earlier scripts counts against this script's memory limit.
   if collectgarbage('count') > MUCH_KB then collectgarbage('collect') end
   globals.KEYS, globals.ARGV = nil, nil

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import time
 
 import pytest
@@ -112,6 +113,17 @@ def test_what_never_ends_or_eats_memory_is_undone_whole(script: str) -> None:
     assert leader.scripts.messages == []
     # The next one finds nothing of it.
     assert leader.run("return redis.call('INCR', 'k')") == 2
+
+
+def test_the_time_limit_may_be_reached_at_any_instruction() -> None:
+    # The first check of the clock, after 1,000 instructions, finds that the time is up.
+    leader = Leader(Scripting(LIMITS, ScriptClock(itertools.count(step=100).__next__, 50)))
+    script = "for i = 1, tonumber(ARGV[1]) do end return 1"
+    results = [leader.take(command("EVAL", script, 0, loops))[0] for loops in range(950, 1000)]
+    assert {result if result == 1 else result.message for result in results} == {
+        1,
+        "ERR script took longer than 50 ms (timing.script_timeout_ms): nothing of it was done",
+    }
 
 
 def test_a_script_inside_of_a_transaction(leader: Leader) -> None:
