@@ -197,6 +197,9 @@ class SideBySide:
         if isinstance(theirs, Failed) or isinstance(our, Failed):
             self._expect(request, theirs, our)
             return
+        if request[place] not in (b"0", b""):
+            # Where a cursor leads that no scan has returned depends on Redis' random hash seed.
+            return
         width = 2 if request[0].lower() in (b"hscan", b"zscan") else 1
         unique: list[Any] = [
             sorted(
