@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import tracemalloc
 
 import pytest
@@ -108,7 +109,8 @@ def test_an_old_entry_ends_as_if_nothing_had_been_trimmed_early(tail, monkeypatc
     def outcome():
         store = leader_at(cluster_version.VERSION_3).store
         results = apply(store, [BITMAP, *setbits(27), *tail], at_ms=1000)
-        return results, store.state_hash, snapshot_bytes(store)
+        # A digest, because pytest takes hours to explain a difference between megabytes.
+        return results, store.state_hash, hashlib.sha256(snapshot_bytes(store)).hexdigest()
 
     trimmed = outcome()
     monkeypatch.setattr(history.History, "enforce_early", lambda _self: None)
