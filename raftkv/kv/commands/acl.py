@@ -43,13 +43,13 @@ class UnpreparedError(CommandError):
 
 
 def set_user(keyspace: Keyspace, command: Command) -> object:
-    """Operands: name, rule, ..."""
+    """Execute ACL SETUSER. Operands: name, rule, ..."""
     keyspace.system.users = keyspace.system.users.with_rules(command[1], command[2:])
     return "OK"
 
 
 def delete_users(keyspace: Keyspace, command: Command) -> object:
-    """Operands: one or more user names.
+    """Execute ACL DELUSER. Operands: one or more user names.
 
     Returns:
         The number of users deleted.
@@ -60,7 +60,7 @@ def delete_users(keyspace: Keyspace, command: Command) -> object:
 
 
 def get_user(keyspace: Keyspace, command: Command) -> object:
-    """Operands: name."""
+    """Execute ACL GETUSER. Operands: name."""
     user = keyspace.system.users.by_name.get(command[1])
     if user is None:
         return None
@@ -85,20 +85,20 @@ def _described(selector: Selector) -> tuple[object, ...]:
 
 
 def list_users(keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute ACL LIST. Operands: none."""
     users = keyspace.system.users
     charge(keyspace, len(users.by_name), users.size)
     return [b"user %b %b" % (name, users.by_name[name].rules()) for name in sorted(users.by_name)]
 
 
 def list_user_names(keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute ACL USERS. Operands: none."""
     charge(keyspace, len(keyspace.system.users.by_name))
     return sorted(keyspace.system.users.by_name)
 
 
 def dry_run(keyspace: Keyspace, command: Command) -> object:
-    """Operands: user name, then the request to check.
+    """Execute ACL DRYRUN. Operands: user name, then the request to check.
 
     Returns:
         "OK" if the user may send the request, otherwise the reason for the denial.

@@ -61,7 +61,7 @@ def parse_setbit(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def setbit(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, position, 0 or 1."""
+    """Execute SETBIT. Operands: key, position, 0 or 1."""
     _, key, position, bit = command
     entry = keyspace.find_for_write(key)
     value = bytearray((string_of(entry) or b"").ljust((position >> 3) + 1, b"\0"))
@@ -88,7 +88,7 @@ def _in_bits(arg: bytes) -> int:
 
 
 def getbit(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, position."""
+    """Execute GETBIT. Operands: key, position."""
     _, key, position = command
     value = string_of(keyspace.find(key)) or b""
     return _get(value, position, 1)
@@ -145,7 +145,9 @@ def parse_bitcount(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def bitcount(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, first or nil, last or nil, 1 for BIT or 0 for BYTE, error text or nil.
+    """Execute BITCOUNT.
+
+    Operands: key, first or nil, last or nil, 1 for BIT or 0 for BYTE, error text or nil.
 
     The error text reports invalid arguments, and is raised only if the key exists.
     """
@@ -185,7 +187,9 @@ def parse_bitpos(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def bitpos(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, bit, first or nil, last or nil, 1 for BIT or 0 for BYTE, error text or nil.
+    """Execute BITPOS.
+
+    Operands: key, bit, first or nil, last or nil, 1 for BIT or 0 for BYTE, error text or nil.
 
     The error text reports invalid arguments, and is raised only if the key exists.
     """
@@ -223,7 +227,7 @@ def parse_bitop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def bitop(keyspace: Keyspace, command: Command) -> object:
-    """Operands: BitOperation, target, key, ..."""
+    """Execute BITOP. Operands: BitOperation, target, key, ..."""
     _, operation, target, *keys = command
     values = {key: string_of(keyspace.find(key)) or b"" for key in keys}
     size = max(map(len, values.values()))
@@ -306,7 +310,10 @@ def parse_bitfield(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def bitfield(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, then per operation: BitfieldKind, signed, bits, offset, number, Overflow."""
+    """Execute BITFIELD.
+
+    Operands: key, then per operation: BitfieldKind, signed, bits, offset, number, Overflow.
+    """
     key = command[1]
     fields = _fields(command[2:])
     ends = [position + bits for kind, _, bits, position, _, _ in fields if kind]
@@ -332,7 +339,10 @@ def parse_bitfield_ro(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def bitfield_ro(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, then per operation: 0, signed (0 or 1), bits, offset, 0, 0."""
+    """Execute BITFIELD_RO.
+
+    Operands: key, then per operation: 0, signed (0 or 1), bits, offset, 0, 0.
+    """
     value = string_of(keyspace.find(command[1])) or b""
     return [
         _read(value, signed, bits, position)

@@ -58,7 +58,7 @@ def parse_decrby(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def incrby(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, increment."""
+    """Execute INCRBY. Operands: key, increment."""
     _, key, increment = command
     entry = keyspace.find_for_write(key)
     before = string_of(entry)
@@ -84,7 +84,7 @@ def parse_incrbyfloat(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def incrbyfloat(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, increment as text."""
+    """Execute INCRBYFLOAT. Operands: key, increment as text."""
     _, key, increment_text = command
     entry = keyspace.find_for_write(key)
     before = string_of(entry)

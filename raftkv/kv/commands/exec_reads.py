@@ -33,13 +33,13 @@ TOO_MANY_EXAMINED: Final = (
 
 
 def time(keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute TIME inside a transaction. Operands: none."""
     seconds, milliseconds = divmod(keyspace.log_time_ms, 1000)
     return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
 
 
 def keys(keyspace: Keyspace, command: Command) -> object:
-    """Operands: pattern, then optionally a user name."""
+    """Execute KEYS inside a transaction. Operands: pattern, then optionally a user name."""
     _charge(keyspace, keyspace.entry_count())
     steps = scan.keys(keyspace, (*command[:2], *_filters(keyspace, b"KEYS", command[2:])))
     while True:
@@ -50,7 +50,7 @@ def keys(keyspace: Keyspace, command: Command) -> object:
 
 
 def scan_page(keyspace: Keyspace, command: Command) -> object:
-    """Operands: those of SCAN, then optionally a user name."""
+    """Execute SCAN inside a transaction. Operands: those of SCAN, then optionally a user name."""
     # A page ends in the bucket in which it reaches this many keys.
     _charge(keyspace, scan.SCAN_HASHED_KEYS_MAX + keyspace.entry_count() // BUCKET_COUNT)
     filters = _filters(keyspace, b"SCAN", command[5:])

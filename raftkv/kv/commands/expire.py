@@ -69,7 +69,10 @@ def _expire_flags(options: list[bytes]) -> int:
 
 
 def expire(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, TTL in ms or nil, deadline in ms or nil, ExpireFlag bits, command name."""
+    """Execute EXPIRE or one of its variants.
+
+    Operands: key, TTL in ms or nil, deadline in ms or nil, ExpireFlag bits, command name.
+    """
     _, key, ttl_ms, deadline_ms, flags, name = command
     if ttl_ms is not None:
         deadline_ms = deadline_after(keyspace.log_time_ms, ttl_ms, name)
@@ -104,7 +107,10 @@ def is_allowed(flags: int, current_ms: int, deadline_ms: int) -> bool:
 
 
 def expire_if(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, value to compare with, TTL in ms, Extension."""
+    """Change a key's TTL if it holds the given value.
+
+    Operands: key, value to compare with, TTL in ms, Extension.
+    """
     _, key, compared, ttl_ms, extension = command
     entry = keyspace.find_for_write(key)
     if entry is None or string_of(entry) != compared:
@@ -125,7 +131,7 @@ def expire_if(keyspace: Keyspace, command: Command) -> object:
 
 
 def persist(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute PERSIST. Operands: key."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     if entry is None or not own_deadline(entry):
@@ -144,7 +150,7 @@ def _deadline_of(entry: Entry | None) -> int:
 
 
 def ttl(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute TTL. Operands: key."""
     deadline_ms = _deadline_of(keyspace.find(command[1]))
     if deadline_ms < 0:
         return deadline_ms
@@ -153,7 +159,7 @@ def ttl(keyspace: Keyspace, command: Command) -> object:
 
 
 def pttl(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute PTTL. Operands: key."""
     deadline_ms = _deadline_of(keyspace.find(command[1]))
     if deadline_ms < 0:
         return deadline_ms
@@ -161,7 +167,7 @@ def pttl(keyspace: Keyspace, command: Command) -> object:
 
 
 def expiretime(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute EXPIRETIME. Operands: key."""
     deadline_ms = _deadline_of(keyspace.find(command[1]))
     if deadline_ms < 0:
         return deadline_ms
@@ -169,7 +175,7 @@ def expiretime(keyspace: Keyspace, command: Command) -> object:
 
 
 def pexpiretime(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute PEXPIRETIME. Operands: key."""
     return _deadline_of(keyspace.find(command[1]))
 
 

@@ -97,7 +97,7 @@ def type_name(value: Value) -> str:
 
 
 def delete(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ..."""
+    """Execute DEL. Operands: key, ..."""
     removed = 0
     for key in command[1:]:
         if keyspace.find_for_write(key) is not None:
@@ -109,12 +109,12 @@ def delete(keyspace: Keyspace, command: Command) -> object:
 
 
 def exists(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ..."""
+    """Execute EXISTS. Operands: key, ..."""
     return sum(keyspace.find(key) is not None for key in command[1:])
 
 
 def type_of(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute TYPE. Operands: key."""
     entry = keyspace.find(command[1])
     return "none" if entry is None else type_name(entry[VALUE])
 
@@ -143,7 +143,7 @@ def rename(keyspace: Keyspace, command: Command) -> object:
 
 
 def renamenx(keyspace: Keyspace, command: Command) -> object:
-    """Operands: source, target."""
+    """Execute RENAMENX. Operands: source, target."""
     _, source, target = command
     if keyspace.find_for_write(source) is None:
         raise CommandError(NO_SUCH_KEY)
@@ -176,7 +176,7 @@ def _name_in(database: int, key: bytes) -> bytes:
 
 
 def move(keyspace: Keyspace, command: Command) -> object:
-    """Operands: source, target."""
+    """Execute MOVE. Operands: source, target."""
     _, source, target = command
     if keyspace.find_for_write(source) is None or keyspace.find_for_write(target) is not None:
         return 0
@@ -194,7 +194,7 @@ def parse_swap(arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def swap(keyspace: Keyspace, command: Command) -> object:
-    """Operands: database, database."""
+    """Execute SWAPDB. Operands: database, database."""
     _, *databases = command
     first, second = databases
     if first == second:
@@ -259,7 +259,7 @@ def _database(text: bytes) -> int:
 
 
 def copy(keyspace: Keyspace, command: Command) -> object:
-    """Operands: source, target, CopyFlag bits."""
+    """Execute COPY. Operands: source, target, CopyFlag bits."""
     _, source, target, flags = command
     entry = keyspace.find_for_write(source)
     if entry is None:
@@ -305,7 +305,7 @@ def parse_object(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def object_encoding(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute OBJECT ENCODING. Operands: key."""
     entry = keyspace.find(command[1])
     if entry is None:
         return None
@@ -318,14 +318,14 @@ def object_encoding(keyspace: Keyspace, command: Command) -> object:
 
 
 def object_freq(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute OBJECT FREQ. Operands: key."""
     if keyspace.find(command[1]) is None:
         return None
     raise CommandError(NO_FREQUENCY)
 
 
 def object_idletime(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key.
+    """Execute OBJECT IDLETIME. Operands: key.
 
     Access times are not tracked. Returning 0 keeps cleanup tools from deleting keys that are in
     use.
@@ -339,12 +339,12 @@ def object_idletime(keyspace: Keyspace, command: Command) -> object:
 
 
 def object_refcount(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute OBJECT REFCOUNT. Operands: key."""
     return None if keyspace.find(command[1]) is None else 1
 
 
 def object_help(_keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute OBJECT HELP. Operands: none."""
     return list(_OBJECT_HELP)
 
 
@@ -379,14 +379,14 @@ def _unknown_subcommand(arguments: list[bytes]) -> CommandError:
 
 
 def memory_usage(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute MEMORY USAGE. Operands: key."""
     key = command[1]
     entry = keyspace.find(key)
     return None if entry is None else bytes_of(key, entry[VALUE], entry[DEADLINE])
 
 
 def memory_help(_keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute MEMORY HELP. Operands: none."""
     return list(_MEMORY_HELP)
 
 

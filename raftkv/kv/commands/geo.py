@@ -111,7 +111,7 @@ def parse_geoadd(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def geopos(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member, ..."""
+    """Execute GEOPOS. Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     scores = map(value.get, command[2:])
     return [NullArray() if score is None else _format_point(point_of(score)) for score in scores]
@@ -124,7 +124,7 @@ def _format_point(point: Point) -> Decimals:
 
 
 def geohash(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member, ..."""
+    """Execute GEOHASH. Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     scores = map(value.get, command[2:])
     return [None if score is None else geohash_of(score) for score in scores]
@@ -142,7 +142,7 @@ def parse_geodist(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def geodist(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member, member, unit."""
+    """Execute GEODIST. Operands: key, member, member, unit."""
     _, key, one, other, unit = command
     value = sorted_set_of(keyspace.find(key))
     scores = value.get(one), value.get(other)
@@ -400,7 +400,7 @@ def _distance_inside(
 
 
 def geosearch(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, then the fields of `_Search`."""
+    """Execute GEOSEARCH. Operands: key, then the fields of `_Search`."""
     search = _Search(*command[2:])
     found = _search(keyspace, command[1], search)
     charge(keyspace, len(found))
@@ -426,7 +426,7 @@ def geosearch(keyspace: Keyspace, command: Command) -> object:
 
 
 def geosearchstore(keyspace: Keyspace, command: Command) -> object:
-    """Operands: target, key, then the fields of `_Search`."""
+    """Execute GEOSEARCHSTORE. Operands: target, key, then the fields of `_Search`."""
     _, target, key, *fields = command
     search = _Search(*fields)
     unit = _UNITS[search.unit]

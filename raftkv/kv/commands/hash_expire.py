@@ -240,7 +240,7 @@ def hexpire(keyspace: Keyspace, command: Command) -> object:
 
 
 def hpersist(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, ..."""
+    """Execute HPERSIST. Operands: key, field, ..."""
     _, key, *fields = command
     entry = keyspace.find_for_write(key)
     value = hash_of(keyspace, entry)
@@ -260,7 +260,10 @@ def hpersist(keyspace: Keyspace, command: Command) -> object:
 
 
 def hgetex(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, FieldFlag bits, TTL in ms or nil, deadline in ms or nil, fields."""
+    """Execute HGETEX.
+
+    Operands: key, FieldFlag bits, TTL in ms or nil, deadline in ms or nil, fields.
+    """
     _, key, flags, ttl_ms, deadline_ms, *fields = command
     is_kept = flags & FieldFlag.PERSIST
     wanted_ms = 0 if is_kept else _deadline(keyspace, ttl_ms, deadline_ms, b"hgetex")
@@ -278,7 +281,10 @@ def hgetex(keyspace: Keyspace, command: Command) -> object:
 
 
 def hsetex(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, FieldFlag bits, TTL in ms or nil, deadline in ms or nil, field/value pairs."""
+    """Execute HSETEX.
+
+    Operands: key, FieldFlag bits, TTL in ms or nil, deadline in ms or nil, field/value pairs.
+    """
     _, key, flags, ttl_ms, deadline_ms, *args = command
     has_time = ttl_ms is not None or deadline_ms is not None
     wanted_ms = _deadline(keyspace, ttl_ms, deadline_ms, b"hsetex") if has_time else 0
@@ -297,7 +303,7 @@ def hsetex(keyspace: Keyspace, command: Command) -> object:
 
 
 def hgetdel(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, ..."""
+    """Execute HGETDEL. Operands: key, field, ..."""
     _, key, *fields = command
     entry = keyspace.find_for_write(key)
     value = hash_of(keyspace, entry)
@@ -333,22 +339,22 @@ def _times(keyspace: Keyspace, command: Command, since_ms: int, unit_ms: int) ->
 
 
 def httl(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, ..."""
+    """Execute HTTL. Operands: key, field, ..."""
     return _times(keyspace, command, keyspace.log_time_ms, 1000)
 
 
 def hpttl(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, ..."""
+    """Execute HPTTL. Operands: key, field, ..."""
     return _times(keyspace, command, keyspace.log_time_ms, 1)
 
 
 def hexpiretime(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, ..."""
+    """Execute HEXPIRETIME. Operands: key, field, ..."""
     return _times(keyspace, command, 0, 1000)
 
 
 def hpexpiretime(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, ..."""
+    """Execute HPEXPIRETIME. Operands: key, field, ..."""
     return _times(keyspace, command, 0, 1)
 
 

@@ -169,7 +169,7 @@ def _parse_hset(name: str, flags: int) -> Parser:
 
 
 def hset(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, HashFlag bits, field, value, field, value, ..."""
+    """Execute HSET. Operands: key, HashFlag bits, field, value, field, value, ..."""
     _, key, flags = command[:3]
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
@@ -182,7 +182,7 @@ def hset(keyspace: Keyspace, command: Command) -> object:
 
 
 def hdel(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, ..."""
+    """Execute HDEL. Operands: key, field, ..."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
@@ -201,7 +201,7 @@ def parse_hincrby(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def hincrby(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, increment."""
+    """Execute HINCRBY. Operands: key, field, increment."""
     _, key, field, increment = command
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
@@ -229,7 +229,7 @@ def parse_hincrbyfloat(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def hincrbyfloat(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, increment as text."""
+    """Execute HINCRBYFLOAT. Operands: key, field, increment as text."""
     _, key, field, increment_text = command
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
@@ -247,54 +247,54 @@ def hincrbyfloat(keyspace: Keyspace, command: Command) -> object:
 
 
 def hget(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field."""
+    """Execute HGET. Operands: key, field."""
     return hash_of(keyspace, keyspace.find(command[1])).get(command[2])
 
 
 def hmget(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field, ..."""
+    """Execute HMGET. Operands: key, field, ..."""
     value = hash_of(keyspace, keyspace.find(command[1]))
     return [value.get(field) for field in command[2:]]
 
 
 def hgetall(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute HGETALL. Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, 2 * value.size, value.content_bytes)
     return Pairs(item for pair in persistent_map.items(value.root) for item in pair)
 
 
 def hkeys(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute HKEYS. Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, value.size, value.content_bytes)
     return persistent_map.keys(value.root)
 
 
 def hvals(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute HVALS. Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, value.size, value.content_bytes)
     return [one for leaf in persistent_map.leaves(value.root) for one in leaf.values()]
 
 
 def hexists(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field."""
+    """Execute HEXISTS. Operands: key, field."""
     return int(hash_of(keyspace, keyspace.find(command[1])).get(command[2]) is not None)
 
 
 def hlen(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute HLEN. Operands: key."""
     return hash_of(keyspace, keyspace.find(command[1])).size
 
 
 def hstrlen(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, field."""
+    """Execute HSTRLEN. Operands: key, field."""
     return len(hash_of(keyspace, keyspace.find(command[1])).get(command[2]) or b"")
 
 
 def hscan(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, cursor, pattern or nil, count, error text or nil.
+    """Execute HSCAN. Operands: key, cursor, pattern or nil, count, error text or nil.
 
     The error text reports invalid options, and is raised only if the key exists.
     """
@@ -308,7 +308,7 @@ def hscan(keyspace: Keyspace, command: Command) -> object:
 
 
 def hrandfield(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, count or nil, WITHVALUES (0 or 1), 64-bit seed."""
+    """Execute HRANDFIELD. Operands: key, count or nil, WITHVALUES (0 or 1), 64-bit seed."""
     _, key, count, with_values, seed = command
     value = hash_of(keyspace, keyspace.find(key)).without_expired()
     size = value.size

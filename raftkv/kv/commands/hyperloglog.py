@@ -18,7 +18,7 @@ _EMPTY: Final = encode_registers(bytes(REGISTERS))
 
 
 def pfadd(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, element, ..."""
+    """Execute PFADD. Operands: key, element, ..."""
     _, key, *elements = command
     entry = keyspace.find_for_write(key)
     hll = string_of(entry)
@@ -32,13 +32,13 @@ def pfadd(keyspace: Keyspace, command: Command) -> object:
 
 
 def pfcount(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ..."""
+    """Execute PFCOUNT. Operands: key, ..."""
     found = [string_of(keyspace.find(key)) for key in command[1:]]
     return estimate(merged([hll for hll in found if hll is not None]))
 
 
 def pfmerge(keyspace: Keyspace, command: Command) -> object:
-    """Operands: target, key, ..."""
+    """Execute PFMERGE. Operands: target, key, ..."""
     keys = command[1:]
     found = [string_of(keyspace.find_for_write(key)) for key in keys]
     registers = merged([hll for hll in found if hll is not None])

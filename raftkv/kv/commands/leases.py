@@ -29,7 +29,7 @@ TOO_MANY_KEYS: Final = "ERR a lease has too many keys (limits.lease_keys_max)"
 
 
 def grant(keyspace: Keyspace, command: Command) -> object:
-    """Operands: TTL in ms, lease id or nil, maximum number of leases.
+    """Create a lease. Operands: TTL in ms, lease id or nil, maximum number of leases.
 
     Returns:
         The lease id, which is random if none was given.
@@ -69,7 +69,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
 
 
 def revoke(keyspace: Keyspace, command: Command) -> object:
-    """Operands: lease id, then optionally (from cluster version 4) a user name.
+    """Revoke a lease. Operands: lease id, then optionally (from cluster version 4) a user name.
 
     The name is present if the user lacks write permission for some keys. The lease's keys expire
     immediately, and are removed like those of an expired lease.
@@ -89,7 +89,7 @@ def revoke(keyspace: Keyspace, command: Command) -> object:
 
 
 def describe(keyspace: Keyspace, command: Command) -> object:
-    """Operands: lease id, 1 to include the keys or else 0."""
+    """Execute KV LEASE TTL. Operands: lease id, 1 to include the keys or else 0."""
     _, lease_id, with_keys = command
     lease = keyspace.leases.find(lease_id, keyspace.lease_time_ms)
     if lease is None:
@@ -105,7 +105,7 @@ def describe(keyspace: Keyspace, command: Command) -> object:
 
 
 def list_ids(keyspace: Keyspace, command: Command) -> object:
-    """Operands: lease id to start after, maximum number of ids."""
+    """List the ids of live leases. Operands: lease id to start after, maximum number of ids."""
     _, after_id, count = command
     ids = keyspace.leases.ids_after(after_id, count, keyspace.lease_time_ms)
     charge(keyspace, len(ids))
@@ -113,7 +113,7 @@ def list_ids(keyspace: Keyspace, command: Command) -> object:
 
 
 def attach(keyspace: Keyspace, command: Command) -> object:
-    """Operands: lease id, maximum keys per lease, key, ...
+    """Attach keys to a lease. Operands: lease id, maximum keys per lease, key, ...
 
     Returns:
         The number of keys that exist; these are now attached to the lease.
@@ -128,7 +128,7 @@ def attach(keyspace: Keyspace, command: Command) -> object:
 
 
 def detach(keyspace: Keyspace, command: Command) -> object:
-    """Operands: one or more keys.
+    """Detach keys from their leases. Operands: one or more keys.
 
     Returns:
         The number of keys that were attached to a lease.

@@ -209,7 +209,7 @@ def _end(arg: bytes) -> int:
 
 
 def pop(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, end, count or nil."""
+    """Execute LPOP or RPOP. Operands: key, end, count or nil."""
     _, key, end, count = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -229,7 +229,7 @@ def parse_lmpop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lmpop(keyspace: Keyspace, command: Command) -> list[Any]:
-    """Operands: end, count, key, ..."""
+    """Execute LMPOP. Operands: end, count, key, ..."""
     _, end, count, *keys = command
     for key in keys:
         entry = keyspace.find_for_write(key)
@@ -242,7 +242,7 @@ def lmpop(keyspace: Keyspace, command: Command) -> list[Any]:
 
 
 def pop_first(keyspace: Keyspace, command: Command) -> object:
-    """Operands: end, key, ..."""
+    """Pop from the first non-empty list, for BLPOP and BRPOP. Operands: end, key, ..."""
     _, end, *keys = command
     popped = lmpop(keyspace, (command[0], end, 1, *keys))
     return [popped[0], popped[1][0]] if popped else NullArray()
@@ -273,7 +273,7 @@ def _position(text: bytes) -> tuple[int | None, bytes | None]:
 
 
 def lmove(keyspace: Keyspace, command: Command) -> object:
-    """Operands: source, target, end of the source, end of the target."""
+    """Execute LMOVE. Operands: source, target, end of the source, end of the target."""
     _, source, target, source_end, target_end = command
     source_entry = keyspace.find_for_write(source)
     before = list_of(source_entry)
@@ -301,7 +301,7 @@ def parse_lset(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lset(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, index or nil, element, error text or nil.
+    """Execute LSET. Operands: key, index or nil, element, error text or nil.
 
     The error text reports an invalid index, and is raised only if the key exists.
     """
@@ -332,7 +332,7 @@ def parse_linsert(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def linsert(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, 0 for BEFORE or 1 for AFTER, pivot, element."""
+    """Execute LINSERT. Operands: key, 0 for BEFORE or 1 for AFTER, pivot, element."""
     _, key, distance, pivot, element = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -359,7 +359,10 @@ def parse_lrem(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lrem(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, count, element. A negative count removes from the right; 0 removes all."""
+    """Execute LREM.
+
+    Operands: key, count, element. A negative count removes from the right; 0 removes all.
+    """
     _, key, count, element = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -397,12 +400,15 @@ def ltrim(keyspace: Keyspace, command: Command) -> object:
 
 
 def llen(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute LLEN. Operands: key."""
     return list_of(keyspace.find(command[1])).size
 
 
 def lrange(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, first index, last index. Negative indexes count from the end."""
+    """Execute LRANGE.
+
+    Operands: key, first index, last index. Negative indexes count from the end.
+    """
     _, key, first, last = command
     value = list_of(keyspace.find(key))
     start, end = positions_of(first, last, value.size)
@@ -420,7 +426,7 @@ def parse_lindex(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lindex(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, index or nil, error text or nil.
+    """Execute LINDEX. Operands: key, index or nil, error text or nil.
 
     The error text reports an invalid index, and is raised only if the key exists.
     """
@@ -463,7 +469,7 @@ def parse_lpos(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lpos(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, element, rank, count or nil, MAXLEN or 0.
+    """Execute LPOS. Operands: key, element, rank, count or nil, MAXLEN or 0.
 
     Rank 1 is the first match, and rank -1 the last.
     """

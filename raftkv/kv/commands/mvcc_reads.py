@@ -57,7 +57,7 @@ def check_revision(keyspace: Keyspace, revision: int) -> None:
 
 
 def get(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Return a key's value and revisions. Operands: key."""
     entry = keyspace.find(command[1])
     if keyspace.cluster_version == cluster_version.VERSION_1:
         # The oldest members return this form, and results are part of the state hash.
@@ -68,7 +68,7 @@ def get(keyspace: Keyspace, command: Command) -> object:
 
 
 def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """Operands: key, revision.
+    """Read a key at a past revision. Operands: key, revision.
 
     Returns the key as it was right after that revision, even if its deadline has passed since.
     """
@@ -142,7 +142,7 @@ def value_result(value: Value, now_ms: int) -> object:
 
 
 def history(keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Report the size and limits of the MVCC history. Operands: none."""
     held = keyspace.history
     return Pairs(
         (
@@ -157,7 +157,7 @@ def history(keyspace: Keyspace, _command: Command) -> object:
 
 
 def compact(keyspace: Keyspace, command: Command) -> object:
-    """Operands: revision, revisions to keep, bytes to keep.
+    """Compact the MVCC history. Operands: revision, revisions to keep, bytes to keep.
 
     Drops the changes up to `revision`. The two retention limits are the leader's settings.
     """

@@ -135,7 +135,9 @@ def _spans(start: bytes, end: bytes, flags: int) -> list[_Span]:
 
 
 def key_range(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """Operands: start, exclusive end (empty: no end), limit, revision or nil, RangeReadFlag bits.
+    """Execute KV RANGE.
+
+    Operands: start, exclusive end (empty: no end), limit, revision or nil, RangeReadFlag bits.
 
     Returns:
         With COUNT, the number of keys. Otherwise a map of `revision`, `more` (1 or 0), `next` (the

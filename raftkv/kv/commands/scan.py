@@ -97,7 +97,7 @@ def scan_operands(arguments: list[bytes]) -> Command:
 
 
 def scan(keyspace: Keyspace, command: Command, *, is_logged: bool = False) -> object:
-    """Operands: cursor, pattern or nil, count, type name or nil.
+    """Execute SCAN. Operands: cursor, pattern or nil, count, type name or nil.
 
     If the client may not see all keys, the server appends a filter function. Such a command never
     enters the log. With `is_logged`, the size of the page does not depend on this node's cache.
@@ -162,7 +162,7 @@ def parse_pattern(arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """Operands: pattern, then optionally a filter function as in `scan`."""
+    """Execute KEYS. Operands: pattern, then optionally a filter function as in `scan`."""
     found: list[bytes] = []
     view = keyspace.view()
     examined = 0
@@ -192,7 +192,7 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
 
 
 def count_keys_in_slot(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
-    """Operands: slot."""
+    """Execute CLUSTER COUNTKEYSINSLOT. Operands: slot."""
     slot = command[1]
     count = 0
     view = keyspace.view()
@@ -222,7 +222,7 @@ def parse_random_key(_arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def random_key(keyspace: Keyspace, command: Command) -> object:
-    """Operands: 64-bit seed, then optionally the database (default 0)."""
+    """Execute RANDOMKEY. Operands: 64-bit seed, then optionally the database (default 0)."""
     state, *rest = command[1:]
     if rest or has_other_databases(keyspace):
         choose = (
@@ -323,7 +323,7 @@ def parse_flush(arguments: list[bytes], _limits: Limits) -> Command:
 
 
 def flush(keyspace: Keyspace, command: Command) -> object:
-    """Operands: optionally the database (default: all databases)."""
+    """Execute FLUSHALL or FLUSHDB. Operands: optionally the database (default: all databases)."""
     if len(command) > 1:
         flush_database(keyspace, command[1])
     elif keyspace.flush():
@@ -341,7 +341,7 @@ def checkpoint(keyspace: Keyspace, command: Command) -> object:
 
 
 def limit_dataset(keyspace: Keyspace, command: Command) -> object:
-    """Operands: `maxmemory` in bytes, 0 for no limit."""
+    """Set the dataset's size limit. Operands: `maxmemory` in bytes, 0 for no limit."""
     bytes_max = command[1]
     if bytes_max.__class__ is not int or bytes_max < 0:
         raise TypeError("maxmemory must be a non-negative integer")
@@ -350,7 +350,7 @@ def limit_dataset(keyspace: Keyspace, command: Command) -> object:
 
 
 def set_cluster_version(keyspace: Keyspace, command: Command) -> object:
-    """Operands: new cluster version.
+    """Raise the cluster version. Operands: new cluster version.
 
     Raises:
         ProtocolError: This release does not support that version; the node must stop.

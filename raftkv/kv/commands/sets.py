@@ -137,7 +137,7 @@ def set_of(entry: Entry | None) -> Set:
 
 
 def sadd(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member, ..."""
+    """Execute SADD. Operands: key, member, ..."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
@@ -148,7 +148,7 @@ def sadd(keyspace: Keyspace, command: Command) -> object:
 
 
 def srem(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member, ..."""
+    """Execute SREM. Operands: key, member, ..."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
@@ -168,7 +168,10 @@ def parse_spop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def spop(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, count or nil. The batch's seed determines which members are popped."""
+    """Execute SPOP.
+
+    Operands: key, count or nil. The batch's seed determines which members are popped.
+    """
     _, key, count = command
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
@@ -194,7 +197,7 @@ def parse_smove(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def smove(keyspace: Keyspace, command: Command) -> object:
-    """Operands: source, target, member."""
+    """Execute SMOVE. Operands: source, target, member."""
     _, source, target, member = command
     source_entry = keyspace.find_for_write(source)
     if source_entry is None:
@@ -213,30 +216,30 @@ def smove(keyspace: Keyspace, command: Command) -> object:
 
 
 def sismember(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member."""
+    """Execute SISMEMBER. Operands: key, member."""
     return int(set_of(keyspace.find(command[1])).has(command[2]))
 
 
 def smismember(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member, ..."""
+    """Execute SMISMEMBER. Operands: key, member, ..."""
     value = set_of(keyspace.find(command[1]))
     return [int(value.has(member)) for member in command[2:]]
 
 
 def smembers(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute SMEMBERS. Operands: key."""
     value = set_of(keyspace.find(command[1]))
     charge(keyspace, value.size, value.content_bytes)
     return Members(value.members())
 
 
 def scard(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute SCARD. Operands: key."""
     return set_of(keyspace.find(command[1])).size
 
 
 def srandmember(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, count or nil, 0 (unused), 64-bit seed."""
+    """Execute SRANDMEMBER. Operands: key, count or nil, 0 (unused), 64-bit seed."""
     _, key, count, _, seed = command
     value = set_of(keyspace.find(key))
     size = value.size
@@ -250,7 +253,7 @@ def srandmember(keyspace: Keyspace, command: Command) -> object:
 
 
 def sscan(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, cursor, pattern or nil, count, error text or nil.
+    """Execute SSCAN. Operands: key, cursor, pattern or nil, count, error text or nil.
 
     The error text reports invalid options, and is raised only if the key exists.
     """
@@ -303,17 +306,17 @@ def _sets(keyspace: Keyspace, keys: Iterable[bytes]) -> list[Set]:
 
 
 def sinter(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ..."""
+    """Execute SINTER. Operands: key, ..."""
     return _members(keyspace, _intersection(_sets(keyspace, command[1:])))
 
 
 def sunion(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ..."""
+    """Execute SUNION. Operands: key, ..."""
     return _members(keyspace, list(_union(_sets(keyspace, command[1:]))))
 
 
 def sdiff(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ..."""
+    """Execute SDIFF. Operands: key, ..."""
     return _members(keyspace, _difference(_sets(keyspace, command[1:])))
 
 
@@ -335,24 +338,24 @@ def parse_sintercard(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def sintercard(keyspace: Keyspace, command: Command) -> object:
-    """Operands: limit or 0, key, ..."""
+    """Execute SINTERCARD. Operands: limit or 0, key, ..."""
     return len(_intersection(_sets(keyspace, command[2:]), command[1]))
 
 
 def sinterstore(keyspace: Keyspace, command: Command) -> object:
-    """Operands: target, key, ..."""
+    """Execute SINTERSTORE. Operands: target, key, ..."""
     members = _intersection(_sets(keyspace, command[2:]))
     return store_result(keyspace, command[1], Set.of(members))
 
 
 def sunionstore(keyspace: Keyspace, command: Command) -> object:
-    """Operands: target, key, ..."""
+    """Execute SUNIONSTORE. Operands: target, key, ..."""
     members = _union(_sets(keyspace, command[2:]))
     return store_result(keyspace, command[1], Set.of(members))
 
 
 def sdiffstore(keyspace: Keyspace, command: Command) -> object:
-    """Operands: target, key, ..."""
+    """Execute SDIFFSTORE. Operands: target, key, ..."""
     members = _difference(_sets(keyspace, command[2:]))
     return store_result(keyspace, command[1], Set.of(members))
 

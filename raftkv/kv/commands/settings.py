@@ -24,7 +24,10 @@ class Source(enum.IntEnum):
 
 
 def configure(keyspace: Keyspace, command: Command) -> object:
-    """Operands: Source, name, value or nil to reset a value that was set at run time."""
+    """Set or reset a cluster-wide setting.
+
+    Operands: Source, name, value or nil to reset a value that was set at run time.
+    """
     _, source, name, value = command
     if name != KEYSPACE_EVENTS or not (value is None or type(value) is bytes):
         raise TypeError("unknown setting, or a value of a wrong type")

@@ -92,7 +92,10 @@ def _parse_sort(*, may_store: bool) -> Parser:
 
 
 def sort(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, SortFlag bits, BY pattern or nil, offset, count or -1, GET patterns."""
+    """Execute SORT.
+
+    Operands: key, SortFlag bits, BY pattern or nil, offset, count or -1, GET patterns.
+    """
     return _rows(keyspace, command[1:], needs_order=False)
 
 
@@ -102,7 +105,7 @@ def sort_for_script(keyspace: Keyspace, command: Command) -> object:
 
 
 def sort_store(keyspace: Keyspace, command: Command) -> object:
-    """Operands: target, then the operands of SORT."""
+    """Execute SORT with STORE. Operands: target, then the operands of SORT."""
     rows = _rows(keyspace, command[2:], needs_order=True)
     found = [b"" if row is None else row for row in rows]
     return store_result(keyspace, command[1], List.empty().replaced(0, 0, found))

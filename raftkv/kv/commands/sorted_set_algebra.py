@@ -225,7 +225,9 @@ def _options(
 
 
 def combine(keyspace: Keyspace, command: Command) -> object:
-    """Operands: WITHSCORES (0 or 1), Aggregate, error text or nil, numkeys, keys, weights.
+    """Execute ZUNION, ZINTER or ZDIFF.
+
+    Operands: WITHSCORES (0 or 1), Aggregate, error text or nil, numkeys, keys, weights.
 
     The error text reports invalid options, and is raised only if the types are right. Weights are
     text; there is either one per key or none.
@@ -237,7 +239,10 @@ def combine(keyspace: Keyspace, command: Command) -> object:
 
 
 def combine_and_store(keyspace: Keyspace, command: Command) -> object:
-    """Operands: target, Aggregate, error text or nil, numkeys, keys, weights."""
+    """Execute ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE.
+
+    Operands: target, Aggregate, error text or nil, numkeys, keys, weights.
+    """
     return store_result(keyspace, command[1], SortedSet.of(_combined(keyspace, command)))
 
 
@@ -257,7 +262,7 @@ def parse_zintercard(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def zintercard(keyspace: Keyspace, command: Command) -> object:
-    """Operands: limit (0 for none), error message (nil for none), keys."""
+    """Execute ZINTERCARD. Operands: limit (0 for none), error message (nil for none), keys."""
     _, limit, error_text, *keys = command
     sources = _sources(keyspace, tuple(keys), [1.0] * len(keys))
     if error_text is not None:

@@ -208,7 +208,7 @@ def _selected(value: SortedSet, command: Command, version: int) -> tuple[int, in
 
 
 def zrange(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, RangeKind, RangeFlag bits, low, high, offset, limit or -1.
+    """Execute ZRANGE. Operands: key, RangeKind, RangeFlag bits, low, high, offset, limit or -1.
 
     Rank bounds are integers, other bounds are text. With REVERSE, ranks count from the highest.
     """
@@ -227,7 +227,10 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
 
 
 def zrangestore(keyspace: Keyspace, command: Command) -> object:
-    """Operands: target, source, RangeKind, RangeFlag bits, low, high, offset, limit or -1."""
+    """Execute ZRANGESTORE.
+
+    Operands: target, source, RangeKind, RangeFlag bits, low, high, offset, limit or -1.
+    """
     value = sorted_set_of(keyspace.find(command[2]))
     ranked: list[Ranked] = value.part(*_selected(value, command[3:], keyspace.cluster_version))
     chosen = SortedSet.of({member: score for score, member in ranked})
@@ -253,7 +256,7 @@ def zcount(keyspace: Keyspace, command: Command) -> object:
 
 
 def zremrange(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, RangeKind, low, high."""
+    """Remove a range of members. Operands: key, RangeKind, low, high."""
     _, key, kind, low, high = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)

@@ -252,7 +252,10 @@ def _update(keyspace: Keyspace) -> persistent_list.Update:
 
 
 def zadd(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ZaddFlag bits, score as text, member, score as text, member, ..."""
+    """Execute ZADD.
+
+    Operands: key, ZaddFlag bits, score as text, member, score as text, member, ...
+    """
     _, key, flags = command[:3]
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
@@ -307,7 +310,7 @@ def _new_score(flags: int, old: float | None, score: float) -> float | None:
 
 
 def zrem(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member, ..."""
+    """Execute ZREM. Operands: key, member, ..."""
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
@@ -363,7 +366,7 @@ def parse_zmpop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def zmpop(keyspace: Keyspace, command: Command) -> list[Any]:
-    """Operands: 0 for MIN or 1 for MAX, count, keys."""
+    """Execute ZMPOP. Operands: 0 for MIN or 1 for MAX, count, keys."""
     _, end, count, *keys = command
     for key in keys:
         entry = keyspace.find_for_write(key)
@@ -376,7 +379,10 @@ def zmpop(keyspace: Keyspace, command: Command) -> list[Any]:
 
 
 def zpop_first(keyspace: Keyspace, command: Command) -> object:
-    """Operands: 0 for MIN or 1 for MAX, keys."""
+    """Pop from the first non-empty sorted set, for BZPOPMIN and BZPOPMAX.
+
+    Operands: 0 for MIN or 1 for MAX, keys.
+    """
     _, end, *keys = command
     popped = zmpop(keyspace, (command[0], end, 1, *keys))
     return [popped[0], *popped[1][0]] if popped else NullArray()
@@ -386,18 +392,18 @@ def zpop_first(keyspace: Keyspace, command: Command) -> object:
 
 
 def zscore(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member."""
+    """Execute ZSCORE. Operands: key, member."""
     return sorted_set_of(keyspace.find(command[1])).get(command[2])
 
 
 def zmscore(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, member, ..."""
+    """Execute ZMSCORE. Operands: key, member, ..."""
     value = sorted_set_of(keyspace.find(command[1]))
     return [value.get(member) for member in command[2:]]
 
 
 def zcard(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute ZCARD. Operands: key."""
     return sorted_set_of(keyspace.find(command[1])).size
 
 
@@ -418,7 +424,10 @@ def _parse_rank(end: int) -> Parser:
 
 
 def zrank(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, 0 to count from the lowest score or 1 from the highest, member."""
+    """Execute ZRANK or ZREVRANK.
+
+    Operands: key, 0 to count from the lowest score or 1 from the highest, member.
+    """
     opcode, key, end, member = command
     value = sorted_set_of(keyspace.find(key))
     score = value.get(member)
@@ -431,7 +440,7 @@ def zrank(keyspace: Keyspace, command: Command) -> object:
 
 
 def zscan(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, cursor, pattern or nil, count, error text or nil.
+    """Execute ZSCAN. Operands: key, cursor, pattern or nil, count, error text or nil.
 
     The error text reports invalid options, and is raised only if the key exists.
     """
@@ -444,7 +453,7 @@ def zscan(keyspace: Keyspace, command: Command) -> object:
 
 
 def zrandmember(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, count or nil, WITHSCORES (0 or 1), 64-bit seed."""
+    """Execute ZRANDMEMBER. Operands: key, count or nil, WITHSCORES (0 or 1), 64-bit seed."""
     _, key, count, with_scores, seed = command
     value = sorted_set_of(keyspace.find(key))
     size = value.size

@@ -209,7 +209,9 @@ def parse_xreadgroup(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xreadgroup(keyspace: Keyspace, command: Command) -> object:
-    """Operands: count per stream or 0, NOACK (0 or 1), group, consumer, numkeys, keys, ids.
+    """Execute XREADGROUP.
+
+    Operands: count per stream or 0, NOACK (0 or 1), group, consumer, numkeys, keys, ids.
 
     A nil id is `>`: the entries not yet delivered to the group.
     """
@@ -309,7 +311,7 @@ def parse_xack(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xack(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group, ids."""
+    """Execute XACK. Operands: key, group, ids."""
     _, key, name, *numbers = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -368,7 +370,7 @@ def _group_of(keyspace: Keyspace, key: bytes, name: bytes) -> tuple[Stream, Grou
 
 
 def xpending(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group, then the fields of `_Pending`."""
+    """Execute XPENDING. Operands: key, group, then the fields of `_Pending`."""
     _, key, name, *fields = command
     asked = _Pending(*fields)
     _, group = _group_of(keyspace, key, name)
@@ -480,7 +482,7 @@ def parse_xclaim(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xclaim(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group, consumer, the fields of `_Claim`, ids."""
+    """Execute XCLAIM. Operands: key, group, consumer, the fields of `_Claim`, ids."""
     _, key, name, consumer, *fields = command
     claim = _Claim(*fields[:8])
     stream, group = _group_of(keyspace, key, name)
@@ -565,7 +567,10 @@ _TRIES: Final = 10
 
 
 def xautoclaim(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group, consumer, minimum idle ms, start id, count, JUSTID (0 or 1)."""
+    """Execute XAUTOCLAIM.
+
+    Operands: key, group, consumer, minimum idle ms, start id, count, JUSTID (0 or 1).
+    """
     _, key, name, consumer, idle_ms, ms, number, max_count, only_ids = command
     stream, group = _group_of(keyspace, key, name)
     now_ms = keyspace.log_time_ms
@@ -695,7 +700,7 @@ def xgroup_create(keyspace: Keyspace, command: Command) -> object:
 
 
 def xgroup_setid(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group, id (nil for `$`), ENTRIESREAD or nil."""
+    """Execute XGROUP SETID. Operands: key, group, id (nil for `$`), ENTRIESREAD or nil."""
     _, key, name, ms, number, read = command
     stream = _stream_for(keyspace, key)
     group = _named_group(keyspace, stream, key, name)
@@ -705,7 +710,7 @@ def xgroup_setid(keyspace: Keyspace, command: Command) -> object:
 
 
 def xgroup_destroy(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group."""
+    """Execute XGROUP DESTROY. Operands: key, group."""
     _, key, name = command
     stream = _stream_for(keyspace, key)
     if name not in stream.groups:
@@ -715,7 +720,7 @@ def xgroup_destroy(keyspace: Keyspace, command: Command) -> object:
 
 
 def xgroup_createconsumer(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group, consumer."""
+    """Execute XGROUP CREATECONSUMER. Operands: key, group, consumer."""
     _, key, name, consumer = command
     group = _named_group(keyspace, _stream_for(keyspace, key), key, name)
     if consumer in group.consumers:
@@ -725,7 +730,7 @@ def xgroup_createconsumer(keyspace: Keyspace, command: Command) -> object:
 
 
 def xgroup_delconsumer(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group, consumer."""
+    """Execute XGROUP DELCONSUMER. Operands: key, group, consumer."""
     _, key, name, consumer = command
     group = _named_group(keyspace, _stream_for(keyspace, key), key, name)
     if consumer not in group.consumers:
@@ -764,7 +769,7 @@ def parse_xinfo(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xinfo(keyspace: Keyspace, command: Command) -> object:
-    """Operands: InfoKind, key, group or nil, count for FULL (0 for all) or nil."""
+    """Execute XINFO. Operands: InfoKind, key, group or nil, count for FULL (0 for all) or nil."""
     _, kind, key, name, max_count = command
     stream = stream_of(keyspace.find(key))
     if stream is None:
@@ -855,7 +860,7 @@ def _describe_group(
 
 
 def stream_help(_keyspace: Keyspace, command: Command) -> object:
-    """Operands: InfoKind."""
+    """Execute XGROUP HELP or XINFO HELP. Operands: InfoKind."""
     return list(_GROUP_HELP if command[1] == InfoKind.GROUPS else _INFO_HELP)
 
 

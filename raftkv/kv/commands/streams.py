@@ -256,7 +256,7 @@ def parse_xtrim(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xtrim(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, TrimKind, threshold, its sequence number, limit or 0."""
+    """Execute XTRIM. Operands: key, TrimKind, threshold, its sequence number, limit or 0."""
     _, key, *trimming = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -285,7 +285,7 @@ def parse_xdel(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xdel(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ids."""
+    """Execute XDEL. Operands: key, ids."""
     _, key, *numbers = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -321,7 +321,7 @@ def parse_xsetid(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xsetid(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, last id, ENTRIESADDED or nil, MAXDELETEDID or two nils."""
+    """Execute XSETID. Operands: key, last id, ENTRIESADDED or nil, MAXDELETEDID or two nils."""
     _, key, ms, number, added, removed_ms, removed_number = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -346,7 +346,7 @@ def xsetid(keyspace: Keyspace, command: Command) -> object:
 
 
 def xlen(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute XLEN. Operands: key."""
     stream = stream_of(keyspace.find(command[1]))
     return 0 if stream is None else stream.length
 
@@ -391,7 +391,7 @@ def _parse_range(*, reverse: bool) -> Parser:
 
 
 def xrange(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, lowest id, highest id, count or -1, reverse (0 or 1)."""
+    """Execute XRANGE. Operands: key, lowest id, highest id, count or -1, reverse (0 or 1)."""
     _, key, low_ms, low_number, high_ms, high_number, max_count, reverse = command
     stream = stream_of(keyspace.find(key))
     if stream is None:
@@ -423,7 +423,7 @@ def entries_after(stream: Stream, id_: Id, max_count: int) -> list[StreamEntry]:
 
 
 def xread(keyspace: Keyspace, command: Command) -> object:
-    """Operands: count per stream or 0, number of keys, keys, ids.
+    """Execute XREAD. Operands: count per stream or 0, number of keys, keys, ids.
 
     A nil id is `$`, the stream's last id. In XREAD_LAST, nil followed by 1 is `+`, its last entry.
     """

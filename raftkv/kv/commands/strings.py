@@ -132,7 +132,7 @@ def _condition(option: bytes, operand: list[bytes], limits: Limits) -> tuple[int
 
 
 def set_plain(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, value."""
+    """Execute a SET without options. Operands: key, value."""
     _, key, value = command
     if value.__class__ is not bytes:
         raise TypeError("the value of a SET is not bytes")
@@ -201,7 +201,7 @@ def _parse_pairs(opcode: Opcode, name: str) -> Parser:
 
 
 def mset(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, value, key, value, ..."""
+    """Execute MSET. Operands: key, value, key, value, ..."""
     keys = command[1::2]
     if keyspace.has_due():
         for key in keys:
@@ -216,7 +216,7 @@ def mset(keyspace: Keyspace, command: Command) -> object:
 
 
 def msetnx(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, value, key, value, ..."""
+    """Execute MSETNX. Operands: key, value, key, value, ..."""
     for key in command[1::2]:
         if keyspace.find_for_write(key) is not None:
             return 0
@@ -233,7 +233,7 @@ def parse_getset(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def getset(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, value."""
+    """Execute GETSET. Operands: key, value."""
     _, key, value = command
     before = string_of(keyspace.find_for_write(key))
     keyspace.release(key)
@@ -242,7 +242,7 @@ def getset(keyspace: Keyspace, command: Command) -> object:
 
 
 def getdel(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute GETDEL. Operands: key."""
     key = command[1]
     before = string_of(keyspace.find_for_write(key))
     if before is not None:
@@ -280,7 +280,9 @@ def parse_getex(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def getex(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, GetexFlag bits, TTL in ms or nil, deadline in ms or nil, error text or nil.
+    """Execute GETEX.
+
+    Operands: key, GetexFlag bits, TTL in ms or nil, deadline in ms or nil, error text or nil.
 
     The error text reports an invalid time, and is raised only if the key exists.
     """
@@ -305,7 +307,10 @@ def getex(keyspace: Keyspace, command: Command) -> object:
 
 
 def set_if(keyspace: Keyspace, command: Command) -> object:
-    """Operands: ValueCondition, value to compare with, then the operands of SET_WITH."""
+    """Execute a SET with IFEQ or IFNE.
+
+    Operands: ValueCondition, value to compare with, then the operands of SET_WITH.
+    """
     _, condition, compared, *rest = command
     before = string_of(keyspace.find_for_write(rest[0]))
     if not meets(before, condition, compared):
@@ -333,7 +338,7 @@ def parse_delex(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def delex(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ValueCondition, value to compare with or nil."""
+    """Execute DELEX. Operands: key, ValueCondition, value to compare with or nil."""
     _, key, condition, compared = command
     entry = keyspace.find_for_write(key)
     if entry is None:
@@ -345,7 +350,7 @@ def delex(keyspace: Keyspace, command: Command) -> object:
 
 
 def strlen(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute STRLEN. Operands: key."""
     return len(string_of(keyspace.find(command[1])) or b"")
 
 
@@ -382,7 +387,10 @@ def parse_lcs(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lcs(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, key, LEN, IDX, WITHMATCHLEN (each 0 or 1), MINMATCHLEN, error text or nil."""
+    """Execute LCS.
+
+    Operands: key, key, LEN, IDX, WITHMATCHLEN (each 0 or 1), MINMATCHLEN, error text or nil.
+    """
     _, first_key, second_key, wants_length, wants_ranges, with_lengths, min_length, error_text = (
         command
     )
@@ -406,7 +414,7 @@ def lcs(keyspace: Keyspace, command: Command) -> object:
 
 
 def append(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, suffix, maximum length of the value."""
+    """Execute APPEND. Operands: key, suffix, maximum length of the value."""
     _, key, tail, bytes_max = command
     entry = keyspace.find_for_write(key)
     before = string_of(entry)
@@ -430,7 +438,10 @@ def parse_getrange(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def getrange(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, first offset, last offset. Negative offsets count from the end."""
+    """Execute GETRANGE.
+
+    Operands: key, first offset, last offset. Negative offsets count from the end.
+    """
     _, key, first, last = command
     value = string_of(keyspace.find(key)) or b""
     size = len(value)
@@ -458,7 +469,7 @@ def parse_setrange(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def setrange(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, offset, bytes to write, maximum length of the value."""
+    """Execute SETRANGE. Operands: key, offset, bytes to write, maximum length of the value."""
     _, key, position, piece, bytes_max = command
     entry = keyspace.find_for_write(key)
     before = string_of(entry) or b""

@@ -229,7 +229,9 @@ def _restore_options(options: list[bytes]) -> tuple[int, bool]:
 
 
 def restore(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, CopyFlag bits, TTL in ms or nil, deadline in ms or nil, type code, value.
+    """Execute RESTORE.
+
+    Operands: key, CopyFlag bits, TTL in ms or nil, deadline in ms or nil, type code, value.
 
     The type code is the one used in snapshots. A string is logged as it is. Other values are
     MessagePack: the elements of a list or set; fields and values; members and scores in ascending
@@ -259,7 +261,7 @@ parse_dump: Final = parse_key(Opcode.DUMP)
 
 
 def dump(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key.
+    """Execute DUMP. Operands: key.
 
     DUMP can be in the log and results are hashed, so the bytes for a given value must never change.
     """

@@ -49,7 +49,7 @@ class Budget(NamedTuple):
 
 
 def run(keyspace: Keyspace, command: Command) -> object:
-    """Operands: ScriptKind, text or digest, number of keys, key, ..., argument, ...
+    """Run a script. Operands: ScriptKind, text or digest, number of keys, key, ..., argument, ...
 
     Raises:
         TypeError: The script is in the log, where no node may run it.
@@ -60,7 +60,7 @@ def run(keyspace: Keyspace, command: Command) -> object:
 
 
 def load(keyspace: Keyspace, command: Command) -> object:
-    """Operands: text, 1 for SCRIPT LOAD or 0 for EVAL."""
+    """Add a script to the cache. Operands: text, 1 for SCRIPT LOAD or 0 for EVAL."""
     _, text, is_loaded = command
     digest = digest_of(text)
     scripts = keyspace.system.scripts
@@ -71,12 +71,12 @@ def load(keyspace: Keyspace, command: Command) -> object:
 
 
 def exists(keyspace: Keyspace, command: Command) -> object:
-    """Operands: digest, ..."""
+    """Execute SCRIPT EXISTS. Operands: digest, ..."""
     return [int(keyspace.system.scripts.find(digest) is not None) for digest in command[1:]]
 
 
 def flush(keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute SCRIPT FLUSH. Operands: none."""
     keyspace.system.scripts = keyspace.system.scripts.without_texts()
     return "OK"
 

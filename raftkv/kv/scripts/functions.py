@@ -77,14 +77,17 @@ def _shown(arg: bytes) -> str:
 
 
 def load(keyspace: Keyspace, command: Command) -> object:
-    """Operands: library (see `script_cache.pack_library`). Replaces a library of the same name."""
+    """Execute FUNCTION LOAD.
+
+    Operands: library (see `script_cache.pack_library`). Replaces a library of the same name.
+    """
     library = unpack_library(command[1])
     keyspace.system.scripts = keyspace.system.scripts.with_library(library)
     return library.name
 
 
 def delete(keyspace: Keyspace, command: Command) -> object:
-    """Operands: name."""
+    """Execute FUNCTION DELETE. Operands: name."""
     if command[1] not in keyspace.system.scripts.libraries:
         raise CommandError("ERR Library not found")
     keyspace.system.scripts = keyspace.system.scripts.without_library(command[1])
@@ -92,14 +95,14 @@ def delete(keyspace: Keyspace, command: Command) -> object:
 
 
 def flush(keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute FUNCTION FLUSH. Operands: none."""
     for name in keyspace.system.scripts.libraries:
         keyspace.system.scripts = keyspace.system.scripts.without_library(name)
     return "OK"
 
 
 def list_libraries(keyspace: Keyspace, command: Command) -> object:
-    """Operands: pattern or nil, WITHCODE (0 or 1)."""
+    """Execute FUNCTION LIST. Operands: pattern or nil, WITHCODE (0 or 1)."""
     _, pattern, has_code = command
     matches = compile_pattern(b"*" if pattern is None else pattern)
     found = [one for one in keyspace.system.scripts.libraries.values() if matches(one.name)]
@@ -119,7 +122,7 @@ def _describe(library: Library, *, has_code: bool) -> Pairs:
 
 
 def dump(keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute FUNCTION DUMP. Operands: none."""
     libraries = keyspace.system.scripts.libraries.values()
     charge(keyspace, 0, sum(len(library.text) for library in libraries))
     parts = (bytes((_LIBRARY_CODE,)) + write_string(library.text) for library in libraries)
@@ -127,7 +130,7 @@ def dump(keyspace: Keyspace, _command: Command) -> object:
 
 
 def stats(keyspace: Keyspace, _command: Command) -> object:
-    """Operands: none."""
+    """Execute FUNCTION STATS. Operands: none."""
     scripts = keyspace.system.scripts
     counts = (
         *(b"libraries_count", len(scripts.libraries)),

@@ -25,7 +25,7 @@ _GET: Final = int(Opcode.GET)
 
 
 def get(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key."""
+    """Execute GET. Operands: key."""
     key = command[1]
     entry = keyspace.buckets[crc_hqx(key, 0) >> SLOT_SHIFT & BUCKET_MASK].get(key)
     if entry is None or 0 < entry[DEADLINE] <= keyspace.log_time_ms:
@@ -42,7 +42,7 @@ def get(keyspace: Keyspace, command: Command) -> object:
 
 
 def mget(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, ..."""
+    """Execute MGET. Operands: key, ..."""
     buckets, log_time_ms = keyspace.buckets, keyspace.log_time_ms
     lease_expired = keyspace.leases.has_expired(keyspace.lease_time_ms)
     values: list[bytes | None] = []
