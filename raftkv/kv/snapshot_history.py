@@ -45,7 +45,7 @@ class HistoryLoader:
     )
 
     def __init__(self, find: Callable[[bytes], Entry | None]) -> None:
-        """`find` returns a key's current entry; it is called only after all keys are loaded."""
+        """Create a loader; `find` looks up a key's current entry once all keys are loaded."""
         self._find = find
         # For each key seen so far, the entry before its oldest loaded change.
         self._later: dict[bytes, Entry | None] = {}

@@ -107,7 +107,7 @@ class SnapshotLoader:
 
     @property
     def image_hash(self) -> bytes:
-        """16-byte digest of everything fed so far."""
+        """The 16-byte digest of all snapshot bytes loaded so far."""
         return self._digest.digest()
 
     def feed(self, piece: bytes | memoryview) -> None:
@@ -265,7 +265,7 @@ class SnapshotLoader:
             raise ProtocolError("incomplete collection in snapshot")
 
     def _continue_collection(self, number: int, content: dict[bytes, list[Any]]) -> None:
-        """Load further elements of a collection that began in an earlier snapshot piece."""
+        """Load further elements of a collection that began in an earlier block of the snapshot."""
         for key, part in content.items():
             if self._unfinished is None:
                 raise ProtocolError("snapshot has an extra part of a complete collection")
@@ -289,7 +289,7 @@ class SnapshotLoader:
             self._unfinished = (number, type_code, key, size, (value, *rest))
 
     def _take_sessions(self, body: memoryview, version: int) -> None:
-        """Load sessions in id order; the first may have begun in the previous snapshot piece."""
+        """Load sessions in id order; the first may have begun in the previous snapshot block."""
         if version >= FORMAT_WITH_OWNERS:
             last_id, parts = _SESSIONS.decode(body)
         else:

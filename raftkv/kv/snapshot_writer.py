@@ -112,7 +112,7 @@ class HistoryMeta(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A snapshot's header, the body of its first piece.
+    """The header at the start of a snapshot.
 
     Attributes:
         format: Version of the snapshot format.
@@ -141,7 +141,7 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     level: int = 0
 
     def body(self) -> dict[str, Any]:
-        """Return the fields that this format writes, in order."""
+        """Return the header fields that this snapshot format includes, in order."""
         missing = _MISSING.get(self.format, frozenset())
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
@@ -157,7 +157,7 @@ class StateSnapshot:
     __slots__ = ("_chunks", "_digest", "_leased", "_view", "image_hash", "meta")
 
     def __init__(self, meta: StateHeader, view: View, chunks: list[Chunk]) -> None:
-        """Take ownership of a view and of the history chunks frozen with it."""
+        """Take ownership of a frozen view of the keys, and of the history frozen with it."""
         self.meta = meta
         self._view = view
         self._chunks = chunks
@@ -192,14 +192,14 @@ class StateSnapshot:
 
     @property
     def retains_too_much(self) -> bool:
-        """Whether the snapshot should not pause, as concurrent writes make it hold much memory."""
+        """Whether the snapshot retains so many overwritten values that it should not pause."""
         return self._view.retains_too_much
 
     def slices(self) -> Iterator[bytes]:
-        """Yield the snapshot's bytes, once, in bounded steps; close the snapshot at the end.
+        """Yield the snapshot's bytes in bounded steps, then close it. Call this only once.
 
-        Most steps yield one piece. A long value takes several, and a step that only hashes yields
-        empty bytes.
+        Most steps yield one piece (length-prefixed block). A long value takes several steps, and a
+        step that only hashes yields empty bytes.
         """
         try:
             yield from self._piece(PIECE_META, self.meta.body())
@@ -241,7 +241,7 @@ class StateSnapshot:
         self._view.close()
 
     def _sections(self) -> Iterator[Measured]:
-        """Yield the sections of all buckets, and collect the leased keys."""
+        """Yield the snapshot sections of all key buckets, and collect the leased keys."""
         for number in range(BUCKET_COUNT):
             bucket = self._view.take_next()
             if not bucket:
@@ -337,7 +337,7 @@ def _records_of(change: Change) -> Iterator[tuple[Record, int, int]]:
 
 
 def _session_bodies(view: SessionsView, version: int) -> Iterator[Any]:
-    """Yield the sessions in groups that each fit a snapshot piece; none if none was ever opened."""
+    """Yield the sessions in groups that fit a snapshot piece; nothing if none ever existed."""
     if not view.last_id:
         return
     sessions = iter(view.take_next, None)
@@ -349,7 +349,7 @@ def _session_bodies(view: SessionsView, version: int) -> Iterator[Any]:
 
 
 def _script_parts(scripts: ScriptCache) -> Iterator[tuple[tuple[int, bytes], int, int]]:
-    """Yield each script and library with its cost, as a number of keys, and its size in bytes."""
+    """Yield each script and library with its work estimate (in keys) and its size in bytes."""
     for is_loaded, texts in ((1, scripts.loaded), (0, scripts.passing)):
         for text in texts.values():
             yield (is_loaded, text), 1, len(text)
@@ -359,7 +359,7 @@ def _script_parts(scripts: ScriptCache) -> Iterator[tuple[tuple[int, bytes], int
 
 
 def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:
-    """Yield each user with its cost, as a number of keys, and its size in bytes."""
+    """Yield each ACL user with its work estimate (in keys) and its size in bytes."""
     for name in sorted(users.by_name):
         packed = pack_user((name, users.by_name[name]))
         yield packed, 1, len(packed)

@@ -23,7 +23,7 @@ _NAME_BYTES_MAX: Final = max(map(len, _NAMES))
 
 
 class AuditedScriptCommand(list[bytes]):
-    """An audited command that a script executed; queued among the script's published messages.
+    """An audited command that a script executed; it is queued with the script's Pub/Sub messages.
 
     Attributes:
         asker: The replica's handle for the client that awaits the script's reply.

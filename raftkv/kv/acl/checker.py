@@ -101,7 +101,7 @@ _KEY_RULES: Final = KeyRules(key_uses, read_ranges, client_name)
 
 
 class _Denial(NamedTuple):
-    """One selector's denial, ranked by its reason and argument position."""
+    """The reason why one ACL selector denies a request, ranked by kind and argument position."""
 
     order: int
     position: int
@@ -109,7 +109,7 @@ class _Denial(NamedTuple):
 
 
 class _CompiledSelector:
-    """A selector, compiled for fast checks."""
+    """An ACL selector, compiled for fast permission checks."""
 
     __slots__ = (
         "_channels",
@@ -168,7 +168,7 @@ class _CompiledSelector:
         ]
 
     def allows_range(self, start: bytes, end: bytes) -> bool:
-        """Whether every key from `start` up to `end` may be read; an empty end is unbounded."""
+        """Whether all keys from `start` up to `end` may be read; an empty `end` means no limit."""
         return self.has_all_keys or any(
             start.startswith(literal) and _ends_inside(end, prefix_end(literal))
             for literal in self._literals
@@ -209,7 +209,7 @@ def may_write_all(user: User, keys: Iterable[bytes]) -> bool:
 
 
 def _ends_inside(end: bytes, last: bytes) -> bool:
-    """Whether the exclusive bound `end` is at most `last`; an empty bound is infinite."""
+    """Whether the exclusive bound `end` is at most `last`; an empty bound means no limit."""
     return not last or b"" < end <= last
 
 
@@ -277,14 +277,17 @@ class AclChecker:
     # ------------------------------------------------------------ results
 
     def shown_keys(self, name: bytes) -> Callable[[bytes], bool] | None:
-        """Return a filter for the keys in the result of command `name` (upper case), or None."""
+        """Return a filter that hides unreadable keys in the result of command `name`, or None.
+
+        `name` must be in upper case.
+        """
         if name not in FILTERED or name in self._plain:
             return None
         compiled = [one for one in self._selectors if name in one.commands]
         return lambda key: any(one.allows_key(client_name(key), Use.READ) for one in compiled)
 
     def may_read(self, key: bytes) -> bool:
-        """Whether any selector allows reading a key, given by its stored name."""
+        """Whether the user may read a key, whose name includes any database prefix."""
         return any(one.allows_key(client_name(key), Use.READ) for one in self._selectors)
 
     @property

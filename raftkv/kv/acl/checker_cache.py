@@ -10,7 +10,7 @@ from raftkv.kv.acl.users import NO_USERS, Users
 
 
 class CheckerCache:
-    """The checker of each user, by user number.
+    """Caches the ACL checker of each user, by user number.
 
     Attributes:
         users: The users from which the checkers are built.
@@ -22,7 +22,7 @@ class CheckerCache:
         self._checkers: dict[int, AclChecker] = {}
 
     def follow(self, users: Users) -> bool:
-        """Switch to `users`, dropping the cache if they changed; return whether they did."""
+        """Adopt the current `users`; if they changed, clear the cache and return True."""
         if users is self.users:
             return False
         self.users = users

@@ -67,27 +67,27 @@ def key_uses(name: bytes, args: Sequence[bytes]) -> Iterator[KeyUse]:
 
 
 def _of_set(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
-    """SET reads its key only with GET, IFEQ or IFNE."""
+    """Yield the access that SET needs: write, and also read with GET, IFEQ or IFNE."""
     reads = any(arg.upper() in (b"GET", b"IFEQ", b"IFNE") for arg in args[3:])
     for position in positions:
         yield KeyUse(position, int(Use.READ | Use.WRITE if reads else Use.WRITE))
 
 
 def _of_bitfield(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
-    """BITFIELD writes only with SET and INCRBY."""
+    """Yield the access that BITFIELD needs: read, and also write with SET or INCRBY."""
     writes = any(arg.upper() in (b"SET", b"INCRBY") for arg in args[2:])
     for position in positions:
         yield KeyUse(position, int(Use.READ | Use.WRITE if writes else Use.READ))
 
 
 def _of_delex(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
-    """DELEX reads its key only with a condition."""
+    """Yield the access that DELEX needs: write, and also read if it has a condition."""
     for position in positions:
         yield KeyUse(position, int(Use.READ | Use.WRITE if len(args) > 2 else Use.WRITE))
 
 
 def _with_store(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
-    """SORT and GEORADIUS read their key and write their STORE destination.
+    """Yield the access that SORT and GEORADIUS need: read for the key, write for the STORE key.
 
     The patterns of SORT are not keys: `checker` requires read access to all keys for them.
     """
@@ -96,13 +96,13 @@ def _with_store(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]
 
 
 def _of_watch(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
-    """KV WATCH KEY reads its key. A prefix is checked as a range, by `read_ranges`."""
+    """Yield read access for the key of KV WATCH KEY; `read_ranges` handles a watched prefix."""
     for position in positions:
         yield KeyUse(position, int(Use.READ))
 
 
 def _of_leases(args: Sequence[bytes], positions: list[int]) -> Iterator[KeyUse]:
-    """KV LEASE ATTACH and DETACH change when keys expire, which counts as a write."""
+    """Yield write access for KV LEASE ATTACH and DETACH, since they change when keys expire."""
     for position in positions:
         yield KeyUse(position, int(Use.WRITE))
 

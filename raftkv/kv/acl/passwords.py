@@ -43,7 +43,7 @@ def salt_of(record: bytes) -> bytes:
 
 
 def derive(hashed: bytes, salt: bytes) -> bytes:
-    """Return the record of a password, in hexadecimal.
+    """Return the salted scrypt record that is stored for a password, in hexadecimal.
 
     Args:
         hashed: The result of `redis_hash`.

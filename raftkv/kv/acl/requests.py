@@ -40,7 +40,10 @@ _RANGE_ARGS: Final = 4
 
 
 class ReadByStoredName(list[bytes]):
-    """Marks a request in database 0 that reads another database; needs read access to all keys."""
+    """A request in database 0 that reads a key of another database by its prefixed name.
+
+    Such a request needs read access to all keys.
+    """
 
     __slots__ = ()
 
@@ -63,17 +66,17 @@ def _named(args: Sequence[bytes], depth: int) -> Iterator[Named]:
 
 
 def _of_database(args: Sequence[bytes], _depth: int) -> Iterator[Named]:
-    """KV DBSIZE | RANDOMKEY | FLUSHDB database"""
+    """Yield the command to check for `KV DBSIZE | RANDOMKEY | FLUSHDB database`."""
     yield args[1].upper(), (args[1],)
 
 
 def _of_script(args: Sequence[bytes], depth: int) -> Iterator[Named]:
-    """KV EVAL database EVAL script numkeys ..."""
+    """Yield the script command wrapped in `KV EVAL database EVAL script numkeys ...`."""
     return _named(args[3:], depth)
 
 
 def _of_once(args: Sequence[bytes], depth: int) -> Iterator[Named]:
-    """KV ONCE session number lowest command ..."""
+    """Yield KV ONCE itself, then the command in `KV ONCE session number lowest command ...`."""
     yield b"KV|ONCE", args[:ONCE_ARGS]
     yield from _named(args[ONCE_ARGS:], depth)
 
@@ -123,7 +126,7 @@ def _any_key(_words: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _of_range(args: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """KV RANGE start end | PREFIX prefix"""
+    """Yield the key range that `KV RANGE start end` or `KV RANGE PREFIX prefix` reads."""
     if len(args) < _RANGE_ARGS:
         return
     start, end = args[2:4]
@@ -137,21 +140,24 @@ def _of_range(args: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _of_watch(args: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """KV WATCH KEY key | PREFIX prefix"""
+    """Yield the key range that `KV WATCH PREFIX prefix` reveals."""
     if len(args) >= _RANGE_ARGS and args[2].upper() == b"PREFIX":
         prefix = client_name(args[3])
         yield prefix, prefix_end(prefix)
 
 
 def _of_lease(args: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """KV LEASE LIST and KV LEASE TTL id KEYS. Knowing a lease's id can suffice to revoke it."""
+    """Yield the whole keyspace for `KV LEASE LIST` and `KV LEASE TTL id KEYS`.
+
+    Even the list is restricted, because knowing a lease's id can suffice to revoke it.
+    """
     action = args[2].upper() if len(args) > 2 else b""
     if action == b"LIST" or (action == b"TTL" and len(args) > _RANGE_ARGS):
         yield b"", b""
 
 
 def _of_tracking(args: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """CLIENT TRACKING ON BCAST [PREFIX prefix ...]"""
+    """Yield the key ranges that `CLIENT TRACKING ON BCAST [PREFIX prefix ...]` reveals."""
     upper = [arg.upper() for arg in args]
     if b"BCAST" in upper:
         prefixes = [args[at + 1] for at in range(3, len(args) - 1) if upper[at] == b"PREFIX"]

@@ -32,7 +32,7 @@ def has_password(rules: Iterable[bytes]) -> bool:
 
 
 def prepared(user: User, rules: Iterable[bytes], salt: bytes) -> list[bytes]:
-    """Return the rules as they go into the log.
+    """Validate ACL SETUSER rules, and return them with their passwords hashed for the log.
 
     Args:
         user: The user's current state; a new user if there is none.
@@ -74,7 +74,7 @@ def _without_password(user: User, rule: bytes, salt: bytes) -> bytes:
 
 
 def find_password(user: User, hashed: bytes) -> bytes | None:
-    """Return the user's record that matches `hashed` (see `redis_hash`), or None."""
+    """Return the user's password record that matches the SHA-256 hash `hashed`, or None."""
     for salt in dict.fromkeys(map(salt_of, user.passwords)):
         record = derive(hashed, salt)
         if record in user.passwords:

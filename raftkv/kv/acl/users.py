@@ -51,7 +51,7 @@ class User(NamedTuple):
     selectors: tuple[Selector, ...] = (Selector(),)
 
     def with_rule(self, rule: bytes, *, checks_names: bool) -> User:
-        """Return the user with one more rule applied. A password in it must be a record.
+        """Return a copy of the user with one more ACL rule; any password must already be hashed.
 
         Raises:
             RuleError: The rule is invalid, or has no effect.

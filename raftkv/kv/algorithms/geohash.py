@@ -115,14 +115,14 @@ def _cell(degrees: float, highest: float, bits: int) -> int:
 
 
 def score_of(point: Point, latitude_max: float = LATITUDE_MAX) -> int:
-    """Encode a point as a score."""
+    """Encode a point's coordinates as a 52-bit geohash, which is its sorted set score."""
     latitude = _cell(point.latitude, latitude_max, _BITS)
     longitude = _cell(point.longitude, LONGITUDE_MAX, _BITS)
     return _spread(latitude) | _spread(longitude) << 1
 
 
 def point_of(score: float) -> Point:
-    """Decode a score into the center of its cell."""
+    """Decode a sorted set score into the center point of its geohash cell."""
     number = 1 << 63 if isinf(score) else int(score) & (1 << 64) - 1
     degrees = []
     for part, highest in ((number >> 1, LONGITUDE_MAX), (number, LATITUDE_MAX)):
@@ -142,7 +142,7 @@ def geohash_of(score: float) -> bytes:
 
 
 def ranges_around(center: Point, height: float, width: float) -> list[tuple[int, int]]:
-    """Return score ranges that cover every point in a rectangle, and few others.
+    """Return geohash score ranges that cover a rectangle, plus a small area around it.
 
     Args:
         center: The center of the rectangle.

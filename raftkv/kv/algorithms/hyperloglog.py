@@ -52,7 +52,7 @@ _SEED: Final = 0xADC83B19
 
 
 def _hash(element: bytes) -> int:
-    """Return MurmurHash64A."""
+    """Return the MurmurHash64A hash of an element."""
     size = len(element)
     number = _SEED ^ (size * _MULTIPLIER & _MASK)
     end = size & ~7

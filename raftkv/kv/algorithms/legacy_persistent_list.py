@@ -44,7 +44,7 @@ def updated_in_runs(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> No
 
 
 def _without(node: Node, gone: list[Any]) -> Node:
-    """Remove the sorted elements `gone`, with one update per group of adjacent elements."""
+    """Remove the sorted elements in `gone`, with one tree update per group of adjacent elements."""
     position = 0
     while position < len(gone):
         rank = rank_of(node, gone[position])

@@ -90,7 +90,7 @@ def parse_double(text: bytes) -> float | None:
 
 
 def parse_c_double(text: bytes) -> float | None:
-    """Parse like a bare `strtod`, up to the first NUL: empty is 0, and overflow is infinity.
+    """Parse a double like C's `strtod`: stop at NUL, read empty text as 0, overflow to infinity.
 
     Returns:
         None if the text has trailing characters or is not a number.
@@ -113,7 +113,7 @@ def parse_c_double(text: bytes) -> float | None:
 
 
 def add_floats(first: Fraction, second: Fraction) -> Fraction | None:
-    """Return the sum as the x87 rounds it, or None on overflow."""
+    """Return the sum, rounded to x87 80-bit precision, or None on overflow."""
     return _round_to_extended(first + second)
 
 

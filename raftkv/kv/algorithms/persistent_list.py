@@ -196,7 +196,7 @@ def rank_of(node: Node, bound: Any, key: Callable[[Any], Any] | None = None) -> 
 
 
 def starting_with(node: Node, prefixes: Iterable[tuple[Any, ...]]) -> dict[Any, Any]:
-    """Look up tuples by prefix in an ascending sequence, descending once per leaf.
+    """Find the tuples that start with given prefixes in a sorted tree, visiting each leaf once.
 
     Args:
         node: Ascending tuples, at most one of which starts with each prefix.

@@ -80,7 +80,7 @@ class ChunkAssembler:
 
 
 def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator[Command]:
-    """Split a command into PART commands.
+    """Split a large command into PART commands, each of which carries one chunk of it.
 
     Args:
         command: Any command that WHOLE accepts.
@@ -109,9 +109,9 @@ def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator
 
 
 def store_chunk(keyspace: Keyspace, command: Command) -> object:
-    """(number, bytes of the last argument that are still to come, argument, ...)
+    """Execute PART, which stores one chunk of the large command with the given number.
 
-    These are the operands of PART, which stores one chunk of the large command with that number.
+    Operands: number, bytes of the last argument that are still to come, argument, ...
     """
     keep(keyspace, command, keyspace.log_time_ms + KEPT_MS)
     return "OK"
@@ -143,12 +143,12 @@ def discard_overdue(keyspace: Keyspace) -> None:
 
 
 def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
-    """Return the handler of WHOLE, which executes a reassembled command through `handlers`."""
+    """Return the handler of the WHOLE opcode, which executes a command reassembled from chunks."""
 
     def execute(keyspace: Keyspace, command: Command) -> object:
-        """(number)
+        """Reassemble the chunked command with the given number, and execute it.
 
-        This operand of WHOLE identifies the chunked command to reassemble and execute.
+        Operands: number.
         """
         kept = keyspace.system.chunks.get(command[1])
         if kept is None:

@@ -40,7 +40,7 @@ def outermost(handler: Handler) -> Handler:
 
 
 def record_set_run(keyspace: Keyspace, queue: EventQueue, count: int) -> None:
-    """Queue the events of the `count` commands that `hot_loops.set_run` has just executed."""
+    """Queue keyspace events for the `count` SET commands that the fast path has just executed."""
     for change in keyspace.history.changes_after(keyspace.revision - count, count):
         if change[BEFORE] is None:
             queue.add("n", b"new", change[2])

@@ -16,7 +16,7 @@ from raftkv.kv.state.entries import VALUE, Entry, own_deadline
 
 
 class Effect(NamedTuple):
-    """What a command did to one key; an entry is None if the key is missing or expired."""
+    """A key's entries before and after a command; each is None if the key is missing or expired."""
 
     key: bytes
     before: Entry | None
@@ -91,7 +91,7 @@ def _rule(event_class: str, name: _Name, keys: slice = _FIRST, *, replaces: bool
 
 
 def _always(event_class: str, name: bytes) -> Rule:
-    """Return the rule for a command that emits its event if the key exists, changed or not."""
+    """Return the rule for a command that emits its event if the key exists, even if unchanged."""
 
     def describe(_command: Command, _result: Any, effects: list[Effect]) -> Events:
         if effects[0].before is not None or effects[0].after is not None:
@@ -108,7 +108,7 @@ def _by_field(names: tuple[bytes, bytes], position: int) -> _Name:
 
 
 def _set(position: int) -> Rule:
-    """Return the event rule for a SET variant whose SET_WITH operands start at `position`."""
+    """Return the keyspace event rule for a SET variant whose key is at index `position`."""
 
     def describe(command: Command, _result: Any, effects: list[Effect]) -> Events:
         (effect,) = effects
@@ -159,7 +159,10 @@ def _getex(command: Command, _result: Any, effects: list[Effect]) -> Events:
 
 
 def _transfer(source_name: bytes | None, target_name: bytes) -> Rule:
-    """Return the event rule for a move or copy; the target key emits `new` even if it existed."""
+    """Return the keyspace event rule for a command that renames, moves or copies a key.
+
+    The target key emits the `new` event even if it already existed.
+    """
 
     def describe(_command: Command, _result: Any, effects: list[Effect]) -> Events:
         source, target = effects

@@ -83,9 +83,9 @@ def session_of_user(session_id: int, user: int) -> bytes:
 
 
 def execute_once(keyspace: Keyspace, command: Command) -> object:
-    """(session, number, lowest unfinished number, opcode, argument, ...)
+    """Execute the wrapped write at most once per session and write number (KV ONCE).
 
-    These are the operands of ONCE, which executes the wrapped write at most once per write number.
+    Operands: session, number, lowest unfinished number, opcode, argument, ...
     """
     number, lowest = command[2:4]
     inner = command[ONCE_HEAD:]
@@ -142,7 +142,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
 
 
 def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:
-    """Convert the keys in a result to client names, or back to stored names."""
+    """Remove the database prefix from the keys in a result, or add it back."""
     opcode = command[0]
     if opcode == _RANDOM_KEY and type(result) is bytes and len(command) > 2:
         return prefix_of(command[2]) + result if to_stored else client_name(result)
@@ -166,9 +166,9 @@ def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:
 
 
 def outcome(keyspace: Keyspace, command: Command) -> object:
-    """(session, number; from cluster version 4, the client's database unless it is 0)
+    """Report whether the write with the given number in a session was executed.
 
-    These are the operands of OUTCOME, which reports whether a numbered write was executed.
+    Operands: session, number; from cluster version 4, the client's database unless it is 0.
     """
     number = command[2]
     if number < 1:
@@ -243,9 +243,9 @@ def _opcode_error(opcode: object) -> Exception:
 
 
 def open_session(keyspace: Keyspace, command: Command) -> object:
-    """(ttl in ms; from cluster version 4, the owner's user number)
+    """Open an exactly-once session.
 
-    These are the operands of the command that opens an exactly-once session.
+    Operands: ttl in ms; from cluster version 4, the owner's user number.
     """
     ttl_ms, owner = command[1], command[2] if len(command) > 2 else None
     if type(ttl_ms) is not int or ttl_ms < 1:
@@ -257,10 +257,7 @@ def open_session(keyspace: Keyspace, command: Command) -> object:
 
 
 def keep_alive(keyspace: Keyspace, command: Command) -> object:
-    """(session)
-
-    This operand identifies the session whose TTL is restarted.
-    """
+    """Restart the TTL of an exactly-once session. Operands: session."""
     session = _own_session(keyspace, command[1])
     if session is None:
         return 0
@@ -269,10 +266,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
 
 
 def close_session(keyspace: Keyspace, command: Command) -> object:
-    """(session)
-
-    This operand identifies the session to close.
-    """
+    """Close an exactly-once session. Operands: session."""
     session = _own_session(keyspace, command[1])
     if session is None:
         return 0
@@ -281,9 +275,9 @@ def close_session(keyspace: Keyspace, command: Command) -> object:
 
 
 def session_info(keyspace: Keyspace, command: Command) -> object:
-    """(session; a plain id means that the user may see all sessions)
+    """Describe an exactly-once session.
 
-    This operand identifies the session to describe.
+    Operands: session; a plain id means that the user may see all sessions.
     """
     field = command[1]
     if type(field) is bytes:
@@ -308,9 +302,9 @@ def session_info(keyspace: Keyspace, command: Command) -> object:
 
 
 def session_list(keyspace: Keyspace, command: Command) -> object:
-    """(from cluster version 4, the user's number if other users' sessions must be hidden)
+    """List the exactly-once sessions.
 
-    This is the optional operand of the command that lists sessions.
+    Operands: from cluster version 4, the user's number if other users' sessions must be hidden.
     """
     sessions, lease_time_ms = keyspace.system.sessions, keyspace.lease_time_ms
     return [

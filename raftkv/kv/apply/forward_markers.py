@@ -30,9 +30,9 @@ def name_of(node: str, number: int) -> bytes:
 
 
 def mark(keyspace: Keyspace, command: Command) -> object:
-    """(marker)
+    """Record that the following commands of this log entry were forwarded by another node.
 
-    This operand of MARK identifies the forwarded requests whose commands follow in the entry.
+    Operands: marker.
     """
     name = command[1]
     if type(name) is not bytes:

@@ -45,7 +45,7 @@ class _TooManyError(Exception):
 
 
 def hash_skipped(previous: bytes, index: int) -> bytes:
-    """Return the state hash after an entry that holds no batch."""
+    """Return the state hash after a log entry without commands, such as a no-op."""
     digest = blake2b(previous, digest_size=STATE_HASH_BYTES)
     digest.update(_SKIP_PREFIX.pack(index, b"skip"))
     return digest.digest()
@@ -86,7 +86,7 @@ def hash_results(update: Update, results: list[Any], expired: list[bytes]) -> No
 
 
 def _outline(items: list[Any], room: int) -> list[Any]:
-    """Return the list with each long string replaced by its length and its two ends.
+    """Return the list with each long string reduced to its length and its first and last bytes.
 
     Raises:
         _TooManyError: Counting nested lists, it may have more than `room` elements.

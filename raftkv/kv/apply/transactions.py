@@ -81,9 +81,11 @@ _NEVER_INSIDE: Final = frozenset(
 
 
 def execute(keyspace: Keyspace, command: Command) -> object:
-    """(number of watched keys, key, modify revision or 0, ..., commands)
+    """Execute a MULTI/EXEC transaction, unless a watched key has changed.
 
-    *commands* is their count, then for each its length, opcode and arguments.
+    Operands: number of watched keys, key, modify revision or 0, ..., commands.
+
+    The commands are encoded as their count, followed by each one's length, opcode and arguments.
     """
     watched_end = 2 + 2 * command[1]
     for position in range(2, watched_end, 2):
@@ -94,9 +96,11 @@ def execute(keyspace: Keyspace, command: Command) -> object:
 
 
 def execute_branch(keyspace: Keyspace, command: Command) -> object:
-    """(number of compares, key, CompareTarget, Comparison, operand, ..., commands, commands)
+    """Execute KV TXN: run the first branch if all comparisons hold, otherwise the second.
 
-    *commands* as in EXEC: first the branch for when all compares hold, then the other.
+    Operands: number of compares, key, CompareTarget, Comparison, operand, ..., commands, commands.
+
+    The commands of each branch are encoded as in `execute`.
     """
     compares_end = 2 + _COMPARE_SIZE * command[1]
     chosen, end = _commands_at(command, compares_end)
@@ -112,10 +116,12 @@ def execute_branch(keyspace: Keyspace, command: Command) -> object:
 def apply_script_effects(
     keyspace: Keyspace, command: Command, *, is_inside: bool = False
 ) -> object:
-    """(packed result in MessagePack, commands)
+    """Apply the writes that the leader recorded when it ran a script.
 
-    *commands* as in EXEC: the effects of a script that the leader ran as a dry run. The client gets
-    that run's reply, so from cluster version 4 no limit may refuse the effects here.
+    Operands: packed result in MessagePack, commands.
+
+    The commands are encoded as in `execute`. The client gets the reply of the leader's run, so from
+    cluster version 4 no limit may reject the writes here.
     """
     commands, _ = _commands_at(command, 2)
     is_old = keyspace.cluster_version < cluster_version.VERSION_4
@@ -129,10 +135,7 @@ def apply_script_effects(
 
 
 def revisions(keyspace: Keyspace, command: Command) -> object:
-    """(key, ...)
-
-    The operands are the keys whose modify revisions are returned, for WATCH.
-    """
+    """Return the modify revision of each key, for WATCH. Operands: key, ..."""
     return [_modify_revision(keyspace.find(key)) for key in command[1:]]
 
 
@@ -141,7 +144,7 @@ def _modify_revision(entry: Entry | None) -> int:
 
 
 def commands_inside(command: Command) -> list[Command]:
-    """Return the inner commands of an EXEC, SCRIPTED or TXN, including both branches."""
+    """Return the commands inside a transaction (both branches of KV TXN) or a script's effects."""
     if command[0] == Opcode.SCRIPTED:
         return _commands_at(command, 2)[0]
     if command[0] == Opcode.EXEC:
@@ -330,10 +333,7 @@ def _opcode_error(opcode: object) -> Exception:
 
 
 def _answer(_keyspace: Keyspace, command: Command) -> object:
-    """(AnswerKind, bytes)
-
-    These are the operands of ANSWER, which returns a fixed result inside a transaction.
-    """
+    """Return a precomputed result from inside a transaction. Operands: AnswerKind, bytes."""
     _, kind, text = command
     if kind == AnswerKind.ERROR:
         raise CommandError(text.decode("utf-8", "replace"))

@@ -132,7 +132,10 @@ def positive_expiry(option: bytes, text: bytes, command_name: bytes) -> Expiry:
 
 
 def takes_expiry(option: bytes, present: bytes, arguments: list[bytes], position: int) -> bool:
-    """Whether `option` is EX, PX, EXAT or PXAT, has a value, and no other of them is `present`."""
+    """Whether `option` is a usable EX, PX, EXAT or PXAT option.
+
+    It must be followed by a value, and `present`, the one seen earlier, must be empty or the same.
+    """
     return option in _EXPIRY_OPTIONS and present in (b"", option) and position + 1 < len(arguments)
 
 
@@ -281,7 +284,7 @@ def parse_key_and_elements(opcode: Opcode) -> Parser:
 
 
 def random_count(text: bytes, *, doubled: bool) -> int:
-    """Parse the count of a random read; a negative count allows repetitions.
+    """Parse the count of a command such as SRANDMEMBER; a negative count allows repetitions.
 
     Args:
         text: The argument.

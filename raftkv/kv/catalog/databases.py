@@ -58,7 +58,7 @@ def client_name(name: bytes) -> bytes:
 
 
 def bare(name: bytes) -> bytes:
-    """Strip a key's database prefix without validating the index, as before cluster version 4."""
+    """Strip a key's database prefix without validating it, as cluster versions below 4 do."""
     return name[PREFIX_BYTES:] if name.startswith(MARK) else name
 
 

@@ -155,7 +155,7 @@ def _by_shape(shape: Shape, args: Sequence[bytes]) -> list[int]:
 
 
 def _of_streams(args: Sequence[bytes]) -> list[int]:
-    """XREAD and XREADGROUP: the first half of the arguments after STREAMS."""
+    """Return the key positions of XREAD or XREADGROUP: the first half of what follows STREAMS."""
     for option, at in options_of(args, 1, _STREAM_OPTIONS):
         if option == b"STREAMS":
             return [*range(at, at + (len(args) - at) // 2)]
@@ -163,26 +163,26 @@ def _of_streams(args: Sequence[bytes]) -> list[int]:
 
 
 def _of_sort(args: Sequence[bytes]) -> list[int]:
-    """SORT: the key, and the last STORE destination."""
+    """Return the key positions of SORT: its source key and its last STORE destination."""
     stores = [at for option, at in options_of(args, 2, _SORT_OPTIONS) if option == b"STORE"]
     return [1, *stores[-1:]] if len(args) > 1 else []
 
 
 def _of_radius(args: Sequence[bytes]) -> list[int]:
-    """GEORADIUS and GEORADIUSBYMEMBER: the key, and the STORE and STOREDIST destinations."""
+    """Return the key positions of GEORADIUS[BYMEMBER]: its source key and any destination keys."""
     options = options_of(args, 6 if args[0].upper() == b"GEORADIUS" else 5, _RADIUS_OPTIONS)
     stores = [at for option, at in options if option != b"COUNT"]
     return [1, *stores] if len(args) > 1 else []
 
 
 def _of_lease(args: Sequence[bytes]) -> list[int]:
-    """KV LEASE ATTACH id key ... | DETACH key ..."""
+    """Return the key positions of `KV LEASE ATTACH id key ...` or `KV LEASE DETACH key ...`."""
     action = args[2].upper() if len(args) > 2 else b""
     return [*range({b"ATTACH": 4, b"DETACH": 3}.get(action, len(args)), len(args))]
 
 
 def _of_watch(args: Sequence[bytes]) -> list[int]:
-    """KV WATCH KEY key"""
+    """Return the key position of `KV WATCH KEY key`; a watch on a prefix has none."""
     return [3] if len(args) > 3 and args[2].upper() == b"KEY" else []
 
 
@@ -208,7 +208,7 @@ def _inside(args: Sequence[bytes], command: slice) -> list[int]:
 
 
 def may_wrap(outer: bytes, inner: bytes) -> bool:
-    """Whether the parser allows `inner` inside `outer`. This bounds the nesting depth."""
+    """Whether command `inner` may be nested inside command `outer`; this limits the depth."""
     return inner != b"KV|ONCE" and (outer == b"KV|ONCE" or inner not in CONDITION_ARGS)
 
 

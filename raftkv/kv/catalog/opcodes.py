@@ -269,7 +269,7 @@ class AnswerKind(enum.IntEnum):
 
 
 class ScriptKind(enum.IntEnum):
-    """The script action: second field of `Opcode.EVAL` and `EVAL_RO`, which are never logged."""
+    """What an `EVAL` or `EVAL_RO` command should do; these commands never enter the log."""
 
     TEXT = 0
     DIGEST = 1

@@ -50,7 +50,7 @@ _MOVING: Final = frozenset((b"RENAME", b"RENAMENX", b"SMOVE"))
 
 
 def qualify(args: Args, database: int) -> Args:
-    """Return the request with its keys converted to their stored names in `database`.
+    """Return the request with the prefix of `database` added to its keys.
 
     Raises:
         CommandError: The request uses a reserved name in database 0.

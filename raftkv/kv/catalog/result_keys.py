@@ -49,7 +49,7 @@ def client_result(args: Sequence[bytes], result: Any, database: int) -> Any:
 
 
 def may_hold_keys(results: Iterable[object]) -> bool:
-    """Whether any of `results` may contain a prefixed key; a quick test that needs no commands."""
+    """Whether any of `results` may contain a key with a database prefix; a quick pre-check."""
     for one in results:
         if type(one) not in _WITHOUT_KEYS and (type(one) is not bytes or one.startswith(MARK)):
             return True
@@ -79,7 +79,7 @@ def _of_list(name: bytes, args: Sequence[bytes], result: list[Any], database: in
 
 
 def _keys(args: Sequence[bytes]) -> dict[bytes, bytes]:
-    """Map the stored names of a request's keys to the client's names."""
+    """Map each prefixed key of a request to its name without the database prefix."""
     return {args[at]: client_name(args[at]) for at in key_positions(args)}
 
 
@@ -113,22 +113,24 @@ def _refilled(result: list[Any], elements: Iterable[object]) -> list[Any]:
 
 
 def popped(result: Any, names: Mapping[bytes, bytes]) -> Any:
-    """Rename the key in `[key, element, ...]`, if it is in `names`."""
+    """Replace the key in a pop result, `[key, element, ...]`, with its name in `names`, if any."""
     key = result[0] if isinstance(result, list) and result else None
     return _replaced(result, 0, names[key]) if type(key) is bytes and key in names else result
 
 
 def streams_read(result: list[Any], names: Mapping[bytes, bytes]) -> list[Any]:
-    """Rename the keys in `[key, entries, key, entries, ...]`, or in the pairs of RESP2."""
+    """Remove the database prefix from the stream keys in an XREAD or XREADGROUP result."""
     if isinstance(result[0], list):
         return _refilled(result, (popped(pair, names) for pair in result))
     return _refilled(result, (names.get(one, one) if type(one) is bytes else one for one in result))
 
 
 def of_unknown_command(result: Any, database: int) -> Any:
-    """Remove the prefix from the first element of every list, which is where pops put their key.
+    """Remove database prefixes from a result whose command is not known.
 
-    Used for sessions without an owner, which keep results with stored names but not the commands.
+    Only the first element of each list is changed, because pop commands return their key there.
+    This is used for sessions without an owner, which store results with prefixed keys but not the
+    commands.
     """
     if not isinstance(result, list) or not result:
         return result

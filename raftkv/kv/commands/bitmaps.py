@@ -37,7 +37,7 @@ _OVERFLOWS: Final = {one.name.encode(): one for one in Overflow}
 
 
 def _position(text: bytes, limits: Limits, *, bits: int = 0) -> int:
-    """Parse a bit offset. If `bits` is given, `#3` means three times that width."""
+    """Parse a bit offset. If the field width `bits` is given, `#N` means N times that width."""
     counted = bits and text.startswith(b"#")
     number = parse_integer(text[1:] if counted else text)
     if number is None:

@@ -132,7 +132,7 @@ def _parse_two_keys(opcode: Opcode) -> Parser:
 
 
 def rename(keyspace: Keyspace, command: Command) -> object:
-    """Operands: source, target."""
+    """Execute RENAME. Operands: source, target."""
     _, source, target = command
     entry = keyspace.find_for_write(source)
     if entry is None:

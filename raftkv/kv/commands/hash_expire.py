@@ -323,7 +323,7 @@ def hgetdel(keyspace: Keyspace, command: Command) -> object:
 
 
 def _times(keyspace: Keyspace, command: Command, since_ms: int, unit_ms: int) -> list[int]:
-    """Return each field's deadline relative to `since_ms`, rounded up to `unit_ms`."""
+    """Return the time from `since_ms` to each field's expiry, rounded up to units of `unit_ms`."""
     _, key, *fields = command
     value = hash_of(keyspace, keyspace.find(key))
     results = []

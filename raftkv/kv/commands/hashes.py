@@ -104,7 +104,7 @@ class Hash(Collection):
         return self
 
     def without_expired(self) -> Hash:
-        """Return the hash without the fields that `at` hides; costs O(expired fields)."""
+        """Return the hash without its expired fields, in time proportional to their number."""
         return self
 
     def deadline_of(self, _field: bytes) -> int:

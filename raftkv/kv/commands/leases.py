@@ -55,7 +55,7 @@ def _free_id(keyspace: Keyspace) -> int:
 
 
 def keep_alive(keyspace: Keyspace, command: Command) -> object:
-    """Operands: lease id.
+    """Restart a lease's TTL. Operands: lease id.
 
     Returns:
         The remaining time in ms, which is the granted TTL again.

@@ -178,7 +178,7 @@ def _parse_push(end: int, flags: int) -> Parser:
 
 
 def push(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, end, ListFlag bits, element, ..."""
+    """Execute LPUSH, RPUSH, LPUSHX or RPUSHX. Operands: key, end, ListFlag bits, element, ..."""
     _, key, end, flags, *elements = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -385,7 +385,10 @@ def _parse_range(opcode: Opcode) -> Parser:
 
 
 def ltrim(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, first index, last index. Negative indexes count from the end."""
+    """Execute LTRIM. Operands: key, first index, last index.
+
+    Negative indexes count from the end.
+    """
     _, key, first, last = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)

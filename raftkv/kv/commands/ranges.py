@@ -78,7 +78,7 @@ class _Past:
         return not 0 < entry[DEADLINE] <= self.now_ms and key not in self.lost
 
     def follow(self, spare: int) -> Generator[None, None, None]:
-        """Undo, in this reader's copy, all changes made so far; valid until the caller yields.
+        """Undo newer writes in this reader's copy, which stays valid until the caller yields.
 
         Args:
             spare: Extra changes to undo per slice, on top of `SLICE_CHANGES`.
@@ -209,7 +209,7 @@ def _count(keyspace: Keyspace, past: _Past) -> Generator[None, None, int]:
 
 
 def _lists(keyspace: Keyspace, past: _Past) -> Generator[None, None, list[list[bytes]]]:
-    """Bring the sorted key lists and `past` up to date. Both are valid until the caller yields.
+    """Update the sorted key lists and `past`; both stay valid until the caller next yields.
 
     Returns:
         The sorted keys of each bucket, followed by the lists in `past.gone`.

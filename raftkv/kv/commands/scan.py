@@ -1,4 +1,4 @@
-"""Commands on the whole keyspace: SCAN, KEYS, RANDOMKEY, DBSIZE, FLUSHDB and control entries.
+"""Commands on the whole keyspace, such as SCAN, KEYS, RANDOMKEY, DBSIZE and FLUSHDB.
 
 KEYS and COUNTKEYSINSLOT are generators, so that a large keyspace does not block the node. They open
 a frozen view before their first yield, then read it incrementally.
@@ -248,7 +248,7 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
 
 
 def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
-    """Return a random key of `database`, sampled from consecutive buckets at a random start."""
+    """Return a random key of `database`, sampled from a random range of consecutive buckets."""
     state, first = next_random(seed)
     prefix = prefix_of(database)
     found: list[bytes] = []
@@ -297,7 +297,7 @@ def _parse_no_arguments(opcode: Opcode) -> Parser:
 
 
 def dbsize(keyspace: Keyspace, command: Command) -> object:
-    """Operands: optionally the database (default 0).
+    """Execute DBSIZE. Operands: optionally the database (default 0).
 
     With nil, returns [database, keys, expiring keys] for every non-empty database.
     """

@@ -100,7 +100,7 @@ def sort(keyspace: Keyspace, command: Command) -> object:
 
 
 def sort_for_script(keyspace: Keyspace, command: Command) -> object:
-    """Like `sort`, but a set is always sorted, as Redis does for scripts. Never in the log."""
+    """Like `sort`, but always sort a set, as Redis does in scripts. This is never logged."""
     return _rows(keyspace, command[1:], needs_order=True)
 
 

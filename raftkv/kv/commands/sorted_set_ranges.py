@@ -247,7 +247,7 @@ def _parse_plain(opcode: Opcode, kind: RangeKind) -> Parser:
 
 
 def zcount(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, RangeKind, low, high."""
+    """Execute ZCOUNT or ZLEXCOUNT. Operands: key, RangeKind, low, high."""
     _, key, kind, low, high = command
     first, end = _ranks(
         sorted_set_of(keyspace.find(key)), kind, low, high, keyspace.cluster_version

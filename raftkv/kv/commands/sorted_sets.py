@@ -199,7 +199,7 @@ def couples(ranked: Iterable[Ranked]) -> PairList:
 
 
 def _parse_zadd(preset: int) -> Parser:
-    """Return a parser for ZADD, or with INCR for ZINCRBY.
+    """Return a parser for ZADD, or for ZINCRBY if the INCR flag is given.
 
     Source: zaddGenericCommand() of Redis 7.
     """
@@ -345,7 +345,7 @@ def _parse_zpop(end: int) -> Parser:
 
 
 def zpop(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, 0 for MIN or 1 for MAX, count or nil."""
+    """Execute ZPOPMIN or ZPOPMAX. Operands: key, 0 for MIN or 1 for MAX, count or nil."""
     _, key, end, count = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)

@@ -299,7 +299,7 @@ def _redeliver_pending(
 
 
 def _charge_each(keyspace: Keyspace, entries: Iterable[StreamEntry]) -> None:
-    """Count each entry against the result size limit, so even the first result cannot exceed it."""
+    """Count entries against the result size limit one by one, so no single result exceeds it."""
     for entry in entries:
         charge(keyspace, 1, sum(map(len, entry[2])))
 
@@ -326,7 +326,7 @@ def xack(keyspace: Keyspace, command: Command) -> object:
 
 
 def _pending_among(group: Group, ids: list[Id]) -> list[Delivery]:
-    """Return the deliveries of those `ids` that are pending, each once, in request order."""
+    """Return the pending entries for `ids`, without duplicates, in request order."""
     held = group.deliveries(ids)
     return [held.pop(id_) for id_ in ids if id_ in held]
 
@@ -684,7 +684,10 @@ def _named_group(keyspace: Keyspace, stream: Stream, key: bytes, name: bytes) ->
 
 
 def xgroup_create(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, group, id (nil for `$`), ENTRIESREAD or nil, MKSTREAM (0 or 1)."""
+    """Execute XGROUP CREATE.
+
+    Operands: key, group, id (nil for `$`), ENTRIESREAD or nil, MKSTREAM (0 or 1).
+    """
     _, key, name, ms, number, read, makes_stream = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)

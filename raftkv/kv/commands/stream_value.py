@@ -45,7 +45,7 @@ _PENDING: Final = "pending"
 
 
 def _kind_of(item: Any) -> str:
-    """Return the tag of a snapshot item."""
+    """Return the tag that identifies the kind of a stream item in a snapshot."""
     kind, *_ = item
     return _ENTRY if type(kind) is int else kind
 
@@ -88,7 +88,7 @@ class Consumer(NamedTuple):
 
     @property
     def last_active_ms(self) -> int:
-        """`active_ms`, or the seen time if it was not recorded."""
+        """When the consumer last took an entry, or its seen time if that is unknown."""
         return self.seen_ms if self.active_ms is None else self.active_ms
 
     @property
@@ -126,7 +126,7 @@ class Group(NamedTuple):
         return names + _PENDING_BYTES * persistent_list.size_of(self.pending)
 
     def deliveries(self, ids: Iterable[Id]) -> dict[Id, Delivery]:
-        """Return the deliveries of those `ids` that are pending, by id."""
+        """Return the pending entries among `ids`, keyed by id."""
         return persistent_list.starting_with(self.pending, ids)
 
     def with_seen(self, name: bytes, now_ms: int, active_ms: int | None) -> Group:
@@ -256,7 +256,7 @@ class Stream(Collection):
 
     @property
     def size(self) -> int:
-        """Number of items that `elements` yields; at least 1, for the header."""
+        """Number of items that the stream occupies in a snapshot; at least 1, for the header."""
         return 1 + self.length + self.group_items
 
     @property
@@ -319,7 +319,7 @@ class Stream(Collection):
         return persistent_list.part(self.root, first, end) if first < end else []
 
     def entries(self, ids: Iterable[Id]) -> dict[Id, StreamEntry]:
-        """Return the entries of those `ids` that exist, by id."""
+        """Return the existing stream entries among `ids`, keyed by id."""
         return persistent_list.starting_with(self.root, ids)
 
     def roots(self) -> tuple[object, ...]:

@@ -443,7 +443,7 @@ def xread(keyspace: Keyspace, command: Command) -> object:
 
 
 class ReadRequest(NamedTuple):
-    """The parsed arguments of XREAD or XREADGROUP. `acknowledges` is set by NOACK."""
+    """The parsed arguments of XREAD or XREADGROUP; `acknowledges` is true with NOACK."""
 
     max_count: int
     group: tuple[bytes, ...]

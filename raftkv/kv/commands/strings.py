@@ -162,7 +162,10 @@ def _parse_set_with_ttl(option: bytes, name: bytes) -> Parser:
 
 
 def set_with(keyspace: Keyspace, command: Command) -> object:
-    """Operands: key, value, SetFlag bits, TTL in ms or nil, deadline in ms or nil, command name."""
+    """Execute a SET with options.
+
+    Operands: key, value, SetFlag bits, TTL in ms or nil, deadline in ms or nil, command name.
+    """
     _, key, value, flags, ttl_ms, deadline_ms, name = command
     entry = keyspace.find_for_write(key)
     if ttl_ms is not None:

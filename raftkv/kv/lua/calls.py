@@ -208,7 +208,7 @@ class Calls:
             self._allow_growth()
 
     def _allow_growth(self) -> None:
-        """Let the script write even at `maxmemory`, from cluster version 4.
+        """Let the script write even when `maxmemory` is reached, from cluster version 4 on.
 
         In earlier versions, its effects would be rejected when the log entry is applied.
         """
@@ -336,7 +336,7 @@ class Calls:
         return self._execute_slow(keyspace, spec, args)
 
     def _execute_slow(self, keyspace: Keyspace, spec: _CommandSpec, args: list[bytes]) -> object:
-        """Execute a command on the slow path: for other databases, ACLs and special commands."""
+        """Execute a script's command that needs a database prefix, ACL check or special case."""
         database, checker = self.database, self._checker
         stored = (
             request_keys.qualify(args, database) if database and spec.name not in _WHOLE else args
@@ -378,7 +378,7 @@ class Calls:
             self.messages.append(AuditedScriptCommand(args, self.asker))
 
     def _parse(self, spec: _CommandSpec, args: list[bytes]) -> Command:
-        """Parse a request with stored key names into a command for the selected database."""
+        """Parse a request, whose keys already have their database prefix, into a command."""
         if spec.parse is None:
             raise CommandError(_NOT_ALLOWED)
         command = spec.parse(args, self._limits)
@@ -453,7 +453,7 @@ class Calls:
             self.check_time()
 
     def _execute_locally(self, keyspace: Keyspace, name: bytes, args: list[bytes]) -> object:
-        """Execute one of the commands that do not go to the store."""
+        """Execute TIME, SELECT, PING, ECHO, PUBLISH or SPUBLISH, which have no store handler."""
         if name == b"TIME":
             seconds, milliseconds = divmod(keyspace.log_time_ms, 1000)
             return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]

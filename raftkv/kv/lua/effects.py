@@ -211,7 +211,7 @@ class Scripting:
         return result
 
     def _budget(self, keyspace: Keyspace, held_bytes: int) -> Budget:
-        """Return the limits of a script whose client has `held_bytes` of unsent replies."""
+        """Return a script's time and reply size limits, given its client's unsent reply bytes."""
         _, limit_ms, old_limit_ms = self._clock
         if old_limit_ms is not None and keyspace.cluster_version < cluster_version.VERSION_4:
             limit_ms = min(limit_ms, old_limit_ms)

@@ -33,5 +33,5 @@ class ScriptHost(Protocol):
         ...
 
     def listener_for(self, script: Command) -> CallListener | None:
-        """Return a callback for each command that this script calls, or None if none is needed."""
+        """Return a callback that observes each command of this script, or None if not needed."""
         ...

@@ -113,7 +113,7 @@ def is_of_valkey(payload: bytes) -> bool:
 
 
 def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
-    """Decode a payload into its snapshot type code and the value in log form.
+    """Decode a DUMP payload into a type code and the form of the value that RESTORE logs.
 
     Raises:
         CommandError: The payload is malformed, or exceeds the request limits.

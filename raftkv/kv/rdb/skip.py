@@ -51,7 +51,7 @@ _SCORE_CODES: Final = 253
 
 
 class GroupLayout(NamedTuple):
-    """Positions within a consumer group.
+    """The byte offsets of the parts of a consumer group in an RDB stream.
 
     Attributes:
         start: Position of the number of consumers.

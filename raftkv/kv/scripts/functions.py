@@ -154,7 +154,7 @@ def parse_function(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _parse_load(args: list[bytes], _limits: Limits) -> Command:
-    """LOAD [REPLACE] code"""
+    """Parse `FUNCTION LOAD [REPLACE] code`."""
     *options, text = args
     for option in options:
         if option.upper() != b"REPLACE":
@@ -163,7 +163,7 @@ def _parse_load(args: list[bytes], _limits: Limits) -> Command:
 
 
 def _parse_restore(args: list[bytes], _limits: Limits) -> Command:
-    """RESTORE payload [FLUSH | APPEND | REPLACE]"""
+    """Parse `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]`."""
     payload, *options = args
     policy = options[0].upper() if options else b"APPEND"
     if policy not in _POLICIES:
@@ -203,7 +203,7 @@ def _parse_flush(args: list[bytes], _limits: Limits) -> Command:
 
 
 def _parse_list(args: list[bytes], _limits: Limits) -> Command:
-    """LIST [LIBRARYNAME pattern] [WITHCODE]"""
+    """Parse `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`."""
     pattern, has_code = None, 0
     rest = iter(args)
     for arg in rest:

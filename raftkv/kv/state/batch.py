@@ -9,7 +9,7 @@ from raftkv.kv.state.entry_memory import EntryUsage
 
 
 class BatchState:
-    """Scratch state that is reset for each batch, and so is equal on all nodes without a snapshot.
+    """Temporary state of one batch; it is reset for each, so snapshots need not include it.
 
     Attributes:
         random_state: State of the random generator for writes, seeded by the leader.

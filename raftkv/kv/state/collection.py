@@ -69,7 +69,7 @@ class Collection(ABC):
     @classmethod
     @abstractmethod
     def empty(cls) -> Collection:
-        """Return an empty value, to be `extended` from a snapshot."""
+        """Return an empty value, which `extended` then fills from a snapshot."""
         ...
 
     @property
@@ -104,18 +104,18 @@ class Collection(ABC):
         return sum(len(item) for item in element if type(item) is bytes)
 
     def own_deadline(self, deadline_ms: int) -> int:
-        """Return the deadline set on the key itself, given the deadline in its entry."""
+        """Return the expiry time set on the key itself, ignoring those of its elements."""
         return deadline_ms
 
     def with_deadline(self, deadline_ms: int) -> tuple[Collection, int]:
-        """Return the value and entry deadline for a key whose own deadline is `deadline_ms`.
+        """Return the value and effective deadline to store for a key expiring at `deadline_ms`.
 
         Also finalizes a value loaded from a snapshot.
         """
         return self, deadline_ms
 
     def roots(self) -> tuple[object, ...]:
-        """Return the roots of the value's trees, for lazy free.
+        """Return the root nodes of the value's trees, so that they can be freed incrementally.
 
         A node with a `children` attribute is a branch; any other is a leaf.
         """

@@ -98,7 +98,7 @@ class EventQueue:
             self._bytes -= len(self.events.pop()[0]) + _EVENT_BYTES
 
     def take(self, count_max: int) -> Iterator[tuple[bytes, bytes]]:
-        """Remove and yield the oldest events; only between batches."""
+        """Remove and yield the oldest events. Call this only between batches."""
         for _ in range(min(count_max, len(self.events))):
             event = self.events.popleft()
             self._bytes -= len(event[0]) + _EVENT_BYTES

@@ -270,7 +270,7 @@ class History:
         yield self.recent
 
     def freeze(self) -> list[Chunk]:
-        """Return all current changes, oldest first, in chunks that will not be modified."""
+        """Return all changes, oldest first, in lists that later writes will not modify."""
         self._seal()
         return self._chunks.copy()
 
@@ -354,7 +354,7 @@ class History:
         self.dropped_bytes += size
 
     def cut(self, revision: int) -> None:
-        """Drop all changes, because those of `revision` were not recorded, as after a flush."""
+        """Discard the whole history, because a command such as a flush left a gap at `revision`."""
         self.revision = revision
         self._is_cut_back = False
         self.compact(revision)

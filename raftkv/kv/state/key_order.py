@@ -97,7 +97,10 @@ class _SortingView(View):
             self.touched.append(key)
 
     def frontier(self, buckets: list[Bucket]) -> int:
-        """Return the first bucket whose writes this view needs: 0; `BUCKET_COUNT` after a flush."""
+        """Return the lowest bucket whose writes this view must see: 0, or none after a flush.
+
+        `BUCKET_COUNT` stands for none.
+        """
         return 0 if buckets is self._buckets else BUCKET_COUNT
 
     def take_sorted(self) -> list[bytes]:

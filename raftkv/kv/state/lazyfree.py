@@ -79,10 +79,11 @@ class LazyFree:
         self._skips_slice = False
 
     def exempt_from_backlog(self, changes: int) -> None:
-        """Exclude changes dropped in bulk from the backlog, which makes each freeing step larger.
+        """Keep changes that were dropped in bulk from counting toward the lazy free backlog.
 
-        Also skips the next step, because dropping them has used up its time. The step is not
-        skipped if an earlier flush is still queued, or continuous flushes would stop all freeing.
+        A larger backlog would make each freeing step longer. The next step is also skipped, because
+        dropping the changes has used up its time, unless an earlier flush is still queued:
+        otherwise continuous flushes would stop all freeing.
         """
         self._exempt_changes += changes
         self._skips_slice = len(self.flushed) <= 1
@@ -165,7 +166,7 @@ class LazyFree:
         self._free_nodes(0, _NO_LIMIT)
 
     def _free_changes(self, dropped: list[Chunk], dropped_plain: list[Chunk], limit: int) -> int:
-        """Free changes dropped from the history; return the cost."""
+        """Free changes dropped from the history; return an estimate of the work done."""
         freed = 0
         while dropped_plain and freed < limit:
             freed += _ENTRY * len(dropped_plain.pop())
@@ -184,7 +185,7 @@ class LazyFree:
         return freed
 
     def _free_withheld(self, freed: int, limit: int) -> int:
-        """Free changes that hold large collections; return `freed` plus the cost."""
+        """Free changes that hold large collections; return `freed` plus the work done."""
         while self.withheld and freed < limit:
             before = self.withheld.popleft()[BEFORE]
             assert before is not None
@@ -220,7 +221,7 @@ class LazyFree:
                 self.flushed.pop()
 
     def _free_entries(self, buckets: list[Bucket], freed: int, limit: int) -> int:
-        """Free entries of the last bucket in the list; return `freed` plus the cost.
+        """Free entries of the last bucket in the list; return `freed` plus the work done.
 
         A bucket that a view still reads is left to the view.
         """
@@ -240,7 +241,7 @@ class LazyFree:
         return freed + cost * (1 + len(entries))
 
     def _free_nodes(self, freed: int, limit: int) -> int:
-        """Free tree nodes, branches before their children; return `freed` plus the cost.
+        """Free tree nodes, branches before their children; return `freed` plus the work done.
 
         A node that another value or the history references is skipped.
         """
@@ -261,7 +262,7 @@ class LazyFree:
 
 
 def _cost_of(leaf: Any) -> int:
-    """Estimate the cost of freeing a leaf, sampling one element to see if they are shared."""
+    """Estimate the work of freeing a tree leaf, which is less if its elements are shared."""
     for element in leaf:
         if getrefcount(element) > _REFERENCES_OF_AN_ELEMENT:
             return len(leaf) // 8 * _EIGHT_HELD

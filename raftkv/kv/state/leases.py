@@ -53,7 +53,7 @@ def fits_snapshot(lease_id: int, lease: Lease) -> bool:
 
 
 class LostCount(NamedTuple):
-    """The number of keys that had expired only through their lease at the given times.
+    """A cached count of the keys that are expired only because their lease has ended.
 
     Attributes:
         lease_time_ms: Lease time of the count.
@@ -69,7 +69,7 @@ class LostCount(NamedTuple):
 
 
 class _Rebound(NamedTuple):
-    """Undo record: the key's previous lease, or 0."""
+    """An undo record that holds a key's previous lease id, or 0 if it had none."""
 
     number: int
     key: bytes
@@ -77,14 +77,14 @@ class _Rebound(NamedTuple):
 
 
 class _Changed(NamedTuple):
-    """Undo record: the previous state of a lease, or None if it did not exist."""
+    """An undo record that holds a lease's previous state, or None if it did not exist."""
 
     lease_id: int
     lease: Lease | None
 
 
 class _Released(NamedTuple):
-    """Undo record: the bindings before a flush."""
+    """An undo record that holds the key-to-lease bindings from before a flush."""
 
     bindings: Bindings
     keys: LeaseKeys
@@ -116,7 +116,7 @@ class LeaseView:
         self.lease_time_ms = lease_time_ms
 
     def note(self, bindings: Bindings, number: int, key: bytes, before: int) -> None:
-        """Save a binding that is about to be replaced, if the view still has to read it."""
+        """Save a key's lease binding before it is replaced, if the view has not read it yet."""
         if number >= self._next and bindings is self._bindings:
             self._replaced.setdefault(number, {}).setdefault(key, before)
 
@@ -281,7 +281,7 @@ class Leases:
         return before.bindings, before.keys
 
     def roll_back(self) -> None:
-        """Revert all changes in `undo`."""
+        """Undo the current command's changes to leases and their keys."""
         undo, self.undo = self.undo, []
         for one in reversed(undo):
             if isinstance(one, _Rebound):

@@ -14,7 +14,7 @@ from raftkv.kv.state.leases import Leases, LostCount
 def count(
     leases: Leases, buckets: list[Bucket], deadlines: Deadlines, log_ms: int, lease_ms: int
 ) -> tuple[int, int]:
-    """Return the number of lost keys at these times, and how many of them have a deadline."""
+    """Count the keys that are expired only through their lease, and how many of them have a TTL."""
     if not leases.bound or not leases.has_expired(lease_ms):
         return 0, 0
     before = leases.counted or LostCount(-1, log_ms, 0, 0)
@@ -33,7 +33,7 @@ def count(
 
 
 def on_revoked(leases: Leases, buckets: list[Bucket], lease_id: int) -> None:
-    """Add the keys of a lease that was just revoked to the count."""
+    """Add the keys of a newly revoked lease to the count of keys with an ended lease."""
     counted = leases.counted
     if counted is not None:
         lost, expiring = _count_lease(leases, buckets, lease_id, counted.log_time_ms)
@@ -43,7 +43,7 @@ def on_revoked(leases: Leases, buckets: list[Bucket], lease_id: int) -> None:
 
 
 def on_removed(leases: Leases, number: int, key: bytes, deadline_ms: int) -> None:
-    """Subtract a removed key of bucket `number` from the count; call before unbinding it."""
+    """Subtract a removed key from the count of keys with an ended lease; call before unbinding."""
     counted = leases.counted
     if (
         counted is not None

@@ -24,7 +24,7 @@ class KeyspaceStats(NamedTuple):
 
 
 class NodeLocal:
-    """Written by commands, read by the server and the replica through `KvStore`.
+    """Counters and notifications that commands produce for this node only; never replicated.
 
     Attributes:
         hits: Reads that found their key.

@@ -40,7 +40,7 @@ class Savepoint:
         local.ready = {}
 
     def end_command(self) -> None:
-        """Take the last command's undo records, so the next command rolls back only its own."""
+        """Set aside the last command's undo records, so a later failure does not roll it back."""
         keyspace = self._keyspace
         undo, lease_undo = keyspace.undo, keyspace.leases.undo
         if undo:

@@ -117,13 +117,13 @@ class SessionsView:
         self._noted: dict[int, OnceSession] = {}
 
     def note(self, session: OnceSession) -> None:
-        """Save a session that is about to change, if the view still has to read it."""
+        """Save a copy of a session before it changes, if the view has not read it yet."""
         ids = self._ids
         if ids and ids[-1] <= session.id <= ids[0] and session.id not in self._noted:
             self._noted[session.id] = session.copy()
 
     def take_next(self) -> OnceSession | None:
-        """Return the next session in id order, as it was; None after the last."""
+        """Return the next session in id order, as of the view's creation; None after the last."""
         if not self._ids:
             return None
         session_id = self._ids.pop()
@@ -226,7 +226,10 @@ class Sessions:
         session.deadline_ms = lease_time_ms + session.ttl_ms
 
     def free_below(self, session: OnceSession, lowest: int) -> None:
-        """Drop the results below `lowest`; call `renew` first, which notifies the views."""
+        """Drop the results of writes numbered below `lowest`.
+
+        Call `renew` first, which lets open views save the session.
+        """
         first = session.lowest
         if lowest <= first:
             return
@@ -255,7 +258,7 @@ class Sessions:
         )
 
     def keep(self, session: OnceSession, number: int, result: object, size_bytes: int = 0) -> None:
-        """Store the result of a write; call `renew` first, which notifies the views."""
+        """Store a write's result. Call `renew` first, which lets open views save the session."""
         size_bytes += RESULT_BASE_BYTES
         session.answers[number] = (result, size_bytes)
         session.size_bytes += size_bytes

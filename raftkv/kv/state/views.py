@@ -85,7 +85,7 @@ class View:
         self.command_chunks = system.chunks
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:
-        """Save an entry that is about to be replaced, if the view still has to read it."""
+        """Save a key's entry before it is replaced, if the view has not read it yet."""
         if number >= self._next_bucket and buckets is self._buckets:
             replaced = self._replaced.setdefault(number, {})
             if key not in replaced:
@@ -127,7 +127,7 @@ class View:
         )
 
     def frontier(self, buckets: list[Bucket]) -> int:
-        """Return the first bucket whose writes must be passed to `note`, or `BUCKET_COUNT`."""
+        """Return the lowest bucket whose writes this view must see; `BUCKET_COUNT` if none."""
         return self._next_bucket if buckets is self._buckets else BUCKET_COUNT
 
     def discard_history(self, chunks: list[Chunk]) -> None:
