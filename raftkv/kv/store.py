@@ -54,6 +54,7 @@ from raftkv.kv.state.history import HARD_BOUND_FACTOR, History
 from raftkv.kv.state.hot_loops import get_run, set_run
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.node_local import KeyspaceStats
+from raftkv.kv.state.sessions import Sessions
 from raftkv.kv.state.settings import Settings
 
 # Limit: expired keys removed per batch, plus one per command. A command creates at most one
@@ -130,6 +131,21 @@ class KvStore:
         store.applied_index = meta.applied_index
         store.state_hash = meta.state_hash
         return store
+
+    def begin_again(self, revision: int) -> None:
+        """Become the first state of a new cluster, whose revisions and session ids follow this one.
+
+        The change takes one log index. Sessions, incomplete commands and the history are dropped.
+        """
+        keyspace = self._keyspace
+        keyspace.revision = revision
+        keyspace.history.cut(revision)
+        keyspace.system.sessions = Sessions()
+        keyspace.system.sessions.last_id = revision
+        keyspace.system.chunks = {}
+        # The snapshots of version 1 cannot hold the last session id.
+        keyspace.raise_cluster_version(cluster_version.VERSION_2)
+        self.skip(self.applied_index + 1)
 
     # ------------------------------------------------------------ status
 
@@ -251,6 +267,11 @@ class KvStore:
     def average_ttl_ms(self) -> int:
         """Estimated average TTL of the keys that have one."""
         return self._keyspace.average_ttl_ms()
+
+    @property
+    def last_session_id(self) -> int:
+        """The highest session id issued, or 0."""
+        return self._keyspace.system.sessions.last_id
 
     @property
     def session_bytes(self) -> int:

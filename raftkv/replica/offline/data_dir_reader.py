@@ -21,6 +21,7 @@ from raftkv.engine.core import join_log
 from raftkv.engine.ready import RecoveredLog
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.store import KvStore
+from raftkv.replica.offline.new_cluster import NullObserver
 from raftkv.replica.recovery import load_store
 from raftkv.replica.writes.apply import EntryFailedError, replay_entry
 from raftkv.storage.disk import LOCK_NAME, RealDisk
@@ -43,13 +44,6 @@ class DataDirContents(NamedTuple):
     node_id: str
     store: KvStore
     damage: str
-
-
-class _NullObserver:
-    """An observer that discards recovery's log events."""
-
-    def event(self, name: str, /, **fields: object) -> None:
-        """Discard the event."""
 
 
 def read_data_dir(directory: str, keys: DataKeys = NO_KEYS) -> DataDirContents:
@@ -138,7 +132,7 @@ def _recover(disk: RealDisk, identity: Identity) -> tuple[Wal, RecoveredLog]:
     return Wal.recover(
         disk,
         segment_bytes=SEGMENT_BYTES_MIN,
-        observer=_NullObserver(),
+        observer=NullObserver(),
         cluster_id=identity.cluster_id,
         disk_id=identity.disk_id,
         must_exist=identity.wal_created,

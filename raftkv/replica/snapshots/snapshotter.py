@@ -113,7 +113,9 @@ def _write_all(writer: SnapshotWriter, pieces: Sequence[bytes]) -> None:
         writer.write(piece)
 
 
-def _meta(state_snapshot: StateSnapshot, term: Term, configuration: Configuration) -> SnapshotMeta:
+def snapshot_meta(
+    state_snapshot: StateSnapshot, term: Term, configuration: Configuration
+) -> SnapshotMeta:
     """Return a snapshot's metadata without its hash, which is known only at the end."""
     meta = state_snapshot.meta
     return SnapshotMeta(
@@ -294,7 +296,7 @@ class Snapshotter:
             raise AssertionError(f"applied entry {index} is not in the log")
         self._log_bytes = 0
         state_snapshot = store.start_snapshot()
-        meta = _meta(state_snapshot, Term(term), self._core.configuration_at(index))
+        meta = snapshot_meta(state_snapshot, Term(term), self._core.configuration_at(index))
         try:
             writer = self._snapshots.writer(meta)
         except DiskFullError:

@@ -1,0 +1,259 @@
+"""Starts a new cluster from an existing store, for `raftkv restore` and `raftkv recover`.
+
+The store does not know how far the old cluster got after it, and revisions are fencing tokens. So
+revisions and session ids continue at the current time in microseconds. No cluster makes a million
+changes per second, so that is above everything that the old cluster issued, and above every earlier
+restore. The cluster also gets a new id, so that no old node can link to it.
+
+A `Token` holds the time and the randomness, so every node computes the same state from it:
+
+    token = new_token(store, members, wall_ms=..., random=...)    # other nodes: parse_token
+    cluster = begin_cluster(store, members, token)
+    write_node(disk, cluster, node_id)
+
+All functions block. See docs/adr/0058-new-cluster-from-old-state.md.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from dataclasses import replace
+from hashlib import blake2b
+from typing import NamedTuple
+
+import msgspec
+
+from raftkv.config.schema import Limits
+from raftkv.engine.ready import SnapshotRecord
+from raftkv.errors import RaftKvError
+from raftkv.kv.store import KvStore
+from raftkv.replica.ports import RandomSource
+from raftkv.replica.snapshots.snapshotter import snapshot_meta
+from raftkv.seams import Disk
+from raftkv.storage.identity import IDENTITY_NAME, Identity, save_identity
+from raftkv.storage.snapshots import DIRECTORY as SNAPSHOTS
+from raftkv.storage.snapshots import SnapshotStore
+from raftkv.storage.wal import Wal
+from raftkv.storage.wal_format import DIRECTORY as WAL
+from raftkv.types import Configuration, Member, SnapshotMeta, Term, WriteSequence
+
+REVISIONS_PER_MS = 1000
+# Leaves decades of revisions below 2**53, the last integer that a double holds exactly.
+FIRST_REVISION_MAX = 2**53 - 2**50
+# The least jump if the clock is behind the store's revision, as after a restore with a wrong clock.
+_BLIND_JUMP_MS = 24 * 3600 * 1000
+# A token also determines the disk ids. A directory that is made from it again, in place of a lost
+# disk, would count as the disk whose votes and acknowledgements it has forgotten.
+TOKEN_LIFETIME_MS = 24 * 3600 * 1000
+
+# Time, random number, fingerprint; a checksum follows.
+_TOKEN = struct.Struct(">QQ4s")
+_CHECKSUM_BYTES = 2
+_FIRST_TERM = Term(1)
+
+
+class Token(NamedTuple):
+    """The choices that all nodes of a new cluster share. It holds no secret.
+
+    Attributes:
+        time_ms: Wall clock time at which it was made.
+        nonce: 64 random bits.
+        fingerprint: Digest of the store, the members and the options that it was made for.
+    """
+
+    time_ms: int
+    nonce: int
+    fingerprint: bytes
+
+    def __str__(self) -> str:
+        """Return the hex digits that `parse_token` reads."""
+        body = _TOKEN.pack(*self)
+        return (body + _digest(_CHECKSUM_BYTES, body)).hex()
+
+
+class NewCluster(NamedTuple):
+    """The first state of a new cluster, and its members with their disk ids."""
+
+    store: KvStore
+    configuration: Configuration
+
+
+class NullObserver:
+    """An observer that discards log events."""
+
+    def event(self, name: str, /, **fields: object) -> None:
+        """Discard the event."""
+
+
+def new_token(
+    store: KvStore,
+    members: Sequence[Member],
+    *,
+    wall_ms: int,
+    random: RandomSource,
+    options: bytes = b"",
+) -> Token:
+    """Make the token of a new cluster.
+
+    Args:
+        store: The old state. The caller may change it afterwards, identically on every node.
+        members: The members of the new cluster.
+        wall_ms: The current time.
+        random: Makes the cluster id unique.
+        options: Describes the caller's changes, so that `parse_token` can reject others.
+    """
+    return Token(max(0, wall_ms), random.getrandbits(64), _fingerprint(store, members, options))
+
+
+def parse_token(
+    text: str, store: KvStore, members: Sequence[Member], *, wall_ms: int, options: bytes = b""
+) -> Token:
+    """Read a printed token. The other arguments are those of `new_token`.
+
+    Raises:
+        RaftKvError: It is mistyped, has expired, or was made for other arguments.
+    """
+    try:
+        token = Token(*_TOKEN.unpack(bytes.fromhex(text)[:-_CHECKSUM_BYTES]))
+    except (ValueError, struct.error):
+        token = None
+    if token is None or str(token) != text.strip().lower():
+        raise RaftKvError(f"the token must be exactly as it was printed, got {text!r}")
+    if wall_ms - token.time_ms > TOKEN_LIFETIME_MS:
+        raise RaftKvError(
+            f"a token is valid for 24 hours, and {text} is older. To add this node to the running "
+            "cluster, start it with an empty directory"
+        )
+    if token.fingerprint != _fingerprint(store, members, options):
+        raise RaftKvError(
+            f"every node must start from the same data, members and options, but token {text} was "
+            "made for others"
+        )
+    return token
+
+
+def first_revision(store: KvStore, time_ms: int) -> int:
+    """Return the revision, and last session id, of a cluster that starts from `store` at this time.
+
+    Raises:
+        RaftKvError: The time is too far in the future.
+    """
+    revision = max(time_ms, store.log_time_ms) * REVISIONS_PER_MS
+    issued = max(store.revision, store.last_session_id)
+    if revision <= issued:
+        revision = issued + _BLIND_JUMP_MS * REVISIONS_PER_MS
+    if revision > FIRST_REVISION_MAX:
+        raise RaftKvError(
+            f"a new cluster must start at a revision of at most {FIRST_REVISION_MAX}, but the time "
+            f"gives {revision}: set the clock of this machine"
+        )
+    return revision
+
+
+def new_cluster_id(store: KvStore, members: Sequence[Member], token: Token) -> str:
+    """Derive the cluster id. It covers the whole state, so nodes that differ can never link."""
+    snapshot = store.start_snapshot()
+    for _ in snapshot.slices():
+        pass
+    return _digest(16, token, snapshot.image_hash, _described(members)).hex()
+
+
+def begin_cluster(store: KvStore, members: Sequence[Member], token: Token) -> NewCluster:
+    """Turn `store`, in place, into the first state of a new cluster.
+
+    Keys keep their revisions and deadlines, and leases their remaining time. Sessions, incomplete
+    commands and the history are dropped.
+
+    Raises:
+        RaftKvError: See `first_revision`.
+    """
+    store.begin_again(first_revision(store, token.time_ms))
+    cluster_id = new_cluster_id(store, members, token)
+    with_disks = tuple(
+        replace(member, disk_id=_digest(16, cluster_id, member.id).hex())
+        for member in sorted(members, key=lambda member: member.id)
+    )
+    return NewCluster(store, Configuration(cluster_id, with_disks))
+
+
+def write_node(
+    disk: Disk,
+    cluster: NewCluster,
+    node_id: str,
+    *,
+    limits: Limits = Limits(),  # noqa: B008 frozen
+) -> None:
+    """Write one member's data directory, encrypted with `disk.keys`; durable on return.
+
+    If this is interrupted, the directory holds no data, or the node refuses to start from it, or it
+    is complete. Once a majority of the voters runs, the others may also start with empty ones.
+
+    Raises:
+        RaftKvError: The node is not a member, or the directory already holds a node's data.
+        StorageError: The disk is full or has failed.
+    """
+    configuration = cluster.configuration
+    member = configuration.member(node_id)
+    if member is None:
+        names = ", ".join(one.id for one in configuration.members)
+        raise RaftKvError(f"the node must be one of the members ({names}), got {node_id!r}")
+    if disk.exists(IDENTITY_NAME) or disk.names(SNAPSHOTS) or disk.names(WAL):
+        raise RaftKvError(f"{disk.path('')} must be empty, but holds the data of a node")
+    # The identity claims a WAL, so the node cannot start until the last step has made one.
+    identity = Identity(
+        cluster_id=configuration.cluster_id,
+        node_id=member.id,
+        disk_id=member.disk_id,
+        admitted=True,
+        wal_created=True,
+    )
+    save_identity(disk, identity)
+    meta = _write_snapshot(disk, cluster, limits)
+    _write_wal(disk, identity, meta, limits)
+
+
+def _write_snapshot(disk: Disk, cluster: NewCluster, limits: Limits) -> SnapshotMeta:
+    snapshot = cluster.store.start_snapshot()
+    try:
+        meta = snapshot_meta(snapshot, _FIRST_TERM, cluster.configuration)
+        writer = SnapshotStore(disk, chunk_bytes=limits.snapshot_chunk_bytes).writer(meta)
+        for piece in filter(None, snapshot.slices()):
+            writer.write(piece)
+    finally:
+        snapshot.close()
+    assert snapshot.image_hash is not None
+    for _ in writer.finish(replace(meta, image_hash=snapshot.image_hash)):
+        pass
+    return meta
+
+
+def _write_wal(disk: Disk, identity: Identity, meta: SnapshotMeta, limits: Limits) -> None:
+    wal, log = Wal.recover(
+        disk,
+        segment_bytes=limits.wal_segment_bytes,
+        observer=NullObserver(),
+        cluster_id=identity.cluster_id,
+        disk_id=identity.disk_id,
+    )
+    try:
+        record = SnapshotRecord(meta.index, meta.term)
+        wal.append(WriteSequence(log.sequence + 1), [record], meta.index, reserve=True)
+        job = wal.sync_job()
+        assert job is not None
+        job.run()
+        wal.finished(job)
+    finally:
+        wal.close()
+
+
+def _fingerprint(store: KvStore, members: Sequence[Member], options: bytes) -> bytes:
+    return _digest(4, store.state_hash, store.revision, _described(members), options)
+
+
+def _described(members: Sequence[Member]) -> list[tuple[object, ...]]:
+    return sorted((one.id, one.client, one.peer, one.voter) for one in members)
+
+
+def _digest(size: int, *parts: object) -> bytes:
+    return blake2b(msgspec.msgpack.encode(parts), digest_size=size).digest()
