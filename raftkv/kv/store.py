@@ -9,20 +9,21 @@ Only the replica's thread may call it. See docs/internals/store.md.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.checker import Refusal
 from raftkv.kv.acl.users import Users
-from raftkv.kv.apply import chunked_commands, transactions
+from raftkv.kv.apply import chunked_commands, tentative, transactions
 from raftkv.kv.apply.alarms import Alarm, alarm_of
-from raftkv.kv.apply.batch_codec import decode_batch
+from raftkv.kv.apply.batch_codec import Batch, decode_batch
 from raftkv.kv.apply.dispatch import handler_table, recording_table
 from raftkv.kv.apply.event_recording import record_set_run
 from raftkv.kv.apply.history_reads import after_last_history_read
 from raftkv.kv.apply.registry import SLICED_HANDLERS
+from raftkv.kv.apply.restored_deadlines import postpone_deadlines
 from raftkv.kv.apply.state_hash import (
     STATE_HASH_BYTES,
     begin_digest,
@@ -48,6 +49,8 @@ from raftkv.kv.commands.strings import Handler
 from raftkv.kv.lua.dry_run import DryRun
 from raftkv.kv.lua.effects import Scripting
 from raftkv.kv.snapshot_writer import StateHeader, StateSnapshot
+from raftkv.kv.state.buckets import BUCKET_COUNT
+from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import HARD_BOUND_FACTOR, History
@@ -604,7 +607,30 @@ class KvStore:
             yield
             return INTERNAL_ERROR
 
-    # ---- ------------------------------------------------------------ snapshots, memory
+    # ------------------------------------------------------------ restoring a backup
+
+    def commands_up_to(self, batch: Batch, revision: int) -> int | None:
+        """Count the commands of the next batch that stay within `revision`; see `tentative`."""
+        keys_max = EXPIRE_SLICE_KEYS + len(batch.commands)
+        return tentative.commands_up_to(self._keyspace, self._handlers, batch, keys_max, revision)
+
+    def settle_deadlines(self, time_ms: int, delay_ms: int = 0) -> None:
+        """Remove what has expired by `time_ms`, and postpone the other deadlines by `delay_ms`.
+
+        This bypasses the log and drops the history, so the store can only start a new cluster.
+        """
+        self._keyspace.expire_until(time_ms)
+        if delay_ms:
+            postpone_deadlines(self._keyspace, delay_ms)
+
+    def entries(self) -> Iterator[tuple[bytes, Entry, int]]:
+        """Yield every key, expired or not, with its entry and its lease id or 0."""
+        keyspace = self._keyspace
+        for number in range(BUCKET_COUNT):
+            for key, entry in keyspace.bucket(number).items():
+                yield key, entry, keyspace.leases.lease_of(number, key)
+
+    # ------------------------------------------------------------ snapshots, memory
 
     def start_snapshot(self) -> StateSnapshot:
         """Freeze the whole state for a snapshot; writes may continue."""

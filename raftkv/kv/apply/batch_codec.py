@@ -110,6 +110,11 @@ def decode_batch(payload: bytes | memoryview, commands: Sequence[Command] | None
     return Batch(log_time_ms, lease_time_ms, seed, commands, keeps_history)
 
 
+def log_time_of(payload: bytes | memoryview) -> int:
+    """Return the timestamp of a payload without decoding its commands; 0 if it is too short."""
+    return _HEADER.unpack_from(payload)[1] if len(payload) >= HEADER_SIZE else 0
+
+
 def _checked(command: Command) -> Command:
     """Return the command, or `MALFORMED` if it has a known opcode and an invalid argument type."""
     if {*map(type, command)} <= _ARGUMENT_TYPES:

@@ -21,16 +21,13 @@ from typing import Any, Final
 
 import msgspec
 
-from raftkv.errors import CommandError
-from raftkv.kv.apply import chunked_commands
+from raftkv.kv.apply import tentative
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, RESULT_TOO_LARGE
 from raftkv.kv.apply.forward_markers import ANSWER_BYTES_MAX, NOT_KEPT
-from raftkv.kv.apply.transactions import ABORTED_PREFIX, charge_result, commands_inside
+from raftkv.kv.apply.transactions import ABORTED_PREFIX, commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
-    GROWING_OPCODES,
     INTERNAL_ERROR,
-    MACHINE_ERRORS,
     OUT_OF_MEMORY,
     AnswerKind,
     Command,
@@ -47,7 +44,7 @@ from raftkv.kv.lua.effects import (
     ScriptOutcome,
 )
 from raftkv.kv.scripts.eval import with_user
-from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED, WRITTEN_BYTES_FREE, AbortError
+from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.savepoints import Savepoint
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX, pack_result, size_of
@@ -156,11 +153,7 @@ class DryRun:
 
         The dry run may remove fewer keys than the entry, never more; the rest is identical.
         """
-        keyspace = self._keyspace
-        keyspace.expire_due(keys_max)
-        keyspace.system.sessions.expire_due(keyspace.lease_time_ms)
-        keyspace.system.sessions.expired.clear()
-        chunked_commands.discard_overdue(keyspace)
+        tentative.expire_due(self._keyspace, keys_max)
         self._savepoint.end_command()
 
     @property
@@ -201,7 +194,7 @@ class DryRun:
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, random_state = len(scripting.messages), keyspace.batch.random_state
         scripts, users = keyspace.system.scripts, keyspace.system.users
-        result = self._execute(command)
+        result = tentative.execute(keyspace, self._handlers, command, self._report)
         self._savepoint.end_command()
         if is_script:
             return self._logged_script(result, logs_reply=logs_reply)
@@ -251,29 +244,6 @@ class DryRun:
         """Roll everything back."""
         self._keyspace.batch.run_script = None
         self._savepoint.roll_back()
-
-    def _execute(self, command: Command) -> object:
-        """Execute a command as `KvStore.apply` will."""
-        keyspace = self._keyspace
-        revision = keyspace.revision
-        try:
-            if keyspace.dataset_bytes > keyspace.dataset_bound and command[0] in GROWING_OPCODES:
-                return ErrorReply(OUT_OF_MEMORY)
-            result = self._handlers[command[0]](keyspace, command)
-            if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
-                charge_result(keyspace, command, result)
-        except AbortError as error:
-            keyspace.roll_back(revision)
-            return ErrorReply(error.message)
-        except CommandError as error:
-            return ErrorReply(error.message)
-        except MACHINE_ERRORS:
-            raise
-        except Exception as error:
-            keyspace.roll_back(revision)
-            self._report(command, error)
-            return INTERNAL_ERROR
-        return result
 
 
 def _bytes_beside(command: Command) -> int:

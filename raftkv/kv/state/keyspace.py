@@ -13,6 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Final, TypeVar
@@ -545,10 +546,10 @@ class Keyspace:
         """Return the number of key and hash field deadlines at or before `now_ms`."""
         return self.deadlines.bisect_left((now_ms + 1, b""))
 
-    def due_keys(self, now_ms: int) -> Iterator[bytes]:
-        """Yield the keys whose own deadline is at or before `now_ms`."""
+    def due_keys(self, now_ms: int, *, with_fields: bool = False) -> Iterator[bytes]:
+        """Yield the keys whose own deadline, or optionally a field's, is at or before `now_ms`."""
         due = islice(self.deadlines, self.due_count(now_ms))
-        return (item[1] for item in due if len(item) == 2)
+        return (item[1] for item in due if with_fields or len(item) == 2)
 
     def expire_due(self, keys_max: int) -> None:
         """Remove expired keys, hash fields and leases, earliest first, under one revision.
@@ -704,6 +705,22 @@ class Keyspace:
         self.history, self.revision = history, history.revision
         self.log_time_ms, self.lease_time_ms = log_time_ms, lease_time_ms
         self.cluster_version = version
+
+    # ------------------------------------------------------------ restoring a backup
+
+    def expire_until(self, time_ms: int) -> None:
+        """Remove everything that has expired by `time_ms`, and the history; log time stays."""
+        log_time_ms, self.log_time_ms = self.log_time_ms, max(self.log_time_ms, time_ms)
+        self.expire_due(sys.maxsize)
+        self.log_time_ms = log_time_ms
+        for records in (self.undo, self.leases.undo, self.expired):
+            records.clear()
+        self.leases.counted = None
+        self.history.cut(self.revision)
+
+    def overwrite(self, key: bytes, value: Value, deadline_ms: int) -> None:
+        """Replace a key's value and deadline under its old revisions; the history must be empty."""
+        self._restore(key, (value, deadline_ms, *self.buckets[bucket_of(key)][key][2:]))
 
     # ------------------------------------------------------------ lazy free
 

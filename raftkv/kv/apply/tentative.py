@@ -1,0 +1,98 @@
+"""Executes commands under a savepoint, as `KvStore.apply` would, without recording history."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.apply import chunked_commands
+from raftkv.kv.apply.batch_codec import Batch
+from raftkv.kv.apply.transactions import charge_result
+from raftkv.kv.catalog.opcodes import (
+    GROWING_OPCODES,
+    INTERNAL_ERROR,
+    MACHINE_ERRORS,
+    OUT_OF_MEMORY,
+    Command,
+    ErrorReply,
+    Opcode,
+)
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.savepoints import Savepoint
+
+# A savepoint cannot undo these; they change no key.
+_IRREVERSIBLE: Final = (Opcode.COMPACT, Opcode.PART)
+
+
+def expire_due(keyspace: Keyspace, keys_max: int) -> None:
+    """Remove expired keys, sessions and command chunks, as the start of an entry does."""
+    keyspace.expire_due(keys_max)
+    keyspace.system.sessions.expire_due(keyspace.lease_time_ms)
+    keyspace.system.sessions.expired.clear()
+    chunked_commands.discard_overdue(keyspace)
+
+
+def execute(
+    keyspace: Keyspace,
+    handlers: Mapping[int, Handler],
+    command: Command,
+    report: Callable[[Command, Exception], None],
+) -> object:
+    """Execute one command and return its result; `report` receives unexpected exceptions."""
+    revision = keyspace.revision
+    try:
+        if keyspace.dataset_bytes > keyspace.dataset_bound and command[0] in GROWING_OPCODES:
+            return ErrorReply(OUT_OF_MEMORY)
+        result = handlers[command[0]](keyspace, command)
+        if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
+            charge_result(keyspace, command, result)
+    except AbortError as error:
+        keyspace.roll_back(revision)
+        return ErrorReply(error.message)
+    except CommandError as error:
+        return ErrorReply(error.message)
+    except MACHINE_ERRORS:
+        raise
+    except Exception as error:
+        keyspace.roll_back(revision)
+        report(command, error)
+        return INTERNAL_ERROR
+    return result
+
+
+def commands_up_to(
+    keyspace: Keyspace, handlers: Mapping[int, Handler], batch: Batch, keys_max: int, revision: int
+) -> int | None:
+    """Count the commands of a batch that precede the first change of a key after `revision`.
+
+    Revoking a lease counts as a change: it hides its keys before their removal takes a revision.
+
+    Args:
+        keyspace: At or below `revision`; left unchanged.
+        handlers: The command handlers, by opcode.
+        batch: The next batch.
+        keys_max: The number of expired keys that the batch removes first.
+        revision: The last revision to include.
+
+    Returns:
+        None if the removal of expired keys, before the first command, already passes `revision`.
+    """
+    savepoint = Savepoint(keyspace, (batch.log_time_ms, batch.lease_time_ms, batch.seed))
+    try:
+        expire_due(keyspace, keys_max)
+        if keyspace.revision > revision:
+            return None
+        for position, command in enumerate(batch.commands):
+            savepoint.end_command()
+            if command and command[0] in _IRREVERSIBLE:
+                continue
+            key_count = keyspace.key_count() if keyspace.revision == revision else 0
+            execute(keyspace, handlers, command, lambda _command, _error: None)
+            if keyspace.revision > revision or (key_count and keyspace.key_count() < key_count):
+                return position
+        return len(batch.commands)
+    finally:
+        savepoint.roll_back()
