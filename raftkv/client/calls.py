@@ -98,7 +98,7 @@ def request_of(arguments: tuple[bytes, ...]) -> Request:
 
 
 def _stores(arguments: tuple[bytes, ...]) -> bool:
-    """Whether a SORT has the STORE option, as opposed to a pattern named "STORE"."""
+    """Whether a SORT request has the STORE option, and not just a pattern spelled "STORE"."""
     position = 2
     while position < len(arguments):
         option = arguments[position].upper()

@@ -54,12 +54,12 @@ _SUBSCRIBING = frozenset(
 def make_call(
     convert: Callable[[Any], T], *arguments: Argument, holds_text: bool = False
 ) -> Call[T]:
-    """Build a `Call`, which documents `convert` and `holds_text`."""
+    """Build a `Call` from a command's arguments; see `Call` for `convert` and `holds_text`."""
     return Call(request_of(encode_arguments(arguments)), convert, holds_text)
 
 
 def unpacked(items: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Return the items; as in redis-py, the first may be a list of them."""
+    """Flatten variadic arguments whose first item may be a list, as redis-py allows."""
     if items and not isinstance(items[0], _SINGLE) and isinstance(items[0], Iterable):
         return (*items[0], *items[1:])
     return items

@@ -112,7 +112,7 @@ def still_unknown(unknown: IndefiniteError | None, error: RequestError) -> Indef
 def poll(
     look: Callable[[], Steps[T | None]], *, end_s: float | None, env: Environment
 ) -> Steps[T | None]:
-    """Repeat `look` until it returns a value; return None on timeout.
+    """Run the check `look` repeatedly until it returns a value; return None on timeout.
 
     All waiting in recipes goes through this function.
 

@@ -67,7 +67,7 @@ _WAIT_S: Final = 0.002
 
 
 class _Context:
-    """State shared by all chunks of one pipeline."""
+    """State shared by all the chunks into which a long pipeline is split."""
 
     def __init__(
         self,
@@ -200,7 +200,7 @@ def _is_too_large(result: object) -> bool:
 
 
 def _session(context: _Context) -> Step:
-    """Return the session, None to proceed without one, or the error that prevented opening it."""
+    """Return the exactly-once session, None if none is used, or the error from opening it."""
     sessions = context.sessions
     while context.clock() < context.end_s:
         if context.clock() < sessions.refused_until_s:
@@ -243,7 +243,10 @@ def _open(context: _Context) -> Step:
 def _take_numbers(
     context: _Context, session: ClientSession, requests: Sequence[Request], numbers: list[int]
 ) -> Step:
-    """Append a sequence number per write to `numbers`; False if too many stay unfinished."""
+    """Allocate a sequence number for each write, and append them to `numbers`.
+
+    Waits while too many earlier writes are unfinished, and returns False at the deadline.
+    """
     session.take(sum([request.once for request in requests]), numbers)
     while not session.admits(numbers[-1]):
         if context.clock() >= context.end_s:
@@ -290,7 +293,11 @@ def _resolve(
     results: list[object],
     unresolved: list[int],
 ) -> Step:
-    """Query write outcomes last to first, so that the executed writes form a prefix."""
+    """Ask the cluster whether the unresolved writes were executed.
+
+    A query also prevents a write from executing later. The writes are queried last to first, so
+    that no write can execute after an earlier one was prevented.
+    """
     waiting: list[tuple[int, NumberedRequest]] = []
     for position in reversed(unresolved):
         request = requests[position]

@@ -1,4 +1,4 @@
-"""Client-side lease validity and renewal, without I/O.
+"""Decides how long the client may trust a lease, and when to renew it; does no I/O.
 
 The cluster measures a lease from when it applied the last renewal. The client measures from when it
 *sent* that renewal, which is earlier, and trusts only nine tenths of the TTL, assuming that clock

@@ -64,7 +64,7 @@ class IdleConnections(Generic[ConnectionT]):
         self._idle: dict[str, deque[ConnectionT]] = {}
 
     def at(self, address: str) -> deque[ConnectionT]:
-        """Return the idle connections to a node; append to it to return a connection."""
+        """Return a node's idle connections; callers append to this to release a connection."""
         return self._idle.setdefault(address, deque())
 
     def take(self, address: str) -> ConnectionT | None:

@@ -293,7 +293,7 @@ def parse_parameters(nodes: str | Iterable[str]) -> tuple[dict[str, str], list[s
 
 
 def named_database(nodes: str | Iterable[str]) -> str:
-    """Return the unparsed database number in the node URLs, or an empty string.
+    """Return the database number in the node URLs as text, or an empty string if there is none.
 
     Raises:
         ValueError: They select different databases.

@@ -232,7 +232,7 @@ def _with_token(session: ReadSession, conversation: Conversation) -> Conversatio
 
 
 def _without_early_token(exchanged: ExchangeResult) -> ExchangeResult:
-    """Discard the RAFT TOKEN reply after a retryable error, so that both are retried."""
+    """If a request must be retried, mark the RAFT TOKEN that followed it for a retry too."""
     *results, last = exchanged.replies or (None,)
     if not any(retry_policy.is_retryable(reply) for reply in results) or retry_policy.is_retryable(
         last

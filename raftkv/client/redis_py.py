@@ -1,4 +1,4 @@
-"""Translates redis-py options, and builds errors that show the raftkv form of a redis-py call.
+"""Translates redis-py options, and explains in errors how to port a redis-py call to raftkv.
 
 No I/O. Nothing here runs during a call that succeeds.
 """

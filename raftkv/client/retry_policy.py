@@ -142,7 +142,7 @@ class Request(NamedTuple):
 
     @property
     def repeatable(self) -> bool:
-        """Whether the request is safe to resend even if it may have been executed."""
+        """Whether the request is safe to resend even if it may already have been executed."""
         return self.reads or self.repeats
 
 

@@ -23,10 +23,10 @@ BACKGROUND_REQUEST_S_MAX: Final = 5.0
 def background_steps(
     sessions: Sessions, clock: Callable[[], float]
 ) -> Generator[Request | Pause, object, None]:
-    """Renew the session, and resolve writes with unknown outcomes to free their sequence numbers.
+    """Keep the session alive, and find out the outcome of writes that their callers abandoned.
 
-    Yields either a request, and receives its reply, or a pause, which ends early when a write is
-    abandoned.
+    This frees their sequence numbers. The generator yields either a request, and then receives its
+    reply, or a pause, which ends early when a write is abandoned.
     """
     while True:
         keepalive_s = sessions.ttl_ms / 1000 * _KEEPALIVE_SHARE

@@ -133,7 +133,7 @@ def is_expired(reply: object) -> bool:
 
 
 def is_decided(reply: object) -> bool:
-    """Whether a reply to an exactly-once write is final, so that every retry would get it too."""
+    """Whether the reply to an exactly-once write is final, so that a retry would get the same."""
     if isinstance(reply, CommandError):
         return reply.code not in _NODE_CODES
     if isinstance(reply, NotAppliedError):
@@ -179,7 +179,7 @@ class ClientSession:
             self._unfinished.pop(taking, None)
 
     def lowest(self) -> int:
-        """Return a lower bound on the unfinished sequence numbers; at least one must exist."""
+        """Return the lowest unfinished sequence number, or less; one must be unfinished."""
         if self._lowest not in self._unfinished:
             self._lowest = min(tuple(self._unfinished.values()))
         return self._lowest
@@ -252,7 +252,7 @@ class Sessions:
         self._outcomes: dict[tuple[int, int], Outcome] = {}
 
     def may_open(self, caller: object) -> bool:
-        """Whether this caller should open the session; the others in `opening` wait."""
+        """Whether this caller should open the session: there is none, and it is first in line."""
         return self.current is None and next(iter(tuple(self.opening)), None) == caller
 
     def forget(self, session: ClientSession) -> None:
@@ -291,7 +291,7 @@ def reply_of(outcome: Outcome) -> object:
 
 
 def named(error: RequestError, request: NumberedRequest) -> RequestError:
-    """Return `error` as an indefinite error that carries the write's session and number."""
+    """Return `error` as an unknown-outcome error that names the write's session and number."""
     if isinstance(error, DefiniteError):
         error = OutcomeUnknownError(str(error))
     error.session = request.session.id

@@ -83,7 +83,7 @@ class Route:
         return route
 
     def keep_state(self, arguments: Sequence[bytes]) -> None:
-        """Make new connections repeat a SELECT or AUTH that succeeded, until a RESET."""
+        """Remember a successful SELECT or AUTH, so new connections repeat it until a RESET."""
         name = arguments[0].upper()
         if name == b"SELECT":
             self.database = int(arguments[1])
@@ -189,14 +189,14 @@ class Route:
         self._unanswered_s = (first_s if sent_s - last_s < FAILURE_S_MAX else sent_s, now_s)
 
     def lacks_majority(self, now_s: float) -> bool:
-        """Whether too many members have been down for too long to expect an election."""
+        """Whether so many members have been down for so long that no leader can be elected."""
         if self._unanswered_s is None or now_s - self._unanswered_s[0] < self._patience_s:
             return False
         down = self.down(now_s)
         return 2 * sum(member in down for member in self.members) >= len(self.members) > 0
 
     def troubles(self, now_s: float) -> str:
-        """Describe the nodes that are down and what still works; empty if all are up."""
+        """Describe which nodes are down and what still works; return "" if all are up."""
         known = self.members or self.addresses
         down = {address: reason for address, reason in self.down(now_s).items() if address in known}
         if not down:

@@ -48,7 +48,7 @@ def transact(
     decode: bool,
     raise_first: bool,
 ) -> Generator[Call[Any] | QueueCommands | Pause, Any, list[Any]]:
-    """Retry a transaction until it is executed.
+    """Run an optimistic transaction, retrying whenever a watched key has changed.
 
     Args:
         watched: Keys that the commands depend on.

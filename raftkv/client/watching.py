@@ -325,7 +325,7 @@ class WatchState(Generic[V]):
             self._received = revision
 
     def _reached(self) -> int:
-        """Return the last fully received revision, even after an interruption."""
+        """Return the last revision that was fully received, even if a call was interrupted."""
         newest = self._changes[-1].revision if self._changes else 0
         # An interruption may have come after a change was queued but before `_received` was set.
         return max(newest, self._received or 0, self.revision or 0)

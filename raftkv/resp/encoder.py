@@ -189,7 +189,7 @@ def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
 def encode_slices(
     elements: list[object], protocol: int, convert: Callable[[Any], object] | None = None
 ) -> Iterator[bytes]:
-    """Encode an array incrementally, yielding output after about 1 ms of work each time.
+    """Encode an array incrementally, yielding the output after about every 1 ms of work.
 
     The list is emptied along the way, because freeing a million elements at once would take about
     10 ms. `convert` is applied to each element first.

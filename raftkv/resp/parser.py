@@ -42,7 +42,7 @@ _join = b"".join
 
 
 def _slow_path_pattern(arguments_max: int) -> re.Pattern[bytes]:
-    """Match array headers that hiredis must not see: huge, empty, or not of bulk strings.
+    """Return a regex for array headers that are unsafe for hiredis: huge, empty or non-bulk.
 
     hiredis allocates a list of the declared size immediately, and a count with as many digits as
     the limit might exceed it. Such counts are searched for everywhere, because hiredis does not

@@ -201,7 +201,7 @@ class LocalIdentity(NamedTuple):
 
 
 class Handshake:
-    """One side of one handshake.
+    """The state machine for one side of the authentication handshake between two nodes.
 
     Pass received frames to `receive` and send what it returns, until `state` is ESTABLISHED or
     REFUSED. Any unexpected frame causes a refusal.
@@ -428,7 +428,7 @@ def _digest(data: bytes) -> bytes:
 
 
 def _same_skips(own: LocalHello, hello: _Hello) -> bool:
-    """Whether two nodes skip the same log entries, or one is new and adopts the other's list."""
+    """Whether two nodes agree on which log entries to skip; a new node adopts its peer's list."""
     peer = hello.identity.hello
     if own.skipped == peer.skipped:
         return True

@@ -52,22 +52,22 @@ class LinkTimes(Protocol):
 
     @property
     def accept_ticks(self) -> int:
-        """Handshake timeout for an accepted connection."""
+        """The number of ticks that an accepted connection has to complete its handshake."""
         ...
 
     @property
     def dial_ticks(self) -> int:
-        """Handshake timeout for a dialed connection."""
+        """The number of ticks that a dialed connection has to complete its handshake."""
         ...
 
     @property
     def ping_ticks(self) -> int:
-        """Silence after which the peer is pinged."""
+        """The number of ticks without data after which the peer is pinged."""
         ...
 
     @property
     def dead_ticks(self) -> int:
-        """Silence after which the link is closed."""
+        """The number of ticks without data after which the link is closed."""
         ...
 
 
@@ -75,27 +75,27 @@ class LinkOwner(Protocol):
     """The callbacks through which a link reports events."""
 
     def link_proven(self, link: PeerLink) -> None:
-        """A dialer has authenticated. The owner must call `admit` or `refuse`, now or later."""
+        """Called when a dialing peer has authenticated; must lead to `admit` or `refuse`."""
         ...
 
     def link_up(self, link: PeerLink) -> None:
-        """The link is established."""
+        """Called when the link is established."""
         ...
 
     def link_frames(self, link: PeerLink, frames: list[Frame]) -> None:
-        """Frames arrived in one socket read. Called only while the link is up."""
+        """Called with the frames from one socket read, only while the link is up."""
         ...
 
     def link_pong(self, link: PeerLink, token: int) -> None:
-        """The peer answered `ping(token)`."""
+        """Called when the peer has answered `ping(token)`."""
         ...
 
     def link_closed(self, link: PeerLink) -> None:
-        """The link has closed; see `link.close_reason`. Called once."""
+        """Called once when the link has closed; `link.close_reason` says why."""
         ...
 
     def link_gone(self, link: PeerLink) -> None:
-        """The socket of a closed link has been released."""
+        """Called when the socket of a closed link has been released."""
         ...
 
 
@@ -253,12 +253,12 @@ class PeerLink(asyncio.Protocol):
     # ------------------------------------------------------------ handshake
 
     def admit(self) -> None:
-        """Accept an authenticated dialer."""
+        """Complete the handshake with an authenticated peer that dialed this node."""
         self._write(self.handshake.admit())
         self._come_up()
 
     def refuse(self, reason: RefusalReason) -> None:
-        """Send a refusal to an authenticated dialer, and close."""
+        """Send a refusal to an authenticated peer that dialed this node, and close the link."""
         self._write(self.handshake.refuse(reason))
         self.finish(str(self.handshake.refusal))
 

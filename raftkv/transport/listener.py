@@ -196,7 +196,10 @@ class SocketListener:
                 self._resume(listening)
 
     def _pause_accepting(self) -> None:
-        """Pause accepting until a handshake ends; cancel the oldest if it is silent too long."""
+        """Stop accepting while too many TLS handshakes are pending.
+
+        The oldest handshake is cancelled if its client has been silent for too long.
+        """
         assert self._loop is not None
         left_s = HANDSHAKE_SILENCE_S_MAX
         for oldest, since_s in self._silent.items():

@@ -122,7 +122,7 @@ class TlsContexts:
 
 
 class _Waiting:
-    """An authenticated connection that waits while the existing link to that node is probed."""
+    """An authenticated connection that waits while the existing link to its node is pinged."""
 
     __slots__ = ("link", "ticks_left", "token")
 
@@ -293,7 +293,11 @@ class PeerMesh:
         self._renew([link for link in self._up.values() if link.handshake.secret not in accepted])
 
     def _follow_cluster_version(self) -> None:
-        """Accept the secret file's comment lines as secrets only at 0.2.0's cluster version."""
+        """Update the accepted secrets to match the cluster version.
+
+        Release 0.2.0 treated comment lines in the secret file as secrets, so they are accepted only
+        while the cluster is at that release's version.
+        """
         if self._secrets.comments:
             accepted = self._secrets.accepted_at(self._local.hello().required_cluster_version)
             if accepted[1:] != self._local.other_secrets:
@@ -338,7 +342,7 @@ class PeerMesh:
                 link.flush()
 
     def announce(self, kind: int, body: bytes) -> None:
-        """Send a small frame to every peer immediately, on its side link if that is up."""
+        """Send a small frame to every peer at once, on its connection for urgent frames if up."""
         for node, link in self._up.items():
             channel = self._sides.get(node) or link
             channel.queue(kind, body)
@@ -398,7 +402,7 @@ class PeerMesh:
     # ------------------------------------------------------------ LinkOwner
 
     def link_proven(self, link: PeerLink) -> None:
-        """Admit an authenticated dialer, or resolve its conflict with an existing link."""
+        """Accept an authenticated incoming link, or resolve its conflict with an existing one."""
         peer = link.handshake.peer
         assert peer is not None
         old = self._up.get(peer.node_id)
@@ -458,14 +462,14 @@ class PeerMesh:
         self._on_frames(link.node_id, frames)
 
     def link_pong(self, link: PeerLink, token: int) -> None:
-        """Keep a link that answered its probe, and refuse the dialer waiting to replace it."""
+        """Keep an existing link that answered a ping, and refuse the one waiting to replace it."""
         waiting = self._waiting.get(link.node_id)
         if waiting is not None and waiting.token == token and self._up.get(link.node_id) is link:
             del self._waiting[link.node_id]
             waiting.link.refuse(RefusalReason.ALREADY_LINKED)
 
     def link_closed(self, link: PeerLink) -> None:
-        """Forget a link; report it if it was up, or refused."""
+        """Forget a closed link, and report it if it was up or its handshake was refused."""
         self._open.pop(link, None)
         self._totals.add(link)
         if link.has_connection:
@@ -594,7 +598,7 @@ class PeerMesh:
         )
 
     def _dial_side_link(self, link: PeerLink, address: str) -> None:
-        """Dial a side link for urgent frames, with `link`'s address, secret and TLS mode."""
+        """Open a second connection to `link`'s peer, for urgent frames, with the same settings."""
         tls = self._tls
 
         def make_link() -> PeerLink:
@@ -613,7 +617,7 @@ class PeerMesh:
         self._sides.add_dialer(link.node_id, dialer)
 
     def _knock(self) -> None:
-        """Dial members that should have dialed this node long ago."""
+        """Dial members that normally dial this node but have not done so for a long time."""
         for node_id, member in self._members.items():
             if node_id < self._local.node_id or node_id in self._dialers:
                 continue

@@ -34,9 +34,9 @@ class PeerSecrets:
     warnings: tuple[str, ...] = ()
 
     def accepted_at(self, cluster_version: int) -> tuple[bytes, ...]:
-        """Return the accepted secrets.
+        """Return the secrets that are accepted at the given cluster version.
 
-        Comment lines count only at release 0.2.0's cluster version.
+        Release 0.2.0 treated comment lines as secrets, so they count at its cluster version only.
         """
         return self.known + self.comments if cluster_version == levels.VERSION_3 else self.known
 
@@ -73,7 +73,10 @@ def load_secrets(path: str) -> PeerSecrets:
 
 
 def _secrets_in(text: bytes) -> list[bytes]:
-    """Return the candidate secrets: each line, unless any is too short, and then the whole text."""
+    """Return the secrets in a file: each of its lines, followed by its whole text.
+
+    If any line is too short to be a secret, only the whole text is returned.
+    """
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     if len(lines) < 2 or min(map(len, lines)) < SECRET_BYTES_MIN:
         return [text.strip()]

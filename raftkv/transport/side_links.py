@@ -22,7 +22,7 @@ class SideLinks:
     """Manages the second connection to each peer, used for urgent frames, and its dialer."""
 
     def __init__(self, links: Mapping[NodeId, PeerLink]) -> None:
-        """Start with no side links; `links` is the mesh's table of established links."""
+        """Create an empty set of side links; `links` holds the established main links."""
         self._links = links
         self._up: dict[NodeId, PeerLink] = {}
         self._dialers: dict[NodeId, Dialer] = {}
@@ -40,7 +40,7 @@ class SideLinks:
         return list(self._dialers.values())
 
     def _belongs(self, side: PeerLink) -> bool:
-        """Whether an authenticated side link has the main link's peer process and secret."""
+        """Whether a side link reaches the same process with the same secret as the main link."""
         link = self._links.get(side.node_id)
         if link is None or link.handshake.peer is None or side.handshake.peer is None:
             return False

@@ -38,7 +38,7 @@ class Validity(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Certificates:
-    """The TLS contexts built from one load of the certificate files; None where TLS is off.
+    """The TLS contexts built from the certificate files; each is None if its port has no TLS.
 
     Attributes:
         validity: Validity period of this node's certificate.

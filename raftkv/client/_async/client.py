@@ -208,7 +208,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             self._keeper.forget_worker()
 
     def _close_session(self) -> None:
-        """Send KV SESSION CLOSE without waiting; if it is lost, the session expires."""
+        """Send KV SESSION CLOSE without waiting; if that is lost, the session just expires."""
         session = self._sessions.current if self._sessions is not None else None
         if session is None or self._route.leader is None:
             return
@@ -245,7 +245,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         return self._view(deadline_s=deadline_s)
 
     def in_background(self) -> AsyncClient[V]:
-        """Return a client view for keepalives, whose calls bypass `connections_max`.
+        """Return a view of this client for keepalives, whose calls bypass `connections_max`.
 
         It shares the connections but never queues for one.
         """
@@ -452,7 +452,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         return call.result(reply, decode=self.decode)
 
     async def converse(self, requests: list[Request]) -> list[object]:
-        """Send requests under the retry policy; return a reply or an error for each."""
+        """Send requests, with retries and redirects; return a reply or an error for each."""
         self._enter_loop()
         end_s = time.monotonic() + self._deadline_s + sum(one.waits_s for one in requests)
         me = caller()

@@ -36,7 +36,7 @@ class AsyncKeeper:
         reset_after_fork(self)
 
     def begin(self) -> None:
-        """Drop the session: a forked child must not reuse its parent's sequence numbers."""
+        """Reset to having no session, so a forked child never reuses its parent's write numbers."""
         self._wakeup = Wakeup()
         self._worker: Worker | None = None
         self._sessions.begin()
@@ -44,7 +44,7 @@ class AsyncKeeper:
         weakref.finalize(self, self._wakeup.stop)
 
     def forget_worker(self) -> None:
-        """Forget a worker that ended with its event loop; the session is kept."""
+        """Forget the background worker after its event loop has ended, but keep the session."""
         self._worker = None
         self._wakeup.reset()
 

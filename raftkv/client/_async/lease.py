@@ -112,7 +112,7 @@ class AsyncLease:
         return await self._client.run(build_lease_attach(self.id, *keys))
 
     def tell(self, who: object, on_lost: Callable[[AsyncLease], object] | None) -> None:
-        """Register a lease-lost callback under the key `who`; None removes it."""
+        """Register a callback for the loss of the lease under the key `who`; None removes it."""
         if on_lost is None:
             self._callbacks.pop(who, None)
         else:

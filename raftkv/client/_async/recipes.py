@@ -117,7 +117,7 @@ class _Holder:
         lease._watch_claim(self._client, claim, partial(self._key_lost, claim, lease))
 
     def _key_lost(self, claim: Claim, lease: AsyncLease) -> None:
-        """Handle the loss of the key: end the lease, unless it is shared with other keys."""
+        """Handle the loss of the lock key: end its lease, unless other keys share the lease."""
         if claim.tenure is not None:
             claim.tenure.ended = True
         elif self._on_lost is not None and self._claim is claim:
@@ -174,7 +174,7 @@ class _Holder:
         return self.remaining() > 0
 
     def remaining(self) -> float:
-        """Return how many more seconds the key is certainly held; see `AsyncLease.remaining`."""
+        """Return how many more seconds the lock key is guaranteed to be held."""
         claim, lease = self._claim, self._lease
         return 0.0 if claim is None or lease is None or claim.is_lost else lease.remaining()
 

@@ -23,7 +23,7 @@ sleep = asyncio.sleep
 
 
 def caller() -> object:
-    """Identify the caller; a task has one call in progress at a time."""
+    """Return the current task, which identifies the caller of a client method."""
     return asyncio.current_task()
 
 
@@ -101,7 +101,7 @@ class Wakeup:
         self._event.set()
 
     def stop(self) -> None:
-        """Make the waiter exit when it wakes; the garbage collector may call this in any thread."""
+        """Make the waiter exit when it wakes. Safe in any thread, as garbage collection needs."""
         self.is_stopping = True
 
     async def wait(self, seconds: float) -> None:

@@ -207,7 +207,7 @@ class Client(Methods[V], Recipes[V]):
             self._keeper.forget_worker()
 
     def _close_session(self) -> None:
-        """Send KV SESSION CLOSE without waiting; if it is lost, the session expires."""
+        """Send KV SESSION CLOSE without waiting; if that is lost, the session just expires."""
         session = self._sessions.current if self._sessions is not None else None
         if session is None or self._route.leader is None:
             return
@@ -244,7 +244,7 @@ class Client(Methods[V], Recipes[V]):
         return self._view(deadline_s=deadline_s)
 
     def in_background(self) -> Client[V]:
-        """Return a client view for keepalives, whose calls bypass `connections_max`.
+        """Return a view of this client for keepalives, whose calls bypass `connections_max`.
 
         It shares the connections but never queues for one.
         """
@@ -448,7 +448,7 @@ class Client(Methods[V], Recipes[V]):
         return call.result(reply, decode=self.decode)
 
     def converse(self, requests: list[Request]) -> list[object]:
-        """Send requests under the retry policy; return a reply or an error for each."""
+        """Send requests, with retries and redirects; return a reply or an error for each."""
         self._enter_loop()
         end_s = time.monotonic() + self._deadline_s + sum(one.waits_s for one in requests)
         me = caller()

@@ -113,7 +113,7 @@ class Lease:
         return self._client.run(build_lease_attach(self.id, *keys))
 
     def tell(self, who: object, on_lost: Callable[[Lease], object] | None) -> None:
-        """Register a lease-lost callback under the key `who`; None removes it."""
+        """Register a callback for the loss of the lease under the key `who`; None removes it."""
         if on_lost is None:
             self._callbacks.pop(who, None)
         else:

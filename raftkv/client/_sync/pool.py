@@ -61,7 +61,7 @@ class Pool:
         reset_after_fork(self)
 
     def begin(self) -> None:
-        """Start with no connections; a forked child must not use its parent's."""
+        """Reset the pool to empty, so that a forked child never uses its parent's connections."""
         self._permits: Permits[Wakeup] = Permits(self._connections_max)
         self._idle: IdleConnections[Connection] = IdleConnections()
         self._open: WeakRegistry[Connection] = WeakRegistry()

@@ -232,7 +232,7 @@ class Claim:
         return decided.holds
 
     def verify(self, revision: int | None, *, end_s: float, env: Environment) -> Steps[None]:
-        """Set `is_lost` if the key was deleted or overwritten.
+        """Check that the lock key is still held; set `is_lost` if it was deleted or overwritten.
 
         Args:
             revision: The key's modify revision, if just read. If unchanged, no request is sent.
@@ -260,7 +260,7 @@ class Claim:
             self._revision = to_integer(found[b"modify_revision"])
 
     def _mark_of(self, text: bytes) -> bytes:
-        """Return a marker that lets this claim recognize a value without storing it."""
+        """Return a hash of `text` unique to this claim, by which it recognizes its own values."""
         digest = hashlib.blake2b(self._value[:MARK_BYTES] + text, digest_size=MARK_BYTES // 2)
         return digest.hexdigest().encode()
 
@@ -278,7 +278,10 @@ class Claim:
     def _detach_foreign_value(
         self, decided: TxnResult, *, end_s: float, env: Environment
     ) -> Steps[None]:
-        """Detach a key modified by APPEND or SET KEEPTTL, so that the lease does not delete it."""
+        """Detach the lock key from the lease if another client changed its value in place.
+
+        APPEND and SET KEEPTTL keep the lease, whose end would otherwise delete that client's value.
+        """
         send = partial(repeat, end_s=end_s, env=env)
         found = _fields_of(decided.replies[0] or {})
         if found.get(b"create_revision") != self.token:
