@@ -434,6 +434,7 @@ class Node:
             required_cluster_version=self.replica.required_cluster_version,
             misplaced=hello.misplaced,
             skipped=hello.skipped,
+            witness=hello.witness,
             version=__version__,
             client_tls=self._client_tls,
             is_tls_only=not self._config.listen.client,

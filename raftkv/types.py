@@ -66,6 +66,35 @@ class Role(enum.StrEnum):
     LEARNER = "learner"
 
 
+class MemberRole(enum.StrEnum):
+    """What a member does in the cluster; see docs/concepts/roles.md.
+
+    Attributes:
+        VOTER: Holds the data and votes.
+        LEARNER: Holds the data, and votes once it is promoted.
+        OBSERVER: Holds the data and never votes.
+        WITNESS: Votes, and holds log entries only until enough data voters do.
+    """
+
+    VOTER = "voter"
+    LEARNER = "learner"
+    OBSERVER = "observer"
+    WITNESS = "witness"
+
+
+# The roles that releases before cluster version 4 do not know.
+VERSION_4_ROLES = frozenset((MemberRole.OBSERVER, MemberRole.WITNESS))
+# How log entries and snapshots store a member's `role` and `joining`.
+ROLE_CODES = {
+    0: (MemberRole.LEARNER, False),
+    1: (MemberRole.VOTER, False),
+    2: (MemberRole.OBSERVER, False),
+    3: (MemberRole.WITNESS, False),
+    4: (MemberRole.WITNESS, True),
+}
+_CODE_OF_ROLE = {role: code for code, role in ROLE_CODES.items()}
+
+
 class HardState(NamedTuple):
     """Term and vote, which must be durable before they are sent to a peer (Raft, figure 2)."""
 
@@ -83,14 +112,30 @@ class Member:
         peer: Advertised `host:port` for the Raft protocol.
         disk_id: 32 hex digits that identify the data directory whose votes and acknowledgements
             count; empty during cluster bootstrap.
-        voter: False for a learner, which receives the log but does not vote.
+        role: What it does in the cluster.
+        joining: It is a new witness, which does not vote until it has caught up.
     """
 
     id: NodeId
     client: str
     peer: str
     disk_id: str = ""
-    voter: bool = True
+    role: MemberRole = MemberRole.VOTER
+    joining: bool = False
+
+    @property
+    def is_witness(self) -> bool:
+        return self.role is MemberRole.WITNESS
+
+    @property
+    def voter(self) -> bool:
+        """Whether its votes and acknowledgements count."""
+        return self.role is MemberRole.VOTER or (self.is_witness and not self.joining)
+
+    @property
+    def role_code(self) -> int:
+        """Its key in `ROLE_CODES`."""
+        return _CODE_OF_ROLE[self.role, self.joining]
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +167,33 @@ class Configuration:
         """Number of voters that form a majority."""
         return len(self.voters) // 2 + 1
 
+    @property
+    def data_voters(self) -> tuple[Member, ...]:
+        """Voters that hold the data."""
+        return tuple(member for member in self.members if member.role is MemberRole.VOTER)
+
+    @property
+    def witnesses(self) -> tuple[Member, ...]:
+        """Witnesses, including those that do not vote yet."""
+        return tuple(member for member in self.members if member.is_witness)
+
+    @property
+    def has_version_4_roles(self) -> bool:
+        """Whether a member is an observer or a witness."""
+        return any(member.role in VERSION_4_ROLES for member in self.members)
+
+    @property
+    def shortage(self) -> str:
+        """Why there are too few data voters for the witnesses, or "" if there are enough."""
+        data, witnesses = len(self.data_voters), len(self.witnesses)
+        quorum = (data + witnesses) // 2 + 1
+        if not witnesses or data >= quorum:
+            return ""
+        return (
+            f"the voters that hold data must form a quorum without the witnesses: {quorum} of "
+            f"{data + witnesses} voters, not {data}"
+        )
+
 
 class ChangeKind(enum.StrEnum):
     """The kind of a single-member configuration change."""
@@ -138,16 +210,18 @@ class MembershipChange:
     """A membership change requested by an operator.
 
     Attributes:
-        kind: The operation. An added member is a learner until it is promoted.
+        kind: The operation.
         node: The member that is added, promoted, demoted, removed or moved.
         client: Its advertised client address, for `ADD` and `MOVE`.
         peer: Its advertised peer address, for `ADD` and `MOVE`.
+        role: Its role, for `ADD`. A voter is added as a learner, and then promoted.
     """
 
     kind: ChangeKind
     node: NodeId
     client: str = ""
     peer: str = ""
+    role: MemberRole = MemberRole.LEARNER
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -300,6 +374,12 @@ class Status:
     def leader(self) -> Member | None:
         """The current leader, if this node knows one."""
         return self.configuration.member(self.leader_id) if self.leader_id else None
+
+    @property
+    def member_role(self) -> MemberRole:
+        """This node's role in the configuration; a node that is not in it counts as a learner."""
+        member = self.configuration.member(self.node_id)
+        return MemberRole.LEARNER if member is None else member.role
 
     @property
     def disk_warning(self) -> str:

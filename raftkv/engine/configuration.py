@@ -1,6 +1,6 @@
 """Encodes cluster membership log entries, and tracks the current configuration.
 
-An entry holds the complete member list (voters, learners, addresses, disk ids) rather than a delta,
+An entry holds the complete member list (names, roles, addresses and disk ids) rather than a delta,
 so each entry stands alone. The current configuration is the last one in the log, committed or not;
 failing that the snapshot's, and failing that the config file's. Truncating the log rolls it back
 (finding K in docs/internals/engine.md).
@@ -11,21 +11,25 @@ from __future__ import annotations
 import msgspec
 
 from raftkv.errors import ProtocolError
-from raftkv.types import Configuration, Index, Member, NodeId
+from raftkv.types import ROLE_CODES, Configuration, Index, Member, NodeId
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
+# Written unless there is an observer or a witness. It has a voter flag in place of the role code.
+_VERSION_WITHOUT_ROLES = 1
 
-_Wire = tuple[int, str, list[tuple[str, str, str, str, bool]]]
+_Wire = tuple[int, str, list[tuple[str, str, str, str, bool | int]]]
 _DECODER: msgspec.msgpack.Decoder[_Wire] = msgspec.msgpack.Decoder(_Wire)
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
     """Return the payload of a configuration entry."""
+    has_roles = configuration.has_version_4_roles
     members = [
-        (member.id, member.client, member.peer, member.disk_id, member.voter)
-        for member in configuration.members
+        (one.id, one.client, one.peer, one.disk_id, one.role_code if has_roles else one.voter)
+        for one in configuration.members
     ]
-    return msgspec.msgpack.encode((FORMAT_VERSION, configuration.cluster_id, members))
+    version = FORMAT_VERSION if has_roles else _VERSION_WITHOUT_ROLES
+    return msgspec.msgpack.encode((version, configuration.cluster_id, members))
 
 
 def decode_configuration(payload: bytes | memoryview) -> Configuration:
@@ -35,18 +39,27 @@ def decode_configuration(payload: bytes | memoryview) -> Configuration:
         ProtocolError: The payload is malformed or has an unknown version.
     """
     try:
-        version, cluster_id, members = _DECODER.decode(payload)
+        version, cluster_id, rows = _DECODER.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise ProtocolError(f"not a configuration: {error}") from None
-    if version != FORMAT_VERSION:
+    if version not in (_VERSION_WITHOUT_ROLES, FORMAT_VERSION):
         raise ProtocolError(f"configuration of unknown version {version}")
-    return Configuration(
-        cluster_id,
-        tuple(
-            Member(id=NodeId(node_id), client=client, peer=peer, disk_id=disk_id, voter=voter)
-            for node_id, client, peer, disk_id, voter in members
-        ),
-    )
+    members = []
+    for name, client, peer, disk_id, code in rows:
+        if code not in ROLE_CODES or (type(code) is bool) != (version == _VERSION_WITHOUT_ROLES):
+            raise ProtocolError(f"not a configuration: {name} has the unknown role {code}")
+        role, joining = ROLE_CODES[code]
+        members.append(
+            Member(
+                id=NodeId(name),
+                client=client,
+                peer=peer,
+                disk_id=disk_id,
+                role=role,
+                joining=joining,
+            )
+        )
+    return Configuration(cluster_id, tuple(members))
 
 
 class ConfigurationHistory:

@@ -138,6 +138,7 @@ class PeerHello(NamedTuple):
         misplaced: The addresses in its config file differ from those in the cluster's
             configuration.
         skipped: Entries that it does not apply (`raftkv wal skip`).
+        witness: Its data directory is a witness's.
     """
 
     disk_id: str
@@ -150,6 +151,7 @@ class PeerHello(NamedTuple):
     version: str = ""
     misplaced: bool = False
     skipped: tuple[EntryId, ...] = ()
+    witness: bool = False
 
 
 class PeerUp(NamedTuple):

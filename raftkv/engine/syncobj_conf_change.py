@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from raftkv.engine.ready import ChangeRequest, ProposalOutcome
 from raftkv.engine.syncobj_leader_transfer import TransferOverrides
 from raftkv.engine.syncobj_membership import with_disk
-from raftkv.types import ChangeKind, Configuration, Member, MembershipChange, NodeId
+from raftkv.types import ChangeKind, Configuration, Member, MemberRole, MembershipChange, NodeId
 
 # How long the leader keeps sending to a removed node after the removal is committed.
 REMOVAL_NOTICE_MS = 10_000
@@ -70,16 +70,19 @@ class ConfChangeOverrides(TransferOverrides):
         if change.kind is ChangeKind.ADD:
             if member is not None:
                 return f"{change.node} is already a member"
-            return _address_refusal(configuration, change)
+            if change.role is MemberRole.VOTER:
+                return f"{change.node} must be added as a learner, and then promoted"
+            shortage = changed(configuration, change).shortage
+            return _address_refusal(configuration, change) or shortage
         if member is None:
             return f"{change.node} is not a member"
         if change.kind is ChangeKind.MOVE:
             return _address_refusal(configuration, change)
-        if change.kind is ChangeKind.PROMOTE and member.voter:
-            return f"{change.node} votes already"
-        if change.kind is ChangeKind.DEMOTE and not member.voter:
-            return f"{change.node} is already a learner"
-        return "" if changed(configuration, change).voters else "the change would leave no voter"
+        refusal = role_refusal(member, change.kind)
+        if refusal:
+            return refusal
+        result = changed(configuration, change)
+        return result.shortage if result.voters else "the change would leave no voter"
 
     def temporary_refusal(self, change: MembershipChange) -> str:
         """Return the reason why a change cannot be made yet, or "" if it can."""
@@ -244,18 +247,39 @@ def changed(configuration: Configuration, change: MembershipChange) -> Configura
     members = {member.id: member for member in configuration.members}
     if change.kind is ChangeKind.ADD:
         members[change.node] = Member(
-            id=change.node, client=change.client, peer=change.peer, voter=False
+            id=change.node,
+            client=change.client,
+            peer=change.peer,
+            role=change.role,
+            joining=change.role is MemberRole.WITNESS,
         )
     elif change.kind is ChangeKind.REMOVE:
         del members[change.node]
     elif change.kind is ChangeKind.MOVE:
         members[change.node] = replace(members[change.node], client=change.client, peer=change.peer)
+    elif members[change.node].is_witness:
+        members[change.node] = replace(members[change.node], joining=False)
     else:
-        voter = change.kind is ChangeKind.PROMOTE
-        members[change.node] = replace(members[change.node], voter=voter)
+        role = MemberRole.VOTER if change.kind is ChangeKind.PROMOTE else MemberRole.LEARNER
+        members[change.node] = replace(members[change.node], role=role)
     return Configuration(
         configuration.cluster_id, tuple(members[node_id] for node_id in sorted(members))
     )
+
+
+def role_refusal(member: Member, kind: ChangeKind) -> str:
+    """Return the reason why a member's role rules out a change, or "" if it does not."""
+    if kind is ChangeKind.REMOVE:
+        return ""
+    if member.role in (MemberRole.OBSERVER, MemberRole.WITNESS):
+        article = "a" if member.is_witness else "an"
+        return (
+            f"{member.id} is {article} {member.role}: to change its role, remove it and add it "
+            "again with an empty data directory"
+        )
+    if kind is ChangeKind.PROMOTE:
+        return f"{member.id} votes already" if member.voter else ""
+    return "" if member.voter else f"{member.id} is already a learner"
 
 
 def _address_refusal(configuration: Configuration, change: MembershipChange) -> str:

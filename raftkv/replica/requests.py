@@ -12,7 +12,7 @@ from typing import Any
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
-from raftkv.replica.cluster.membership import Membership
+from raftkv.replica.cluster.membership import Membership, new_role_refusal
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.group_commit import GroupCommit
@@ -152,6 +152,10 @@ class ReplicaRequests(ReplicaViews):
         """
         if self._draining or self.stopped is not None:
             completion.fail(SHUTTING_DOWN)
+            return
+        refusal = new_role_refusal(change, self.configuration, self.store.cluster_version)
+        if refusal and self.is_leader:
+            completion.resolve([ErrorReply(f"ERR {refusal}")])
             return
         self._membership.add(change, completion)
         self._wake()

@@ -23,7 +23,9 @@ from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
 
 IDENTITY_NAME = "identity"
 KIND_IDENTITY = 64
-VERSION = 2
+# Written for a witness, whose directory an older release would take for an empty store.
+VERSION = 3
+_VERSION_WITH_SKIPS = 2
 # Written unless entries are skipped. Older releases reject version 2, so they cannot ignore skips.
 _VERSION_WITHOUT_SKIPS = 1
 
@@ -32,6 +34,7 @@ _FIXED = struct.Struct("<HBBBBH")  # version, flags, three lengths, skipped entr
 _SKIPPED = struct.Struct("<QQ")  # index, term
 _FLAG_ADMITTED = 1
 _FLAG_WAL_CREATED = 2
+_FLAG_WITNESS = 4
 # Ids are at most 255 bytes, so the whole file is about 1 KiB.
 _SIZE_MAX = HEADER_SIZE + _FIXED.size + 3 * 255 + SKIPPED_ENTRIES_MAX * _SKIPPED.size
 
@@ -47,6 +50,7 @@ class Identity:
         admitted: Whether the cluster counts this disk's votes and acknowledgements.
         wal_created: Whether the WAL was created. If so, a missing WAL means data loss.
         skipped: Sorted entries that must not be applied (`raftkv wal skip`).
+        witness: Whether this is a witness's directory, whose snapshots hold no keys. Never changes.
     """
 
     cluster_id: str
@@ -55,6 +59,7 @@ class Identity:
     admitted: bool = False
     wal_created: bool = False
     skipped: tuple[EntryId, ...] = ()
+    witness: bool = False
 
 
 def load_identity(disk: Disk, *, node_id: str) -> Identity | None:
@@ -116,7 +121,9 @@ def _encode(identity: Identity) -> bytes:
     node_id = identity.node_id.encode()
     disk_id = identity.disk_id.encode()
     flags = _FLAG_ADMITTED * identity.admitted | _FLAG_WAL_CREATED * identity.wal_created
-    version = VERSION if identity.skipped else _VERSION_WITHOUT_SKIPS
+    version = _VERSION_WITH_SKIPS if identity.skipped else _VERSION_WITHOUT_SKIPS
+    if identity.witness:
+        version, flags = VERSION, flags | _FLAG_WITNESS
     lengths = (len(cluster_id), len(node_id), len(disk_id), len(identity.skipped))
     skipped = b"".join(_SKIPPED.pack(*entry) for entry in identity.skipped)
     fixed = _FIXED.pack(version, flags, *lengths)
@@ -156,4 +163,5 @@ def _decode_body(body: bytes) -> Identity:
         admitted=bool(flags & _FLAG_ADMITTED),
         wal_created=bool(flags & _FLAG_WAL_CREATED),
         skipped=tuple(_SKIPPED.iter_unpack(body[position:])),
+        witness=bool(flags & _FLAG_WITNESS),
     )

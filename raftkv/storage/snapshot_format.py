@@ -24,9 +24,12 @@ from raftkv.encoding.framing import (
     verify_frame,
 )
 from raftkv.seams import DiskFile
-from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
+from raftkv.types import ROLE_CODES, Configuration, Index, Member, NodeId, SnapshotMeta, Term
 
-VERSION = 1
+# Version 2 marks an encrypted file, which wraps one of the other versions.
+VERSION = 3
+# Written unless a member is an observer or a witness, which older releases would misread.
+_VERSION_WITHOUT_ROLES = 1
 KIND_HEADER = 48
 KIND_CHUNK = 49
 KIND_FOOTER = 50
@@ -50,7 +53,6 @@ _PIECE = struct.Struct("<I")
 # chunks, pieces, unpacked bytes, data hash, digest
 _FOOTER = struct.Struct("<I4xQQ16s32s")
 FOOTER_SIZE = HEADER_SIZE + _FOOTER.size
-_FLAG_VOTER = 1
 
 
 class SnapshotFormatError(Exception):
@@ -107,7 +109,7 @@ def encode_header(meta: SnapshotMeta) -> bytes:
         raise ValueError(f"state hash must be {HASH_SIZE} bytes, not {len(meta.state_hash)}")
     configuration = meta.configuration
     fixed = _HEADER.pack(
-        VERSION,
+        VERSION if configuration.has_version_4_roles else _VERSION_WITHOUT_ROLES,
         0,
         meta.index,
         meta.term,
@@ -120,7 +122,7 @@ def encode_header(meta: SnapshotMeta) -> bytes:
     )
     parts = [fixed, _encode_string(configuration.cluster_id)]
     for member in configuration.members:
-        parts.append(bytes((_FLAG_VOTER * member.voter,)))
+        parts.append(bytes((member.role_code,)))
         for text in (member.id, member.client, member.peer, member.disk_id):
             parts.append(_encode_string(text))
     return encode_frame(KIND_HEADER, b"".join(parts))
@@ -134,7 +136,7 @@ def decode_header(body: bytes) -> SnapshotMeta:
         UnknownVersionError: The file has a later format version.
     """
     version = int.from_bytes(body[:2], "little")
-    if version > VERSION:
+    if version > _VERSION_WITHOUT_ROLES and version != VERSION:
         raise UnknownVersionError(version)
     try:
         fields = _HEADER.unpack_from(body)
@@ -142,7 +144,7 @@ def decode_header(body: bytes) -> SnapshotMeta:
         cluster_id, position = _decode_string(body, _HEADER.size)
         members = []
         for _ in range(count):
-            flags = body[position]
+            role, joining = ROLE_CODES[body[position]]
             position += 1
             texts = []
             for _ in range(4):
@@ -154,10 +156,11 @@ def decode_header(body: bytes) -> SnapshotMeta:
                     client=texts[1],
                     peer=texts[2],
                     disk_id=texts[3],
-                    voter=bool(flags & _FLAG_VOTER),
+                    role=role,
+                    joining=joining,
                 )
             )
-    except (struct.error, IndexError, UnicodeDecodeError) as error:
+    except (struct.error, LookupError, UnicodeDecodeError) as error:
         raise SnapshotFormatError(HEADER_SIZE, "the header is malformed") from error
     if position != len(body):
         raise SnapshotFormatError(HEADER_SIZE + position, "the header has trailing bytes")

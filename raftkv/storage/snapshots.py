@@ -21,11 +21,12 @@ from raftkv.errors import DamagedDataError, DiskFullError, ProtocolError
 from raftkv.seams import Disk, DiskFile
 from raftkv.storage.damage import damaged, too_new
 from raftkv.storage.disk_reserve import RESERVE_NAME, DiskReserve
-from raftkv.storage.encrypted_file import VERSION, begin_file, open_file, read_label
+from raftkv.storage.encrypted_file import begin_file, open_file, read_label
 from raftkv.storage.incremental_sync import IncrementalSync, sync_disposable
 from raftkv.storage.snapshot_format import (
     DIGEST_SIZE,
     FOOTER_SIZE,
+    VERSION,
     Footer,
     SnapshotFormatError,
     UnknownVersionError,

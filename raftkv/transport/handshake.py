@@ -71,6 +71,7 @@ _FLAG_MISPLACED = 4
 _FLAG_TLS_ONLY = 8
 _FLAG_SIDE_LINK = 16
 _FLAG_SKIPS = 32
+_FLAG_WITNESS = 64
 _NO_PROOF = bytes(PROOF_SIZE)
 
 
@@ -145,6 +146,7 @@ class LocalHello:
     version: str = ""
     misplaced: bool = False
     skipped: tuple[EntryId, ...] = ()
+    witness: bool = False
     client_tls: str = ""
     is_tls_only: bool = False
 
@@ -445,7 +447,7 @@ def _encode_hello(
     if version >= _VERSION_WITH_TLS:
         flags |= _FLAG_TLS_ONLY * local.is_tls_only
     skipped = local.skipped if version >= _VERSION_WITH_SKIPS else ()
-    flags |= _FLAG_SKIPS * bool(skipped)
+    flags |= _FLAG_SKIPS * bool(skipped) | _FLAG_WITNESS * local.witness
     parts = [_HELLO.pack(version, flags, local.term, local.last_index, sender.incarnation)]
     for name in (sender.node_id, target, local.cluster_id, local.disk_id):
         encoded = name.encode()
@@ -508,6 +510,7 @@ def _decode_hello(payload: bytes) -> _Hello | None:
         version=program,
         misplaced=bool(flags & _FLAG_MISPLACED),
         skipped=skipped,
+        witness=bool(flags & _FLAG_WITNESS),
     )
     identity = PeerIdentity(
         NodeId(node_id),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.types import Configuration, Member, NodeId
+from raftkv.types import Configuration, Member, MemberRole, NodeId
 
 
 def configuration(voters: int, learners: int = 0) -> Configuration:
@@ -15,7 +15,7 @@ def configuration(voters: int, learners: int = 0) -> Configuration:
                 id=NodeId(f"n{number}"),
                 client=f"h:{number}",
                 peer=f"p:{number}",
-                voter=number <= voters,
+                role=MemberRole.VOTER if number <= voters else MemberRole.LEARNER,
             )
             for number in range(1, voters + learners + 1)
         ),

@@ -13,16 +13,33 @@ from __future__ import annotations
 
 from collections import deque
 
+from raftkv.config.schema import MEMBERS_MAX
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import ChangeRequest
 from raftkv.errors import IdentityRefusedError
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.ports import EXIT_REFUSED, Stopped
 from raftkv.seams import NOT_LEADER, TIMEOUT, Completion, Failure, Observer
 from raftkv.transport.handshake import RefusalReason
-from raftkv.types import MembershipChange, NodeId
+from raftkv.types import VERSION_4_ROLES, Configuration, MembershipChange, NodeId
 
 _ADVICE = "To let it join again, move its data directory away and add it with `raftkv member add`."
+
+
+def new_role_refusal(change: MembershipChange, configuration: Configuration, version: int) -> str:
+    """Return the reason why an observer or a witness cannot be added, or "" if it can."""
+    if change.role not in VERSION_4_ROLES:
+        return ""
+    if version < cluster_version.VERSION_4 and not configuration.has_version_4_roles:
+        return (
+            f"the role {change.role} is not available before all members of the cluster have been "
+            "upgraded: see raft_upgrade_waits_for in RAFT STATUS"
+        )
+    count = len(configuration.members)
+    if count >= MEMBERS_MAX:
+        return f"a cluster must not have more than {MEMBERS_MAX} members, and this one has {count}"
+    return ""
 
 
 class PendingChange:

@@ -5,7 +5,17 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from raftkv.types import Configuration, Index, Member, NodeId, PeerStatus, Role, Status, Term
+from raftkv.types import (
+    Configuration,
+    Index,
+    Member,
+    MemberRole,
+    NodeId,
+    PeerStatus,
+    Role,
+    Status,
+    Term,
+)
 
 MEMBERS = tuple(
     Member(
@@ -13,7 +23,7 @@ MEMBERS = tuple(
         client=f"127.0.0.1:700{number}",
         peer=f"127.0.0.1:710{number}",
         disk_id=str(number) * 32,
-        voter=number != 3,
+        role=MemberRole.VOTER if number != 3 else MemberRole.LEARNER,
     )
     for number in (1, 2, 3)
 )

@@ -18,7 +18,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.replica.ports import Stopped
 from raftkv.replica.replica import Replica
-from raftkv.types import Index, Member, NodeId
+from raftkv.types import Index, Member, MemberRole, NodeId
 from tests.support.sim.checks.early_warnings import Foresight
 from tests.support.sim.checks.invariants import Invariants, Violation
 from tests.support.sim.checks.lease_time import LeaseTimeWatch
@@ -117,7 +117,10 @@ class Cluster:
 
     def members_with(self, name: str) -> tuple[Member, ...]:
         """Return the current members plus `name`, as a config file would list them."""
-        members = {member.id: replace(member, disk_id="", voter=True) for member in self._members}
+        members = {
+            member.id: replace(member, disk_id="", role=MemberRole.VOTER)
+            for member in self._members
+        }
         node_id = NodeId(name)
         members.setdefault(node_id, Member(id=node_id, client=f"{name}:1", peer=f"{name}:2"))
         return tuple(members[node_id] for node_id in sorted(members))

@@ -6,12 +6,12 @@ import dataclasses
 import random
 
 from raftkv.storage.snapshots import SnapshotStore, snapshot_name
-from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
+from raftkv.types import Configuration, Index, Member, MemberRole, NodeId, SnapshotMeta, Term
 from tests.support.storage.crashing_disk import CrashingDisk
 
 MEMBERS = (
     Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101", disk_id="a" * 32),
-    Member(id=NodeId("n2"), client="[::1]:7002", peer="[::1]:7102", voter=False),
+    Member(id=NodeId("n2"), client="[::1]:7002", peer="[::1]:7102", role=MemberRole.LEARNER),
 )
 
 

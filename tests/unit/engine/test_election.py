@@ -8,7 +8,7 @@ from raftkv.engine.messages import Append, Heartbeat, VoteReply, VoteRequest
 from raftkv.engine.ready import PeerMessage, Proposal
 from raftkv.engine.syncobj_library import CANDIDATE
 from raftkv.engine.syncobj_state import SafetyViolationError
-from raftkv.types import NodeId, Role
+from raftkv.types import MemberRole, NodeId, Role
 from tests.support.engine.harness import SETTINGS, Cluster, core, named, recovered
 
 MAX_MS = SETTINGS.election_timeout_max_ms
@@ -154,7 +154,9 @@ def test_a_learner_and_a_stranger_have_no_vote() -> None:
     members = tuple(
         member
         if member.id != "C"
-        else type(member)(id=member.id, client="", peer="", disk_id=member.disk_id, voter=False)
+        else type(member)(
+            id=member.id, client="", peer="", disk_id=member.disk_id, role=MemberRole.LEARNER
+        )
         for member in learner.members
     )
     engine.configurations.append(engine.log.last_index, type(learner)("c" * 32, members))

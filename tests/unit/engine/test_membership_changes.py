@@ -23,6 +23,7 @@ from raftkv.types import (
     Configuration,
     Index,
     Member,
+    MemberRole,
     MembershipChange,
     NodeId,
     Role,
@@ -499,7 +500,12 @@ def test_majorities_before_and_after_any_change_meet() -> None:
                     before = Configuration(
                         CLUSTER_ID,
                         tuple(
-                            Member(id=NodeId(name), client="", peer="", voter=name in voting)
+                            Member(
+                                id=NodeId(name),
+                                client="",
+                                peer="",
+                                role=MemberRole.VOTER if name in voting else MemberRole.LEARNER,
+                            )
                             for name in chosen
                         ),
                     )

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.observe.member_events import member_events
-from raftkv.types import Configuration
+from raftkv.types import Configuration, MemberRole
 from tests.support.observe.statuses import MEMBERS
 
 NOW = Configuration("c" * 32, MEMBERS)
@@ -22,7 +22,7 @@ def changed(**changes: Any) -> Configuration:
     ("after", "events"),
     [
         (NOW, []),
-        (changed(voter=True), [("member_promoted", "n3")]),
+        (changed(role=MemberRole.VOTER), [("member_promoted", "n3")]),
         (changed(client="127.0.0.9:7003"), [("member_moved", "n3")]),
         (changed(disk_id="9" * 32), [("member_disk_replaced", "n3")]),
         (Configuration("c" * 32, MEMBERS[:2]), [("member_removed", "n3")]),
@@ -34,7 +34,7 @@ def test_what_became_of_the_members(after: Configuration, events: list[tuple[str
 
 
 def test_a_demotion() -> None:
-    assert list(member_events(changed(voter=True), NOW)) == [("member_demoted", "n3")]
+    assert list(member_events(changed(role=MemberRole.VOTER), NOW)) == [("member_demoted", "n3")]
 
 
 def test_the_founding_of_a_cluster_is_no_change() -> None:

@@ -102,9 +102,9 @@ def test_another_nodes_directory_is_refused() -> None:
 
 def test_a_later_version_is_named() -> None:
     disk = CrashingDisk()
-    body = (3).to_bytes(2, "little") + b"whatever a later version writes"
+    body = (4).to_bytes(2, "little") + b"whatever a later version writes"
     disk.open("identity", create=True).write(encode_frame(KIND_IDENTITY, body), 0)
-    with pytest.raises(DamagedDataError, match="format version 3; this raftkv reads up to 2"):
+    with pytest.raises(DamagedDataError, match="format version 4; this raftkv reads up to 3"):
         load_identity(disk, node_id="n1")
 
 

@@ -24,13 +24,21 @@ from raftkv.storage.snapshot_format import (
     intact_bytes,
     walk,
 )
-from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
+from raftkv.types import Configuration, Index, Member, MemberRole, NodeId, SnapshotMeta, Term
 from tests.support.storage.crashing_disk import CrashingDisk, CrashingFile
 
 U64 = st.integers(0, 2**64 - 1)
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=30)
 MEMBERS = st.lists(
-    st.builds(Member, id=TEXT, client=TEXT, peer=TEXT, disk_id=TEXT, voter=st.booleans()),
+    st.builds(
+        Member,
+        id=TEXT,
+        client=TEXT,
+        peer=TEXT,
+        disk_id=TEXT,
+        role=st.sampled_from(MemberRole),
+        joining=st.just(False),
+    ),
     max_size=9,
 )
 METAS = st.builds(

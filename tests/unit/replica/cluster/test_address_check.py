@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.engine.ready import PeerHello
 from raftkv.replica.cluster.address_check import RETRY_MS, AddressCheck
-from raftkv.types import Configuration, Member, NodeId
+from raftkv.types import Configuration, Member, MemberRole, NodeId
 from tests.support.replica.fakes import FakeObserver
 
 A, B, C = map(NodeId, "abc")
@@ -101,5 +101,5 @@ def test_the_successor_is_a_linked_voter_whose_addresses_agree(address_check):
     address_check.lost(C)
     assert address_check.successor(members, lambda _: 1, 9 * RETRY_MS) is None
     address_check.linked(C, hello())
-    learning = cluster(member(A), member(C, voter=False))
+    learning = cluster(member(A), member(C, role=MemberRole.LEARNER))
     assert address_check.successor(learning, lambda _: 1, 9 * RETRY_MS) is None

@@ -10,7 +10,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.cluster.membership import Membership, PendingChange
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, SHUTTING_DOWN, TIMEOUT, Failure
 from raftkv.transport.handshake import RefusalReason
-from raftkv.types import ChangeKind, Configuration, Member, MembershipChange, NodeId
+from raftkv.types import ChangeKind, Configuration, Member, MemberRole, MembershipChange, NodeId
 from tests.support.replica.fakes import TestSlot
 
 UNKNOWN = RefusalReason.UNKNOWN_NODE
@@ -22,7 +22,12 @@ def members(*names: str, learners: str = "") -> Configuration:
     return Configuration(
         "c" * 32,
         tuple(
-            Member(id=NodeId(name), client="", peer="", voter=name not in learners.split())
+            Member(
+                id=NodeId(name),
+                client="",
+                peer="",
+                role=MemberRole.VOTER if name not in learners.split() else MemberRole.LEARNER,
+            )
             for name in names
         ),
     )

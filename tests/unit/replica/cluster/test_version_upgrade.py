@@ -10,7 +10,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.seams import NOT_LEADER
-from raftkv.types import Configuration, Member, NodeId
+from raftkv.types import Configuration, Member, MemberRole, NodeId
 from tests.support.replica.fakes import FakeObserver
 
 A, B, C = map(NodeId, "abc")
@@ -25,7 +25,15 @@ def hello(level=NEW):
 def members(*ids, learners=()):
     return Configuration(
         "c" * 32,
-        tuple(Member(id=one, client="", peer="", voter=one not in learners) for one in ids),
+        tuple(
+            Member(
+                id=one,
+                client="",
+                peer="",
+                role=MemberRole.VOTER if one not in learners else MemberRole.LEARNER,
+            )
+            for one in ids
+        ),
     )
 
 

@@ -23,7 +23,7 @@ from raftkv.replica.snapshots.corruption_check import (
 )
 from raftkv.seams import PEER_STATE
 from raftkv.storage.encryption_keys import DataKeys, make_key
-from raftkv.types import Configuration, Member, NodeId
+from raftkv.types import Configuration, Member, MemberRole, NodeId
 from tests.support.replica.fakes import FakeNetwork, FakeObserver
 from tests.support.storage.crashing_disk import CrashingDisk
 
@@ -35,7 +35,12 @@ def members(*names: str, learners: str = "") -> Configuration:
     return Configuration(
         "",
         tuple(
-            Member(id=NodeId(name), client="", peer="", voter=name not in learners)
+            Member(
+                id=NodeId(name),
+                client="",
+                peer="",
+                role=MemberRole.VOTER if name not in learners else MemberRole.LEARNER,
+            )
             for name in names
         ),
     )
