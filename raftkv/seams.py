@@ -4,7 +4,7 @@ Code that runs both in production and in the simulator takes them as arguments. 
 implementations are in `storage.disk`, `transport.mesh`, `replica.event_loop` and `observe`; the
 simulated ones are in `tests/support/sim`.
 
-Only the thread that owns the state may call them, unless a method says that a worker may.
+Only the event loop thread may call them, unless a method says that a worker may.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ Invariants: a node that is not asked computes nothing. At most one request per p
 and none is sent while the link is busy, because the log has priority. Older nodes ignore this frame
 kind.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

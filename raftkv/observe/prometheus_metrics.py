@@ -141,7 +141,7 @@ class MetricGroup(NamedTuple):
 
     Attributes:
         name: Inserted between `raftkv_` and each metric's name.
-        read: Returns the values; called once per scrape on the state thread.
+        read: Returns the values; called once per scrape on the event loop thread.
         meanings: Help text by metric name; a metric without one is not exported.
     """
 

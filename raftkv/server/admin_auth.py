@@ -4,7 +4,7 @@ Passwords are checked as on the client port (`auth.logins`), and denials are cou
 ACL LOG in the same way. So that pollers need not wait for the leader each time, a login is cached
 for a minute after its last use, unless this node applies a change that invalidates it.
 
-Called only on the thread that owns the state.
+Called only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class AdminLogin:
 
     @property
     def refusal(self) -> Refusal | None:
-        """The reason why access is denied now, or None."""
+        """The reason why this user is currently denied access, or None."""
         session = self._session
         if not self._accounts.admit(session) or not self._has_valid_password():
             return Refusal(AUTH, session.user)

@@ -3,7 +3,7 @@
 Most of them involve several components (accounts, quotas, monitors, tracking). This module
 coordinates those, so that a command handler sees neither them nor the connection.
 
-Called only on the thread that owns the state.
+Called only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ class ClientServices:
 
 
 def close_after_replies(connection: ManagedConnection) -> None:
-    """Drop the requests that have not started, and close once the others have their replies."""
+    """Close a connection once its running requests have replies; drop those not yet started."""
     connection.stream.quit()
     connection.stream.flush_soon()
 
@@ -230,7 +230,7 @@ class ClientHandle:
         return self._services.tracking.of(self._connection)
 
     def start_tracking(self, modes: Modes, prefixes: list[bytes]) -> DeferredResult:
-        """Return the deferred result that turns tracking on or changes its modes."""
+        """Return a deferred result that, when started, enables CLIENT TRACKING or updates it."""
         connection, tracking = self._connection, self._services.tracking
         # Reads that arrive together with a SELECT must be registered by their stored names.
         connection.translate_keys()
@@ -247,7 +247,7 @@ class ClientHandle:
 
     @property
     def trace_steps(self) -> list[Step]:
-        """The RAFT TRACE steps of the last traced request, once it has its reply."""
+        """The steps that RAFT TRACE recorded for the last traced request, once it is answered."""
         trace = self._connection.trace
         return [] if trace is None else trace.steps
 
@@ -260,7 +260,7 @@ class ClientHandle:
 
     @property
     def leader_wait_expired(self) -> bool:
-        """Whether the current request may no longer wait for a leader."""
+        """Whether the current request has used up its time to wait for a leader."""
         return self._connection.stream.gives_up
 
     def unblock(self, result: object) -> bool:

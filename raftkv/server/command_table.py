@@ -179,7 +179,7 @@ class CommandSpec:
         return calls
 
     def make_long_form(self) -> None:
-        """Execute the command as an incremental whole-store read when it has optional arguments."""
+        """Add a variant of the command that runs incrementally when given optional arguments."""
         self.long_form = copy(self)
         self.long_form.kind = int(Kind.SLICED)
 
@@ -318,7 +318,7 @@ class CommandTable:
         return _audited_form(spec, arguments) if spec.name in _TRANSACTIONS else spec
 
     def _once_form(self, once: CommandSpec, arguments: list[bytes]) -> CommandSpec:
-        """Return the `KV ONCE` spec whose calls count toward the wrapped command."""
+        """Return a copy of the `KV ONCE` spec that counts its calls under the wrapped command."""
         inner = self.by_command.get(arguments[ONCE_ARGS])
         if inner is None or inner.subcommands:
             inner = self.find(arguments[ONCE_ARGS:])

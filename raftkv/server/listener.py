@@ -4,7 +4,7 @@
 timer, and passes peer frames on to the service. The event loop retries a failed accept(); such a
 failure never closes the listener.
 
-Called only on the thread that owns the state.
+Called only on the event loop thread.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The interfaces between the server and the replica.
 
 Types only. The real replica is in `raftkv.replica`, and a fake for tests and benchmarks in
-tests/support/server/fake_replica.py. All calls happen on the thread that owns the state. Each
+tests/support/server/fake_replica.py. All calls happen on the event loop thread. Each
 `Completion` is resolved or failed exactly once, during the call that received it or at any later
 time.
 """
@@ -51,7 +51,7 @@ class PeerLinks(Network, Protocol):
 
 
 class ReplicaListener(Protocol):
-    """Callbacks from the replica, called on the thread that owns the state."""
+    """Callbacks from the replica, called on the event loop thread."""
 
     def leader_changed(self) -> None:
         """Called when this node's role or the known leader changes."""
@@ -66,7 +66,7 @@ class ReplicaListener(Protocol):
         ...
 
     def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:
-        """Called when an applied entry that another node proposed has forwarded requests."""
+        """Called on applying another node's log entry that contains forwarded requests."""
         ...
 
     def publish(self, messages: Sequence[list[bytes]]) -> None:
@@ -141,30 +141,30 @@ class ReplicaControl(Protocol):
         ...
 
     def take_token(self, slot: Completion, *, ask: bool) -> None:
-        """Complete with a token: a log position at or after everything replied to so far.
+        """Resolve with a token: a log position that covers every reply sent so far.
 
         With `ask`, query the leader, to include replies that other nodes have sent.
         """
         ...
 
     def await_token(self, term: Term, index: Index, slot: Completion) -> None:
-        """Complete once this node has applied the log position in a token from `take_token`."""
+        """Resolve once this node has applied the log position in a token from `take_token`."""
         ...
 
     def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
-        """Read the whole store incrementally, and complete with the combined result."""
+        """Read the whole store incrementally, and resolve with the combined result."""
         ...
 
     def take_snapshot(self, slot: Completion) -> None:
-        """Write a snapshot, and complete with its index."""
+        """Write a snapshot, and resolve with its log index."""
         ...
 
     def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
-        """Transfer leadership, and complete with the id of the new leader."""
+        """Transfer leadership, and resolve with the id of the new leader."""
         ...
 
     def change_membership(self, change: MembershipChange, slot: Completion) -> None:
-        """Propose a membership change, and complete once it is committed."""
+        """Propose a membership change, and resolve once it is committed."""
         ...
 
     def status(self) -> Status:
@@ -227,7 +227,7 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     def expect_large(self) -> None:
-        """Check the size of each write for a while, because a large one is arriving."""
+        """Announce that a large write is arriving, so that write sizes are checked for a while."""
         ...
 
     def propose(self, commands: Sequence[Command], slot: Completion) -> None:

@@ -5,7 +5,7 @@ Only `Service` knows all components. Each gets just what it needs: request pipel
 (`ports.ReplicaListener`) once per iteration, not once per command. This module does no I/O;
 `listener` owns the sockets and the timer.
 
-Called only on the thread that owns the state.
+Called only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -313,7 +313,7 @@ class Service(Generic[C]):
         )
 
     def _recheck_clients(self) -> None:
-        """Apply changed permissions to every client, and close those that lost access."""
+        """Apply changed permissions to every client, and disconnect those that lost access."""
         self._warn_if_open()
         for client in self.clients.all():
             if not self.accounts.admit(client.session):
@@ -451,7 +451,7 @@ class Service(Generic[C]):
         return self.replica.history
 
     def _notify_watches(self) -> None:
-        """Send new changes to watches. An internal error closes only the watchers."""
+        """Send new changes to watches. An internal error disconnects only watching clients."""
         try:
             self.watches.turn()
         except Exception as error:
@@ -467,7 +467,7 @@ class Service(Generic[C]):
                     client.stream.break_off(error)
 
     def _send_invalidations(self) -> None:
-        """Send invalidations. An internal error closes only the tracking clients."""
+        """Send cache invalidations. An internal error disconnects only tracking clients."""
         try:
             self.tracking.turn()
         except Exception as error:

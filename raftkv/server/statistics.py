@@ -1,6 +1,6 @@
 """The server's counters for INFO and /metrics, as plain integers.
 
-They change only on the thread that owns the state. `observe.prometheus_metrics` and `commands.info`
+They change only on the event loop thread. `observe.prometheus_metrics` and `commands.info`
 choose the names under which they are reported.
 """
 

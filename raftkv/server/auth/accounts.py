@@ -7,7 +7,7 @@ has not logged in acts as `default`, as long as that user needs no password.
 A permission change takes effect in the replica iteration that applies it. On the leader, that is
 before any client learns of the change (`LeaderTracker.leads`), so no later write can bypass it.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ OPERATOR: Final = (1 << 64) - 2
 
 
 def _nothing() -> None:
-    """Do nothing: no client is connected yet."""
+    """Do nothing; this is the default callback for a change of users."""
 
 
 class Accounts:
@@ -57,7 +57,7 @@ class Accounts:
 
     @property
     def is_open(self) -> bool:
-        """Whether clients can act as `default` without a password."""
+        """Whether clients can run commands as the `default` user without a password."""
         user = self.users.by_name[DEFAULT]
         return user.is_on and user.needs_no_password
 

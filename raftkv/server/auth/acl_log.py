@@ -117,7 +117,8 @@ class AclLog:
     def add_from_store(self, refusal: Refusal, *, user: bytes, leads: bool) -> None:
         """Record an ACL denial that occurred inside a script or while applying a log entry.
 
-        Every node applies entries, and again on restart, so only the leader records the latter.
+        Only the leader records denials from log entries, because every node applies each entry, and
+        does so again after a restart.
         """
         if refusal.reason not in (SESSION, LEASE):
             self.add(refusal, user=user, context="lua")

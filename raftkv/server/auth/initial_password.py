@@ -4,7 +4,7 @@ The node enforces it from startup, so the cluster is protected before it has com
 leader writes it to the log once all members support ACL users. From then on, or once ACL SETUSER
 has changed `default`, only the replicated users count.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def initial_password_warnings(file: SecretFile) -> list[str]:
 
 
 def _passwords(file: SecretFile) -> list[bytes]:
-    """Return the password and, for a one-line file, the form that 0.2.0 clients send."""
+    """Return the file's password and, if it has one line, the variant that 0.2.0 clients send."""
     password = password_of(file)
     is_one_line = file.text.rstrip(b"\r\n") == password
     return [password, *(older_passwords_of(file)[-1:] if is_one_line else ())]
@@ -93,7 +93,7 @@ class InitialPassword:
                 observer.event("secret_file_warning", reason=warning)
 
     def applied_to(self, users: Users) -> Users:
-        """Return the ACL users with the initial password applied, unless it was replaced."""
+        """Return the users with the initial password set on `default`, unless it was changed."""
         if not self._rules or users.is_decided:
             return users
         if users is not self._before or self._users is None:

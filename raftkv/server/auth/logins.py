@@ -9,7 +9,7 @@ as the user has it, so clients reconnect quickly after a failover. Wrong passwor
 source address, increasingly: addresses are served round-robin, no attempt is rejected unchecked,
 and the worker pauses after each failure.
 
-Runs only on the state thread, except for the hashing on the worker thread.
+Runs only on the event loop thread, except for the hashing on the worker thread.
 """
 
 from __future__ import annotations
@@ -153,7 +153,10 @@ class Logins:
         self._held.append(login)
 
     def tick(self, now_ms: int) -> None:
-        """Retry logins that wait for a leader, or use the local users; called every 50 ms."""
+        """Retry the logins that wait for a leader; called every 50 ms.
+
+        A login that has waited too long is checked against this node's own copy of the users.
+        """
         held, self._held = self._held, []
         for login in held:
             if now_ms < login.since_ms + self._leader_wait_ms:
@@ -162,7 +165,7 @@ class Logins:
                 self._look_up_stale(login)
 
     def _look_up_stale(self, login: Login) -> None:
-        """Authenticate against the local users, unless they are too stale."""
+        """Authenticate against this node's own copy of the users, unless it is too stale."""
         staleness_ms = self._replica.staleness_ms()
         if staleness_ms is None or staleness_ms > _CUT_OFF_MS:
             self._answer(login, CommandError(_CUT_OFF))
@@ -192,7 +195,7 @@ class Logins:
         return hashlib.blake2b(text, key=self._key, digest_size=32).digest()
 
     def _check_next(self) -> None:
-        """Check the next password, taking addresses round-robin."""
+        """Check the next queued password, serving client addresses round-robin."""
         if self._is_checking or not self._waiting:
             return
         address, logins = self._waiting.popitem(last=False)
@@ -245,7 +248,7 @@ class Logins:
 
 
 def _find(user: User | None, password: bytes) -> bytes | None:
-    """Return the matching stored hash; takes equally long if the user does not exist."""
+    """Return the user's matching password hash, taking as long even if the user is unknown."""
     hashed = redis_hash(password)
     if user is None or not user.passwords:
         derive(hashed, bytes(SALT_BYTES))

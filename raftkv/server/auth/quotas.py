@@ -8,7 +8,7 @@ Clients without limits have no quota and cost nothing here. Clients with the sam
 share a quota, which outlives them until its usage has drained. Forwarded requests count on the
 client's own node.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def caps_of(limits: Limits) -> dict[str, QuotaLimits]:
 
 
 class _Debt(NamedTuple):
-    """How long one rate limiter needs to get back within its limit."""
+    """The time that an exceeded rate limiter needs to fall back within its limit."""
 
     ms: float
     quota: Quota

@@ -3,7 +3,7 @@
 A bucket drains at the configured rate and holds a burst of one second's worth. Usage beyond that is
 debt, which drains over time. `quotas` decides what happens to a client in debt.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Meter:
         self.burst = rate * BURST_MS / 1000
 
     def time_of(self, amount: float) -> float:
-        """Return how many milliseconds `amount` takes to drain."""
+        """Return how many milliseconds the leaky bucket needs to drain `amount`."""
         return amount * 1000 / self.rate
 
     def give_back(self, amount: int) -> None:
@@ -102,7 +102,7 @@ class Quota:
         )
 
     def shown(self, name: str) -> str:
-        """Format one limit as its setting name and the value that applies here."""
+        """Format a limit as its setting name and its value for this user or address."""
         return f"limits.{self.owner}_{name} ({getattr(self.caps, name)})"
 
 

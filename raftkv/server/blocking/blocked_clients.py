@@ -10,7 +10,7 @@ Delivery is at most once: an element is removed only for a client that was still
 pop was proposed. If the connection closes after that, the element is lost.
 
 `BlockedRun` is one client's wait, `BlockedClients` serves them all, and `wait_queues` keeps the
-order. Runs only on the state thread.
+order. Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -255,7 +255,7 @@ class BlockedClients:
                 self._replica.propose([run.pop.command_for(key)], run)
 
     def _readers(self, key: bytes, *, is_stream: bool) -> list[BlockedRun]:
-        """Return the waiters for which a stream now has entries, or whose group is gone.
+        """Return the clients blocked on a stream that now has entries or has lost their group.
 
         From a consumer group, choose at most one waiter per new entry.
         """

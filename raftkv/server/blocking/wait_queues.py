@@ -61,7 +61,7 @@ class WaitList(Generic[W]):
 
     @property
     def keys(self) -> Collection[bytes]:
-        """A live view of the awaited keys."""
+        """A live view of the keys that clients are blocked on."""
         return self._by_key
 
     def add(self, waiter: W) -> bool:

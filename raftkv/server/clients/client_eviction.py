@@ -8,7 +8,7 @@ ranking.
 Only clients that buffer something are inspected. A client registers itself when a read leaves an
 incomplete request or when it stops reading replies; other clients cost nothing.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ class SkippedReply(ReplyQueue):
             super().add(reply, slow=slow)
 
     def add_confirmation(self, reply: bytes) -> None:
-        """Queue a subscription confirmation; it uses up the SKIP, but is still sent."""
+        """Queue a subscription confirmation, which ends a CLIENT REPLY SKIP but is still sent."""
         if not self.queue:
             self._left = 0
         super().add_confirmation(reply)

@@ -3,7 +3,7 @@
 A pipeline adds itself to the queue when results arrive. Each queued pipeline is flushed once, at
 the end of the replica's iteration or in the next event loop iteration. This module does no I/O.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -69,4 +69,4 @@ class FlushQueue:
 
 
 def _leave_to_the_tick(*_: object) -> None:
-    """Do nothing: there is no event loop yet."""
+    """Do nothing; until the event loop is attached, the periodic tick does the flushing."""

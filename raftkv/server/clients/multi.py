@@ -234,7 +234,7 @@ def commands_of(request: TransactionRequest) -> list[list[bytes]]:
 
 
 class WatchRun(Run):
-    """A pending WATCH: records the keys' revisions, read locally or by the leader; replies OK."""
+    """A pending WATCH command, which records the revisions of its keys and then replies OK."""
 
     def __init__(
         self, asker: RunOwner, requests: list[list[bytes]], first: int, transaction: Transaction
@@ -273,7 +273,7 @@ class WatchRun(Run):
 
 
 def with_report_limit(execute: Executor, bytes_max: int) -> Executor:
-    """Wrap `execute` to fail INFO, CONFIG GET and PUBSUB once their results exceed `bytes_max`."""
+    """Wrap `execute` so that INFO, CONFIG GET and PUBSUB fail after `bytes_max` of results."""
     room = bytes_max
 
     def limited(args: list[bytes]) -> object:
@@ -359,7 +359,7 @@ def _completed(result: object, insertions: _Insertions, execute: Executor) -> ob
 def _completed_encoded(
     reply: bytes, insertions: _Insertions, execute: Executor, protocol: int
 ) -> bytes:
-    """Like `_completed`, for another node's encoded reply: an array, an error or a null."""
+    """Like `_completed`, but for a reply that another node has already encoded."""
     if not reply.startswith(b"*") or reply.startswith(b"*-"):
         return reply
     replies = split_array(reply)

@@ -55,7 +55,7 @@ def _hidden_from(start: int, args: list[bytes]) -> list[bytes]:
 
 
 def _config_without_secrets(args: list[bytes]) -> list[bytes]:
-    """Redact Redis' secret settings; raftkv has none, but a user may still try to set one."""
+    """Redact the values of Redis' password settings, which raftkv lacks but a user may send."""
     for position, arg in enumerate(args):
         if any(one in arg.lower() for one in _SECRETS):
             is_only_a_name = arg.replace(b"-", b"").isalpha()
@@ -64,7 +64,7 @@ def _config_without_secrets(args: list[bytes]) -> list[bytes]:
 
 
 def _hello_without_secrets(args: list[bytes]) -> list[bytes]:
-    """Redact all but the protocol version, the option names and the client name."""
+    """Redact a HELLO request, except for the protocol version, option names and client name."""
     return [
         arg
         if position == 0
@@ -115,7 +115,7 @@ def cut(args: list[bytes], size_max: int = _ARGUMENT_BYTES_MAX) -> list[bytes]:
 
 
 def summary(requests: list[list[bytes]]) -> list[bytes]:
-    """Return the first request, truncated as in Redis' SLOWLOG, and how many more there are."""
+    """Summarize requests for SLOWLOG: the first one, truncated, and a count of the others."""
     args = inside(requests[0])
     shown = cut(
         without_secrets(args)[

@@ -7,7 +7,7 @@ The close is delayed: closing a socket while pipelined requests are still arrivi
 replies in transit, leaving the client unsure of their outcome. This node may have become the
 leader by then, so `service` checks again before it closes.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

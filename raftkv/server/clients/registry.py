@@ -4,7 +4,7 @@ Bursts are spread over event loop iterations: disconnected clients are closed a 
 client that sends megabytes is paused until the others have been read. `client_eviction` bounds the
 total memory of all clients.
 
-Connections are accessed only through `OpenClient`. Runs only on the state thread.
+Connections are accessed only through `OpenClient`. Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ class ClientRegistry(Generic[C]):
 
     @property
     def places(self) -> int:
-        """Effective connection limit."""
+        """The maximum number of client connections that is currently in effect."""
         return min(self.clients_max, self.clients_possible)
 
     @property

@@ -35,7 +35,7 @@ NOT_LEADER_REPLY = encode_error("NOTAPPLIED not leader")
 
 
 class ReplyQueue:
-    """A queue of pending request groups (runs) and of the encoded replies that follow them.
+    """Holds one client's replies in request order, including those that are still pending.
 
     Attributes:
         queue: Runs, and encoded replies that wait for an earlier run; empty if nothing waits.
@@ -110,7 +110,7 @@ class ReplyQueue:
 
     @property
     def is_much(self) -> bool:
-        """Whether enough immediate replies were produced to yield to other clients."""
+        """Whether so much output is ready that this client should yield to other clients."""
         return self._ready_bytes > _READY_BYTES_MAX
 
     # -------------------------------------------------------- adding
@@ -270,7 +270,7 @@ class ReplyQueue:
     # ------------------------------------------------------------ failures
 
     def _answer_failure(self, run: Run, failure: Failure, ready: list[bytes]) -> bool:
-        """Append an error reply per failed request; return False if none is to be sent now."""
+        """Append an error reply for each failed request; return False if none is due yet."""
         count = run.end - run.first
         if not failure.definite:
             ready += [encode_error(f"UNKNOWN {failure.reason}")] * count
@@ -283,7 +283,7 @@ class ReplyQueue:
         return True
 
     def _answer_not_leader(self, run: Run, ready: list[bytes]) -> bool:
-        """Reroute requests rejected with NOT_LEADER if that keeps their order; else fail them."""
+        """Reroute requests rejected with NOT_LEADER, or fail them if that would reorder them."""
         requests: list[list[bytes]] = []
         messages: list[bytes] = []
         for later in self.queue:

@@ -1,8 +1,8 @@
-"""Runs: groups of requests that wait for their results.
+"""Defines `Run`, a group of requests that wait for their results together.
 
 A run is a sequence of consecutive requests from one pipeline that the replica, or another node,
-executes together. It is completed exactly once, on the state thread, and accesses its pipeline only
-through `RunOwner`.
+executes together. It is completed exactly once, on the event loop thread, and accesses its pipeline
+only through `RunOwner`.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class RunOwner(Protocol):
 
 
 class Run:
-    """Receives the results of `requests[first:end]`; implements `seams.Completion`.
+    """A group of pending requests, `requests[first:end]`, which receives their results.
 
     Attributes:
         asker: The pipeline that the requests came from.
@@ -121,7 +121,7 @@ class Run:
 
 
 class AclCheckedRun(Run):
-    """Reads that a follower serves once it has applied the leader's read index.
+    """Pending reads on a follower, which are served once it has caught up with the leader.
 
     The ACL check is repeated at that point, because the node may have been behind when the requests
     arrived.

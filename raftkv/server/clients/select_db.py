@@ -51,7 +51,7 @@ class SelectedDatabase:
         return self._database
 
     def rename(self, requests: list[Request]) -> list[Request]:
-        """Add the database prefix to the requests' keys; invalid ones become `RefusedRequest`."""
+        """Add the database prefix to the requests' keys; reject requests with invalid names."""
         renamed: list[Request] = []
         for args in requests:
             if self._database and args[0] in ONE_KEY and len(args) > 1:

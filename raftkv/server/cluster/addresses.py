@@ -4,7 +4,7 @@ The log stores one client address per member. Each node advertises its TLS addre
 has a plain port, on its peer links. So if a member has both kinds of port, its TLS address is
 unknown until it has linked to this node since startup.
 
-Called only on the thread that owns the state.
+Called only on the event loop thread.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 The replica skips a snapshot if the newest one is up to date. A client polling LASTSAVE would then
 wait forever, so LASTSAVE reports when a snapshot was last known to be up to date.
 
-Called only on the thread that owns the state.
+Called only on the event loop thread.
 """
 
 from __future__ import annotations

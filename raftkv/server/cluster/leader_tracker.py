@@ -5,7 +5,7 @@ has just crashed, so a leader whose link broke counts as gone for as long as an 
 it is still the leader after that, only this node cannot reach it, and clients are redirected to it
 again.
 
-Does no I/O; called only on the thread that owns the state.
+Does no I/O; called only on the event loop thread.
 """
 
 from __future__ import annotations

@@ -286,7 +286,7 @@ def handle_role(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def _host_and_port(context: CommandContext, member: Member) -> tuple[str, int]:
-    """Return the member's TLS or plain address to match the client, or else its configured one."""
+    """Return a member's address of the client's kind (TLS or plain), else the configured one."""
     return split_host_port(context.address_of(member) or member.client)
 
 

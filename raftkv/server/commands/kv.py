@@ -284,7 +284,7 @@ class KvParser:
 
 
 def _parse_of_database(arguments: list[bytes], limits: Limits) -> Command:
-    """KV DBSIZE | RANDOMKEY | FLUSHDB database"""
+    """Parse `KV DBSIZE | RANDOMKEY | FLUSHDB database`."""
     _, name, number, *rest = arguments
     command = PARSERS[name.upper()]([name, *rest], limits)
     database = parse_database(number)
@@ -292,7 +292,7 @@ def _parse_of_database(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _parse_script(arguments: list[bytes], limits: Limits) -> Command:
-    """KV EVAL database EVAL|EVALSHA|FCALL script numkeys [key ...] [argument ...]"""
+    """Parse `KV EVAL database EVAL|EVALSHA|FCALL script numkeys [key ...] [argument ...]`."""
     name = arguments[3].upper()
     reads = name.endswith(b"_RO")
     if name not in SCRIPT_COMMANDS or reads != arguments[1].upper().endswith(b"_RO"):
@@ -302,7 +302,7 @@ def _parse_script(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _parse_get_at(arguments: list[bytes], limits: Limits) -> Command:
-    """KV GET key REV revision"""
+    """Parse `KV GET key REV revision`."""
     key = arguments[2]
     if len(arguments) != _GET_ARGS + 2 or arguments[3].upper() != b"REV":
         raise CommandError(SYNTAX_ERROR)
@@ -311,7 +311,7 @@ def _parse_get_at(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _parse_range(args: list[bytes], limits: Limits) -> Command:
-    """KV RANGE start end | PREFIX prefix, and options"""
+    """Parse `KV RANGE start end` or `KV RANGE PREFIX prefix`, and the options that follow."""
     start, end = args[:2]
     if start.upper() == b"PREFIX":
         start, end = end, prefix_end(end)

@@ -43,7 +43,7 @@ SET <key> <value> LEASE <id> [<option> ...]
 
 
 def _grant(args: list[bytes], limits: Limits) -> Command:
-    """GRANT ttl-ms [ID id]"""
+    """Parse `KV LEASE GRANT ttl-ms [ID id]`."""
     ttl_ms = parse_integer(args[1])
     if ttl_ms is None or not TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
         raise CommandError(f"ERR a lease lives for {TTL_MS_MIN} to {TTL_MS_MAX} milliseconds")
@@ -56,24 +56,24 @@ def _grant(args: list[bytes], limits: Limits) -> Command:
 
 
 def _keep_alive(args: list[bytes], limits: Limits) -> Command:
-    """KEEPALIVE id"""
+    """Parse `KV LEASE KEEPALIVE id`."""
     return (int(Opcode.LEASE_KEEPALIVE), parse_lease_id(args[1]))
 
 
 def _revoke(args: list[bytes], limits: Limits) -> Command:
-    """REVOKE id"""
+    """Parse `KV LEASE REVOKE id`."""
     return (int(Opcode.LEASE_REVOKE), parse_lease_id(args[1]))
 
 
 def _describe(args: list[bytes], limits: Limits) -> Command:
-    """TTL id [KEYS]"""
+    """Parse `KV LEASE TTL id [KEYS]`."""
     if len(args) == 3 and args[2].upper() != b"KEYS":
         raise CommandError(SYNTAX_ERROR)
     return (int(Opcode.LEASE_TTL), parse_lease_id(args[1]), int(len(args) == 3))
 
 
 def _list(args: list[bytes], limits: Limits) -> Command:
-    """LIST [AFTER id] [COUNT n]"""
+    """Parse `KV LEASE LIST [AFTER id] [COUNT n]`."""
     after_id, count = 0, LIST_IDS_MAX
     options = args[1:]
     if len(options) % 2:
@@ -92,14 +92,14 @@ def _list(args: list[bytes], limits: Limits) -> Command:
 
 
 def _attach(args: list[bytes], limits: Limits) -> Command:
-    """ATTACH id key [key ...]"""
+    """Parse `KV LEASE ATTACH id key [key ...]`."""
     lease_id = parse_lease_id(args[1])
     check_keys(args[2:], limits)
     return (int(Opcode.LEASE_ATTACH), lease_id, limits.lease_keys_max, *args[2:])
 
 
 def _detach(args: list[bytes], limits: Limits) -> Command:
-    """DETACH key [key ...]"""
+    """Parse `KV LEASE DETACH key [key ...]`."""
     check_keys(args[1:], limits)
     return (int(Opcode.LEASE_DETACH), *args[1:])
 

@@ -18,7 +18,7 @@ def handle_multi(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_exec(context: CommandContext, arguments: list[bytes]) -> object:
-    """EXEC outside MULTI. Inside MULTI, the dispatcher executes it."""
+    """Handle an EXEC without a preceding MULTI; the dispatcher handles any other EXEC."""
     raise CommandError("ERR EXEC without MULTI")
 
 

@@ -44,7 +44,10 @@ def handle_wait(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_waitaof(context: CommandContext, arguments: list[bytes]) -> object:
-    """WAITAOF local replicas timeout; one node of the majority counts as the local one."""
+    """WAITAOF local replicas timeout
+
+    Replies at once, counting one node of the majority as local and the others as replicas.
+    """
     local, replicas = integer_argument(arguments[1]), parse_integer(arguments[2])
     if local not in (0, 1):
         raise CommandError("ERR value is out of range, value must between 0 and 1")

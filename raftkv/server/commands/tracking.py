@@ -104,7 +104,10 @@ def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_caching(context: CommandContext, arguments: list[bytes]) -> object:
-    """CLIENT CACHING YES | NO; only validates, since the request hook has already applied it."""
+    """CLIENT CACHING YES | NO
+
+    Only validates the request: the connection's request hook has already applied it.
+    """
     tracked = context.client.tracking
     if tracked is None:
         raise CommandError(

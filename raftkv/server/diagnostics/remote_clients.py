@@ -4,7 +4,7 @@ Libraries find their workers by connection name, on whichever node. One query is
 time, and all requests that arrive meanwhile share the next. A peer that is down or does not respond
 in time is left out. No query is sent before cluster version 4.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class RemoteClients:
     def __init__(
         self, context: PipelineContext, network: PeerLinks, named: Callable[[], Iterable[Row]]
     ) -> None:
-        """Create the exchange; `named` yields this node's named clients."""
+        """Start with no query in flight; `named` yields this node's clients that have a name."""
         self._context = context
         self._network = network
         self._named = named
@@ -101,7 +101,7 @@ class RemoteClients:
         self._network.flush()
 
     def _room(self, node: NodeId) -> int:
-        """Return the bytes that may be queued for a peer without crowding out the log."""
+        """Return how many bytes may be queued for a peer without delaying log replication."""
         share = self._context.config.limits.peer_queue_bytes_max // _QUEUE_SHARE
         return share - self._network.queued_bytes(node)
 

@@ -141,5 +141,5 @@ class SlowlogSampler:
 
 
 def _is_rerouted(run: Run) -> bool:
-    """Whether the requests will be sent to another leader instead of getting their replies now."""
+    """Whether the requests will be retried on another leader instead of being answered now."""
     return run.failure is not None and run.failure.reason == NOT_LEADER.reason

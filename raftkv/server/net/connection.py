@@ -364,7 +364,7 @@ class ClientConnection(asyncio.Protocol):
                 transport.pause_reading()
 
     def intake_changed(self) -> None:
-        """Pause or resume reading to match the pipeline; track a blocked client's memory."""
+        """Pause or resume reading as the pipeline requires; track a blocked client's memory."""
         if self.stream.blocked is not None:
             self.service.clients.memory.holders.add(self)
         self.update_reading()

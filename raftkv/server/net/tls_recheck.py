@@ -4,7 +4,7 @@ Only a new handshake can tell for certain, so every client with a certificate mu
 a remaining CA signed it. Clients are closed a few at a time, each after its last reply or a
 timeout. A client that is still trusted can reconnect at once.
 
-Called only on the thread that owns the state.
+Called only on the event loop thread.
 """
 
 from __future__ import annotations

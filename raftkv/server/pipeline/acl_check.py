@@ -4,7 +4,7 @@ A follower may deny a request only because it has not yet applied a grant. So be
 denial, it catches up to the leader's read index and checks again. If no leader responds, the local
 ACL state decides.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class AclCheck:
     def begins_again(
         self, pipeline: RequestPipeline, error: CommandError, arguments: list[bytes]
     ) -> bool:
-        """Retry a denied request if this node's ACL state may be stale; return whether it will."""
+        """Retry a denied request if this node's ACLs may be stale; return True if it is retried."""
         replica = self._context.replica
         if (
             not isinstance(error, DeniedError)

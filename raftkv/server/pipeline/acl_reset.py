@@ -5,7 +5,7 @@ machine. The proof is bound to one connection and one password, so an eavesdropp
 The reset becomes an ordinary ACL SETUSER: proposed or forwarded to the leader, and audited. Only
 that request runs with operator permissions; the connection gains none.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Hashing runs on the login thread. The rewritten request is then routed like any 
 redirected or forwarded. No password therefore leaves the client's node or reaches the log. The
 leader validates the rules again against the latest users.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Executes requests that cannot be grouped into a `Run`, along the route that `router` chose.
+"""Executes the requests that cannot be batched with their neighbors, as `router` directs.
 
 The dispatcher calls the replica, forwards or blocks the request, makes it wait for a leader, or
 replies itself. It keeps no per-client state: that is in the pipeline. It also queues the requests
@@ -7,7 +7,7 @@ between MULTI and EXEC.
 A request rejected here was never proposed or forwarded. `forwarding` handles everything after a
 request has been forwarded.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class Forwards(Protocol):
 
 
 class SlowRequests(Protocol):
-    """The slow log, which sees immediate replies only if `logs_all` is true."""
+    """The interface to SLOWLOG; immediate replies are reported only if `logs_all` is true."""
 
     logs_all: bool
 
@@ -168,7 +168,7 @@ class RequestDispatcher:
         }
 
     def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int) -> int:
-        """Execute the request at `position`; return the number consumed, or 0 to stop."""
+        """Execute the request at `position`; return how many requests it consumed, 0 to stop."""
         if pipeline.replies.is_full:
             pipeline.wait(requests, position)
             return 0
@@ -469,7 +469,7 @@ class RequestDispatcher:
         return run
 
     def _last_id(self, key: bytes) -> bytes:
-        """Return a stream's last id; the local store has every acknowledged entry."""
+        """Return the id of a stream's last entry, as read from the leader's own store."""
         found = self._replica.read_stale((int(Opcode.XINFO), int(InfoKind.LAST), key, None, None))
         return found if isinstance(found, bytes) else b"0-0"
 
@@ -482,7 +482,7 @@ class RequestDispatcher:
         requests: list[list[bytes]],
         position: int,
     ) -> int:
-        """Queue or execute a request inside MULTI; return the number consumed, or 0 to stop."""
+        """Queue or execute a request inside MULTI; return the requests consumed, 0 to stop."""
         arguments = requests[position]
         try:
             spec = self._table.resolve(arguments)
@@ -543,7 +543,7 @@ class RequestDispatcher:
         requests: list[list[bytes]],
         position: int,
     ) -> int:
-        """Submit the transaction as one request; return the number consumed, or 0 to stop."""
+        """Submit the transaction as one request; return the requests consumed, 0 to stop."""
         queue, watched, has_failed = transaction.take()
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
@@ -604,7 +604,10 @@ def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
 
 
 def _run_of(pipeline: RequestPipeline, single: Single) -> Run:
-    """Create the `Run` for one request; audited commands and WATCH need a subclass."""
+    """Create the object that awaits one request's result, of the class that it needs.
+
+    Audited commands and WATCH need a subclass of `Run`.
+    """
     requests, position, spec, _ = single
     if _is_audited(spec, requests[position]):
         note = note_for(pipeline.context.observer, pipeline, requests[position])

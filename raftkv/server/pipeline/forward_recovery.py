@@ -22,7 +22,7 @@ from raftkv.types import Term
 
 
 class MarkedCompletion:
-    """Receives the results of forwarded commands on the leader; strips the marker's result."""
+    """Receives the results of forwarded commands on the leader, and drops that of their marker."""
 
     __slots__ = ("_slot", "asker")
 
@@ -86,7 +86,7 @@ class Sent:
         self._store = replica.store
 
     def is_seen_by(self, replica: Replica) -> bool:
-        """Whether this node applied every entry since forwarding, skipping none via a snapshot."""
+        """Whether this node has applied every entry since forwarding, with no snapshot install."""
         return replica.store is self._store
 
 
@@ -127,7 +127,7 @@ class LostForwards:
                 sent.results = results[first : first + sent.run.end - sent.run.first]
 
     def lose(self, number: int) -> bool:
-        """Start recovering lost replies from the log; return False if there is no marker."""
+        """Start recovering lost replies from the log; return False if the requests are unmarked."""
         name = name_of(self._replica.node_id, number)
         sent = self._sent.get(name)
         if sent is None:

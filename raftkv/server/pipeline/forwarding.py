@@ -14,7 +14,7 @@ A forward ends in exactly one of three ways:
 
 A forward is never resent once its outcome is uncertain. Frame bodies: docs/reference/forwards.md.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ class Forwarder:
         return True
 
     def _is_too_long_for_older(self, run: Run) -> bool:
-        """Whether a request has more arguments than a 0.2.0 leader accepts by default."""
+        """Whether a request has more arguments than a release 0.2.0 leader accepts by default."""
         context = self._context
         return (
             context.replica.store.cluster_version < cluster_version.VERSION_4
@@ -202,11 +202,11 @@ class Forwarder:
         return [head, _ORIGIN.pack(user, self._context.replica.term)]
 
     def _has_older(self) -> bool:
-        """Whether some members may be older than 0.2.0."""
+        """Whether some members may run a release older than 0.2.0."""
         return self._context.replica.store.cluster_version < cluster_version.VERSION_3
 
     def _deadline_ms(self, run: Run) -> int:
-        """Return the deadline of forwarded requests; 0 if they wait until the link is lost."""
+        """Return when forwarded requests time out; 0 for a blocking command without a timeout."""
         end_ms = run.arrived_ms + self._context.config.timing.request_timeout_ms
         if not isinstance(run, BlockedRun):
             return end_ms

@@ -3,7 +3,7 @@
 Such a request is proposed or forwarded to the leader like any other, and never redirected. Only it
 runs with operator permissions; the client's connection gains none.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

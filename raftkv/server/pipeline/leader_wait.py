@@ -3,7 +3,7 @@
 These *held* requests are retried when the leadership state changes. The replica always allows the
 full `timing.request_timeout_ms`, so their shorter remaining timeout is enforced here.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class LeaderWait:
         self._request_timeout_ms = request_timeout_ms
 
     def timed(self, run: Run) -> TimedCompletion:
-        """Wrap `run` so that its requests fail at their original deadline."""
+        """Wrap a group of requests so that they fail at their original deadline."""
         slot = TimedCompletion(run, run.arrived_ms + self._request_timeout_ms)
         self._timed.append(slot)
         return slot

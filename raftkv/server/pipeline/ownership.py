@@ -1,4 +1,4 @@
-"""Adds the user to commands whose permission depends on the state at their log position.
+"""Adds the user to commands whose ACL check can only be made when they are applied.
 
 A session belongs to the user who opened it, and revoking a lease requires write permission on the
 keys attached to it at that moment. KEYS and SCAN in a transaction list only the keys that the user

@@ -13,7 +13,7 @@ Invariants:
 * After an UNKNOWN reply nothing more is executed, and the pipeline ends.
 
 The pipeline does no I/O: its `ReplySink` is a connection, or a node that forwarded the requests.
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -70,10 +70,10 @@ def _holds_scripts(spec: CommandSpec) -> bool:
 
 
 class Dispatcher(Protocol):
-    """Executes the requests that cannot be grouped into a `Run`; implemented in `dispatch`."""
+    """Executes the requests that cannot be batched with their neighbors; see `dispatch`."""
 
     def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int) -> int:
-        """Execute the request at `position`; return the number consumed, or 0 to stop."""
+        """Execute the request at `position`; return how many requests it consumed, 0 to stop."""
         ...
 
 
@@ -172,7 +172,7 @@ class RequestPipeline:
         self._rerouting = False  # that run is rerouted once the earlier ones finish
 
     def update_run_commands(self) -> None:
-        """Enable grouping of requests, except inside MULTI and for a RESP2 subscriber."""
+        """Enable batching of requests, unless the client is in MULTI or is a RESP2 subscriber."""
         transaction = self.transaction
         is_plain = not self.session.is_restricted and (
             transaction is None or transaction.queue is None
@@ -198,7 +198,7 @@ class RequestPipeline:
             self._take_rest(requests, 0, leads=False)
 
     def _take_rest(self, requests: list[list[bytes]], position: int, *, leads: bool) -> None:
-        """Process the remaining requests, starting with one that cannot be grouped."""
+        """Process the remaining requests, starting with one that cannot be batched."""
         count = len(requests)
         while position < count:
             done = self._dispatcher.execute(self, requests, position)
@@ -209,7 +209,7 @@ class RequestPipeline:
                 position = self._gather(requests, position)
 
     def _gather(self, requests: list[list[bytes]], first: int) -> int:
-        """Submit as many consecutive requests as possible, from `first` on, as one `Run`.
+        """Submit as many consecutive requests as possible as one batch, starting at `first`.
 
         Returns:
             The position after the run; `first` if that request needs the dispatcher.
@@ -326,25 +326,25 @@ class RequestPipeline:
         return [on_behalf_of(self.session, command) for command in commands]
 
     def begin(self, run: Run) -> Completion:
-        """Reserve reply positions for `run`; return the completion to pass to the replica."""
+        """Reserve reply positions for a group of requests; return the callback for its results."""
         self.replies.expect(run)
         return self.timed(run)
 
     def begin_alone(self, run: Run) -> Completion:
-        """Like `begin`, but block all later requests until `run` finishes."""
+        """Like `begin`, but make all later requests wait until this group has finished."""
         self.block_later_requests(run)
         return self.begin(run)
 
     def block_later_requests(self, run: Run) -> None:
-        """Block all later requests until the already started `run` finishes."""
+        """Make all later requests wait until the already started group `run` has finished."""
         run.exclusive = self._exclusive = True
 
     def timed(self, run: Run) -> Completion:
-        """Wrap `run` so that its requests fail at their original deadline."""
+        """Wrap a group of requests so that they fail at their original deadline."""
         return self.context.holding.timed(run) if self.waiting_since_ms else run
 
     def wait(self, requests: list[list[bytes]], position: int) -> None:
-        """Move the requests from `position` on to the backlog until an earlier one finishes."""
+        """Defer the requests from `position` onward until an earlier request has finished."""
         if not self.quitting:
             self._backlog = requests[position:]
             self.is_stopped = True
@@ -411,7 +411,7 @@ class RequestPipeline:
     # ----------------------------------------------- waiting for a leader
 
     def hold(self, requests: list[list[bytes]], position: int) -> None:
-        """Move the requests from `position` on to the backlog until there is a leader."""
+        """Defer the requests from `position` onward until there is a leader."""
         self.wait(requests, position)
         if not self.waiting_since_ms:
             self.waiting_since_ms = self.clock.now_ms()
@@ -429,7 +429,7 @@ class RequestPipeline:
 
     @property
     def gives_up(self) -> bool:
-        """Whether requests in the backlog may no longer wait for a leader."""
+        """Whether the deferred requests have used up their time to wait for a leader."""
         return self.is_late or (not self.is_patient and self.context.leader_tracker.leader is None)
 
     def try_again(self, *, expired: bool = False) -> None:

@@ -23,7 +23,7 @@ _READ_ONLY_SCRIPTS = frozenset(("eval_ro", "evalsha_ro", "fcall_ro", "kv|eval_ro
 
 
 class Route(enum.IntEnum):
-    """The route of a request."""
+    """The ways in which the server can handle a request."""
 
     HERE = 0  # run a local command handler
     PROPOSE = 1  # propose through the log
@@ -94,7 +94,7 @@ class PipelineState(Protocol):
 
     @property
     def awaits_writes(self) -> bool:
-        """Whether an earlier write is pending, which may free memory."""
+        """Whether an earlier write of this client is pending; such a write may free memory."""
         ...
 
     @property

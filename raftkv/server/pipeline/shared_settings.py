@@ -4,7 +4,7 @@ Clients send CONFIG SET to any node and expect no redirect, so the node submits 
 itself. It replies once it has applied the entry, so that CONFIG GET there shows the new value.
 Before cluster version 4, the log cannot store settings, and the value applies to this node only.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class SharedSettings:
 
 
 class _Applied:
-    """Replies OK once this node has caught up. The change is committed even if that fails."""
+    """Replies OK to a committed CONFIG SET once this node has applied it or stopped waiting."""
 
     def __init__(self, run: Run) -> None:
         self._run = run

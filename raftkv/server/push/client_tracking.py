@@ -11,7 +11,7 @@ little:
   repeatedly while this node has no leader or is staler than an election may take.
 * When the registered keys use too much memory, the oldest are invalidated.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class Tracking:
     def begin(
         self, connection: TrackedConnection, modes: Modes, prefixes: list[bytes], slot: Completion
     ) -> None:
-        """Turn tracking on or change its modes, and resolve `slot` once that is in effect.
+        """Turn tracking on or change its modes, and complete `slot` once that has taken effect.
 
         Requests pipelined after this one have already been read, so their keys are registered at
         that point.
@@ -267,7 +267,7 @@ class Tracking:
                 client.connection.mailbox.push(Line(encode(message, 3)))
 
     def tick(self) -> None:
-        """Invalidate all keys for clients that may have missed a change, or may yet miss one."""
+        """Invalidate the whole cache of clients that may have missed, or may miss, a change."""
         if self.clients and self._is_behind():
             self.changes_missed()
         self._scripts.tick()

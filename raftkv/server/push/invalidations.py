@@ -50,7 +50,7 @@ class Invalidation:
 
 
 class QueuedInvalidation:
-    """An invalidation queued between replies; it answers no request.
+    """A cache invalidation that waits in the reply queue, although it answers no request.
 
     Attributes:
         invalidation: The message to send.

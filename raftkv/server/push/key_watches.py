@@ -13,7 +13,7 @@ Invariants:
 * A watch's position never decreases.
 
 Watches are not replicated: all nodes hold the same history, so any node can serve a watch from any
-revision in it. This module does no I/O, and runs only on the state thread.
+revision in it. This module does no I/O, and runs only on the event loop thread.
 """
 
 from __future__ import annotations
@@ -260,7 +260,7 @@ class WatchHub:
             watch.is_blocked = True
 
     def _jump(self, history: History) -> None:
-        """Skip compacted revisions; watches that needed them will end as `compacted`."""
+        """Skip past compacted revisions; watches that still needed them end as `compacted`."""
         gap_end = history.compacted
         for watch in self._live.all():
             if watch.position < gap_end:
@@ -321,7 +321,7 @@ class WatchHub:
         watcher.push_parts([message])
 
     def tick(self, elapsed_ms: int) -> None:
-        """Send progress messages to some watches, reaching each once per `PROGRESS_INTERVAL_MS`.
+        """Send progress messages in rotation, so each watch is due once per progress interval.
 
         Args:
             elapsed_ms: Time since the last call.

@@ -185,7 +185,7 @@ class Mailbox:
         return True
 
     def send_progress(self, number: int) -> None:
-        """Send the revision up to which a watch has received everything."""
+        """Send a progress message with the revision up to which a watch is complete."""
         self._senders.watches.send_progress(self.watches[number])
 
     def forget_watches(self) -> None:

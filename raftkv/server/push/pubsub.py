@@ -5,7 +5,7 @@ message is encoded once per RESP version, regardless of the number of subscriber
 enforces its own buffer limit in `push`, and `pubsub_relay` carries messages between nodes.
 The counts for PUBLISH and PUBSUB include what `remote_subscriptions` knows of other nodes.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ Invariants:
   and the links preserve order.
 * Messages never fill more than a quarter of a peer's queue, which also carries the log.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

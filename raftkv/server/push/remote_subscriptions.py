@@ -9,7 +9,7 @@ Invariants:
 * A peer's counts take no more memory than `limits.uncommitted_bytes_max`, as local ones do.
 * The frames never fill more than a quarter of a peer's queue; changes wait instead.
 
-Runs only on the state thread.
+Runs only on the event loop thread.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Attributes the keys that a script reads, declared or not, to CLIENT TRACKING clients.
+"""Finds out which CLIENT TRACKING clients must track the keys that a script reads.
 
 A script does not know its client. So each tracking client's script calls are recorded on arrival,
 and a script that starts is matched by its database, text and arguments. If two clients make the
@@ -43,7 +43,7 @@ class ScriptReads(Generic[C]):
     """The pending scripts of one node's tracking clients."""
 
     def __init__(self, distrust: Callable[[C], None]) -> None:
-        """Create the table; `distrust` is called to invalidate all keys of a client."""
+        """Create an empty table; `distrust` is called to invalidate a client's whole cache."""
         self._distrust = distrust
         self._callers: dict[int, dict[C, None]] = {}
         # For each call of a client, whether it is read-only and has not run on this node.
@@ -75,7 +75,7 @@ class ScriptReads(Generic[C]):
             self._forget(client)
 
     def tick(self) -> None:
-        """Forget finished scripts; invalidate all keys of clients whose scripts ran elsewhere."""
+        """Forget finished scripts; invalidate the caches of clients whose scripts ran elsewhere."""
         for client in list(self._calls):
             self._check_ran_here(client)
             self.settle(client)

@@ -163,7 +163,7 @@ class TrackedClient:
         return connection.stream.is_idle and connection.transaction.queue is None
 
     def leave(self) -> None:
-        """End tracking; registered keys may refer to this object until they change."""
+        """End tracking and drop the connection; tracked keys may still refer to this object."""
         self.has_ended = True
         del self.connection
 
@@ -204,7 +204,7 @@ class TrackedClient:
             replies.queue.append(QueuedInvalidation(due, protocol))
 
     def queue_after_replies(self, due: Invalidation) -> QueuedInvalidation | None:
-        """Queue and return a marker after all pending requests; None if there are none."""
+        """Queue a placeholder for `due` behind the pending replies, if any, and return it."""
         queue = self.connection.stream.replies.queue
         if not queue:
             return None

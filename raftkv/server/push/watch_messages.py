@@ -81,7 +81,10 @@ def encode_progress(protocol: int, number: int, revision: int) -> bytes:
 
 
 def encode_compacted(protocol: int, number: int, oldest: int, *, reached: int) -> bytes:
-    """Encode the `compacted` message: oldest available and last delivered revision."""
+    """Encode the message that ends a watch because revisions it needed were compacted.
+
+    It holds the oldest available revision and the last one delivered.
+    """
     body = b"$9\r\ncompacted\r\n:%d\r\n:%d\r\n" % (oldest, reached)
     return _head(protocol, number, 3) + body
 
