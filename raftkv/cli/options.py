@@ -212,7 +212,7 @@ def target_options(function: Function) -> Function:
     )  # fmt: skip
     @click.option(
         "--port", type=click.IntRange(1, 65535), metavar="PORT",
-        help=f"Port of that node; {_PORT_DEFAULT} if only --host is given.",
+        help=f"Port of the --host node; {_PORT_DEFAULT} if only --host is given.",
     )  # fmt: skip
     @click.option("--json", "json_output", is_flag=True, help="Write JSON, one value per line.")
     @click.option(

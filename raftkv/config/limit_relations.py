@@ -1,4 +1,4 @@
-"""Constraints between limits: an outer limit (on a request, say) must cover those on its contents.
+"""Keeps limits consistent: an outer limit (request size) must cover inner ones (value size).
 
 Limits that are not set explicitly adapt to those that are. An unset outer limit grows to fit its
 inner limits, and an unset inner limit shrinks to fit a smaller outer limit. An error remains only
@@ -126,7 +126,7 @@ def fit_limits(values: Mapping[str, Any], given: Container[str]) -> dict[str, in
 
 
 def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
-    """Adjust defaults raised since 0.2.0, so that configs written for 0.2.0 behave the same."""
+    """Adjust the default limits so that configs written for release 0.2.0 behave as before."""
     if len(found) < len(Limits.__dataclass_fields__):
         return
     if "transaction_commands_max" not in fixed:

@@ -136,7 +136,7 @@ def counter_problems(increments: Sequence[Increment], final: Read) -> list[str]:
 
 
 def key_problems(writes: Sequence[Write], present: set[int], where: str) -> list[str]:
-    """Report acknowledged keys that a node lacks, and refused keys that it has.
+    """Report acknowledged writes that a node lacks, and rejected writes that it has.
 
     Args:
         writes: One write per key.

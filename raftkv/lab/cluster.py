@@ -98,7 +98,7 @@ class LabNode(ManagedNode):
 
     @property
     def failure(self) -> str:
-        """Description of an unexpected exit; empty if it is running or the lab stopped it."""
+        """A description of the node's unexpected exit; empty if there was none."""
         if self._is_exit_expected or self.process is None or self.process.poll() is None:
             return ""
         lines = self.log.read_text(encoding="utf-8", errors="replace").splitlines()

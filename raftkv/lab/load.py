@@ -132,7 +132,7 @@ class LabLoad:
         await self._client.close()
 
     def fill_logs(self) -> None:
-        """Write enough data to exhaust the preallocated space of every log."""
+        """Write enough data to use up the preallocated space of every node's Raft log."""
         self._tasks.append(asyncio.create_task(self._fill_logs()))
 
     async def _fill_logs(self) -> None:

@@ -75,7 +75,7 @@ class Narration:
         self._add(kind, text)
 
     def _forget_silence(self) -> None:
-        """Drop the last outage event (`silence`); the recovery event (`flow`) supersedes it."""
+        """Drop the last event that reported an outage, which the recovery event supersedes."""
         for index in reversed(range(len(self._events))):
             if self._events[index]["kind"] == "silence":
                 self._first_changed = min(self._first_changed, self._events.pop(index)["number"])
@@ -103,7 +103,7 @@ class Narration:
         self._view.verdict(results, checks)
 
     def record_checks(self, checks: Sequence[Check]) -> None:
-        """Record check results; the terminal gets only the final ones, via `verdict`."""
+        """Record the results of the consistency checks for the page, without printing them."""
         broken = [check for check in checks if not check.holds]
         if broken:
             self._add("broken", f"{len(broken)} of {len(checks)} checks failed")

@@ -77,14 +77,14 @@ class LabPageState:
         self._looked_s = time.monotonic()
 
     def ask(self, origins: Sequence[str]) -> None:
-        """Throttle the clients if no page was open recently; node reports need no request."""
+        """Throttle the lab's clients if no browser has had the page open recently."""
         now_s = time.monotonic()
         if origins:
             self._looked_s = now_s
         self._load.is_resting = now_s - self._looked_s > FORGOTTEN_S
 
     def is_waiting(self, patience_s: float) -> bool:
-        """Return False: the lab never waits for reports."""
+        """Return False, because the nodes push their reports and the lab never waits for one."""
         return False
 
     def clear(self) -> None:

@@ -1,4 +1,4 @@
-"""Collects each node's report about itself for the lab's page.
+"""Collects each node's own status report for the lab's web page.
 
 A node's live feed covers only the peers that it can reach. The lab connects to every node directly,
 bypassing the cluster's links, and keeps only what each reports about itself, so the page shows both
@@ -43,7 +43,7 @@ class LatestReport:
 
     @property
     def reach(self) -> str:
-        """Reachability of the node, as named by `observe.feed`."""
+        """Whether and how the node is reachable, as one of the labels of `observe.feed`."""
         if not self.is_linked:
             return "down"
         return "answers" if time.monotonic() - self.heard_s < SILENT_S else "silent"

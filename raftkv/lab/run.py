@@ -120,7 +120,7 @@ class LabRun:
         self._narrator.report_event("heal", text)
 
     def leader(self) -> LabNode:
-        """Return the leader, or else the leader at the start of this scenario."""
+        """Return the current leader, or if there is none, the one at the scenario's start."""
         leader = self.cluster.leader or self._leader
         assert leader is not None
         return leader

@@ -55,7 +55,7 @@ Perform = Callable[[ScenarioContext], Awaitable[None]]
 
 
 class Scenario(NamedTuple):
-    """A registered scenario.
+    """A fault scenario that `raftkv lab` can run.
 
     Attributes:
         name: Name on the command line.

@@ -195,7 +195,7 @@ class WebSession:
         return not all(check.holds for check in self.checks)
 
     async def _fail(self, text: str, failure: str) -> None:
-        """Refuse further actions, but keep the page and the recording available until the end."""
+        """Reject further actions after a failure, but keep serving the page and the recording."""
         self.failure = failure
         self._mode = Mode.FAILED
         self._narration.report_event("stop", text)

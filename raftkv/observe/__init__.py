@@ -1,1 +1,1 @@
-"""Observability: logs, metrics, health checks, status and the live page."""
+"""Observability: logs, metrics, health checks, status and the web dashboard (live page)."""

@@ -1,4 +1,4 @@
-"""Lets the live page send commands: a client connection over a WebSocket (a *channel*).
+"""Lets the web dashboard send commands over a WebSocket, which is called a *channel* here.
 
 This module decides who may open a channel, and limits their number. A channel carries the Redis
 protocol to an ordinary client connection. Users, permissions, limits and the audit trail are
@@ -101,7 +101,7 @@ class Channels:
         return len(self._open)
 
     def keeps(self, below: asyncio.BaseTransport | None) -> bool:
-        """Whether a connection carries an authenticated client, which protects it from eviction."""
+        """Whether a connection belongs to a logged-in client, and so must not be evicted."""
         return any(
             transport.below is below and not self._entrance.is_unauthenticated(client)
             for transport, client in self._open.items()
@@ -159,7 +159,7 @@ class Channels:
     # ------------------------------------------------------------- authorization
 
     def _check_page(self, request: web.Request) -> None:
-        """Reject another site's page before the WebSocket handshake, so it cannot read the reason.
+        """Reject a page from another site before the WebSocket handshake, so it learns nothing.
 
         Raises:
             web.HTTPForbidden: The page does not belong to this cluster.

@@ -38,7 +38,7 @@ class Latencies:
         return time.perf_counter()
 
     def end(self, begun_s: float, clients: int) -> None:
-        """Record the time since `begun_s`, once for each client that waited."""
+        """Record the time elapsed since `begun_s`, as one sample for each client that waited."""
         self.count(time.perf_counter() - begun_s, clients)
 
     def count(self, taken_s: float, times: int = 1) -> None:

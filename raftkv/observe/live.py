@@ -1,4 +1,4 @@
-"""Assembles a node's live page from the event log, peer reports, feed and page server.
+"""Assembles a node's web dashboard from the event log, peer reports, feed and page server.
 
 Its only mutable state is the size of the data directory, which a thread measures.
 """
@@ -31,7 +31,7 @@ _DISK_S: Final = 5.0
 
 
 class NodeViews(NamedTuple):
-    """The read-only accessors that the live page needs from a node.
+    """The read-only accessors that the web dashboard needs from a node.
 
     Attributes:
         status: Returns the replica's status.
@@ -53,7 +53,7 @@ class NodeViews(NamedTuple):
 
 
 class Live:
-    """The live page of one node.
+    """The web dashboard of one node.
 
     Attributes:
         exchange: Handles report frames from other nodes.
@@ -101,7 +101,7 @@ class Live:
         return [self._admin, *(one for member in members for one in (member.client, member.peer))]
 
     def _served(self) -> list[str]:
-        """Return the origins of the open browser pages that were verified as served by this node.
+        """Return the origins of the open dashboard pages that are known to come from this node.
 
         Loopback addresses are omitted if peers may be remote, because on a peer they would refer to
         a different machine.

@@ -98,7 +98,10 @@ _FIELDS: Final = "raftkv_fields"
 
 
 class TextFormatter(logging.Formatter):
-    """`2026-01-31T12:00:00.123Z WARNING peer_link_down node=n2 reason="connection lost"`."""
+    """Formats an event as one line of text.
+
+    For example: `2026-01-31T12:00:00.123Z WARNING peer_link_down node=n2 reason="connection lost"`.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         parts = [_timestamp(record), record.levelname, _one_line(record.getMessage())]
@@ -248,7 +251,7 @@ class _Handler(logging.Handler):
         self._writer.start()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Queue one line; wait for a critical one to be written."""
+        """Queue one log line; if it is critical, wait until it has been written."""
         try:
             line = self.format(record)
         except (TypeError, ValueError) as error:

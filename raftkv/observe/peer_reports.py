@@ -1,4 +1,4 @@
-"""Collects status reports from the other nodes over the peer links, for the live page.
+"""Collects status reports from the other nodes over the peer links, for the web dashboard.
 
 This module owns the two messages, each peer's latest report, and the round-trip times. A node
 answers immediately with its own state. From a request it stores only the origins of the sender's
@@ -169,7 +169,7 @@ class ReportExchange:
         self._number = 0
 
     def own(self, process: int, after: int) -> tuple[NodeReport, list[RecordedEvent]]:
-        """Return this node's report, and its events that the requester does not have."""
+        """Return this node's status report, and the events that the requester has not seen."""
         report = self._report()
         known = after if process == report.started_ms else 0
         return report, self._journal.after(known, EVENTS_MAX)

@@ -215,7 +215,7 @@ class LoadConnection(asyncio.Protocol):
         return moved_to
 
     def _take(self, count: int) -> None:
-        """Remove the `count` oldest requests from those in flight."""
+        """Remove the `count` oldest requests from the list of those in flight."""
         self._of_first += count
         if self._of_first == self.waiting[0][1]:
             self.waiting.popleft()
@@ -366,7 +366,7 @@ class LoadRun:
     # ------------------------------------------------------------- closed loop
 
     def _ask(self, connection: LoadConnection) -> None:
-        """In closed-loop mode, send the next requests or end the benchmark."""
+        """In closed-loop mode, send the next requests, or end the benchmark if it is complete."""
         count = self._load.pipeline
         now_s = self.clock()
         if self._load.requests is not None:

@@ -108,7 +108,7 @@ class Samples:
             self._failing_since_s = asked_s
 
     def end(self, end_s: float) -> None:
-        """Record failures after the last success as a stall lasting until the benchmark ends."""
+        """End the benchmark, recording any failures since the last success as a final stall."""
         if self._failing_since_s is not None:
             self._add_stall(self._failing_since_s, end_s)
 

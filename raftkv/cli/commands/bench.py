@@ -52,7 +52,7 @@ def load_options(function: Function) -> Function:
     @click.option("--pipeline", "-P", type=click.IntRange(1, 10_000), default=1,
                   show_default=True, help="Requests in flight on each connection.")  # fmt: skip
     @click.option("--value-size", "-s", type=click.IntRange(0, 64 * 1024 * 1024), default=100,
-                  metavar="BYTES", show_default=True, help="Size of a value.")  # fmt: skip
+                  metavar="BYTES", show_default=True, help="Size of each value.")  # fmt: skip
     @click.option("--keys", "-k", type=click.IntRange(1, 100_000_000), default=100_000,
                   show_default=True, help="Number of distinct keys.")  # fmt: skip
     @click.option("--duration", "-d", type=click.FloatRange(0.1, DURATION_S_MAX), default=None,
@@ -64,7 +64,7 @@ def load_options(function: Function) -> Function:
                   help="Open loop: send requests at this rate, however slow the cluster is, and "
                   "measure each from the time at which it was due.")  # fmt: skip
     @click.option("--reads", type=click.FloatRange(0, 1), default=None, metavar="SHARE",
-                  help="Fraction of GETs in `mixed`. [default: 0.9]")  # fmt: skip
+                  help="Fraction of GETs in the `mixed` workload. [default: 0.9]")  # fmt: skip
     @click.option("--prefix", default="bench:", show_default=True,
                   help="Key prefix, which is followed by a 12-digit number.")  # fmt: skip
     @click.option("--in-order", is_flag=True, help="Use the keys in order instead of at random.")

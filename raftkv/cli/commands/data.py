@@ -21,8 +21,8 @@ from raftkv.errors import RaftKvError
 
 @click.command(cls=ValueCommand)
 @click.argument("key")
-@click.option("--rev", type=int, metavar="REVISION", help="Value as of this revision.")
-@click.option("--raw", is_flag=True, help="Write only the bytes; fail if KEY is missing.")
+@click.option("--rev", type=int, metavar="REVISION", help="Read the value at this revision.")
+@click.option("--raw", is_flag=True, help="Print only the value's bytes; fail if KEY is missing.")
 @target_options
 def get(key: str, rev: int | None, raw: bool, target: Target) -> None:
     """Print the value of KEY.
@@ -48,12 +48,12 @@ def get(key: str, rev: int | None, raw: bool, target: Target) -> None:
 @click.command("set", cls=ValueCommand)
 @click.argument("key")
 @click.argument("value", required=False)
-@click.option("--ex", type=int, metavar="SECONDS", help="Expire after this time.")
-@click.option("--px", type=int, metavar="MILLISECONDS", help="Expire after this time.")
-@click.option("--exat", type=int, metavar="UNIX-SECONDS", help="Expire at this time.")
-@click.option("--pxat", type=int, metavar="UNIX-MILLISECONDS", help="Expire at this time.")
-@click.option("--nx", is_flag=True, help="Only if KEY does not exist.")
-@click.option("--xx", is_flag=True, help="Only if KEY exists.")
+@click.option("--ex", type=int, metavar="SECONDS", help="Make KEY expire after this time.")
+@click.option("--px", type=int, metavar="MILLISECONDS", help="Make KEY expire after this time.")
+@click.option("--exat", type=int, metavar="UNIX-SECONDS", help="Make KEY expire at this time.")
+@click.option("--pxat", type=int, metavar="UNIX-MILLISECONDS", help="Make KEY expire at this time.")
+@click.option("--nx", is_flag=True, help="Set KEY only if it does not exist.")
+@click.option("--xx", is_flag=True, help="Set KEY only if it exists.")
 @click.option("--keepttl", is_flag=True, help="Keep the current expiry.")
 @click.option("--get", "wants_old", is_flag=True, help="Print the previous value.")
 @target_options

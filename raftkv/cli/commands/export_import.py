@@ -130,9 +130,11 @@ class _Output:
 @click.command("export")
 @click.argument("file", default=_STDIO, type=click.Path(dir_okay=False, allow_dash=True))
 @click.option("--format", "format_", type=click.Choice(["jsonl", "resp"]),
-              help="JSON lines or Redis commands; default: from FILE's extension.")  # fmt: skip
-@click.option("--match", metavar="PATTERN", help="Only keys that match, such as user:*.")
-@click.option("--type", "kind", metavar="KIND", help="Only keys of this type, such as hash.")
+              help="Write JSON lines or Redis commands; default: by FILE's extension.")  # fmt: skip
+@click.option(
+    "--match", metavar="PATTERN", help="Export only keys that match a pattern, such as user:*."
+)
+@click.option("--type", "kind", metavar="KIND", help="Export only keys of this type, such as hash.")
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option("--restart", is_flag=True, help="Start again instead of resuming.")
 @click.option("--data-dir", type=click.Path(file_okay=False, exists=True), metavar="DIR",
@@ -357,7 +359,7 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
 
 @contextlib.contextmanager
 def _on_interrupt(advice: str) -> Iterator[None]:
-    """Report Ctrl-C as a plain failure; only for code that does not write to the cluster."""
+    """Report Ctrl-C as a definite failure; use only around code that sends no writes."""
     try:
         yield
     except KeyboardInterrupt:

@@ -82,10 +82,12 @@ def type_(key: str, target: Target) -> None:
 
 
 @click.command(cls=ValueCommand)
-@click.option("--match", metavar="PATTERN", help="Only keys that match, such as user:*.")
+@click.option(
+    "--match", metavar="PATTERN", help="List only keys that match a pattern, such as user:*."
+)
 @click.option("--count", type=click.IntRange(min=1), default=1000, metavar="N",
               show_default=True, help="Number of keys to examine per page.")  # fmt: skip
-@click.option("--type", "kind", metavar="KIND", help="Only keys of this type, such as hash.")
+@click.option("--type", "kind", metavar="KIND", help="List only keys of this type, such as hash.")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after this many keys.")
 @target_options
 def scan(
@@ -114,7 +116,7 @@ def keys(pattern: str, target: Target) -> None:
 @click.command("range", cls=ValueCommand)
 @click.argument("start", default="")
 @click.argument("end", default="")
-@click.option("--prefix", help="Keys that begin with this, instead of START and END.")
+@click.option("--prefix", help="Select keys by this prefix instead of START and END.")
 @click.option("--rev", type=int, metavar="REVISION", help="Read the keys at this revision.")
 @click.option("--limit", type=click.IntRange(1), help="Print at most this many keys.")
 @click.option("--values", is_flag=True, help="Also print values; with --json, revisions too.")
@@ -145,7 +147,7 @@ def range_(
 @click.command(cls=ValueCommand)
 @click.argument("source")
 @click.argument("destination")
-@click.option("--nx", is_flag=True, help="Only if DESTINATION does not exist.")
+@click.option("--nx", is_flag=True, help="Rename only if DESTINATION does not exist.")
 @target_options
 def rename(source: str, destination: str, nx: bool, target: Target) -> None:
     """Rename the key SOURCE to DESTINATION."""

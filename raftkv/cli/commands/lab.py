@@ -156,7 +156,7 @@ async def _follow(
 
 
 async def _run(view: View, run: LabRun, act: Callable[[], Awaitable[list[Check]]]) -> bool:
-    """Run `act` under client load and print the consistency checks; return whether all passed."""
+    """Run `act` under client load, print the consistency checks, and return whether all passed."""
     cluster, load = run.cluster, run.load
     checks: list[Check] = []
     failure = ""

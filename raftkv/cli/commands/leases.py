@@ -45,7 +45,9 @@ def lease() -> None:
 
 @lease.command()
 @click.argument("ttl_ms", type=int)
-@click.option("--id", "lease_id", type=int, metavar="ID", help="Use this id, not a random one.")
+@click.option(
+    "--id", "lease_id", type=int, metavar="ID", help="Use this lease id instead of a random one."
+)
 @target_options
 def grant(ttl_ms: int, lease_id: int | None, target: Target) -> None:
     """Grant a lease for TTL_MS milliseconds and print its id."""

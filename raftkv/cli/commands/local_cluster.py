@@ -221,7 +221,7 @@ class LocalCluster:
         return stopped
 
     def ended(self) -> list[tuple[LocalNode, int | None]]:
-        """Return the exited nodes and their exit codes; None if another command started one."""
+        """Return each exited node with its exit code, which is None if it was started elsewhere."""
         return [(node, node.exit_code()) for node in self.nodes if node.has_ended()]
 
     def stop(

@@ -157,7 +157,7 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @click.command()
 @click.option("--nodes", type=click.IntRange(1, 15), default=3, show_default=True,
               metavar="N", help="Number of nodes.")  # fmt: skip
-@click.option("--hosts", metavar="HOST,...", help="One node on each of these machines.")
+@click.option("--hosts", metavar="HOST,...", help="Configure one node on each of these machines.")
 @click.option("--dir", "directory", type=click.Path(file_okay=False, path_type=Path),
               default=Path("cluster-configs"), show_default=True, metavar="DIR",
               help="Directory for the files.")  # fmt: skip
@@ -251,7 +251,13 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
 
 @config.command()
 @click.argument("file", required=False)
-@click.option("--config", "-c", "path", metavar="FILE", help="Alternative to the FILE argument.")
+@click.option(
+    "--config",
+    "-c",
+    "path",
+    metavar="FILE",
+    help="Config file; an alternative to the FILE argument.",
+)
 @OVERRIDES
 @click.option("--json", "json_output", is_flag=True, help="Write JSON.")
 def show(file: str | None, path: str | None, overrides: tuple[str, ...], json_output: bool) -> None:

@@ -160,7 +160,7 @@ def down(directory: Path) -> None:
 
 @contextlib.contextmanager
 def _refusals() -> Iterator[None]:
-    """Print why a cluster cannot be started, and exit with the matching code."""
+    """Catch errors that prevent a cluster from starting, print them, and exit accordingly."""
     try:
         yield
     except ConfigError as error:

@@ -77,7 +77,7 @@ def _without_new_options(command: Command) -> tuple[Command, bool]:
 
 
 def _ids(args: Command) -> Command:
-    """Return the ids of `[KEEPREF] IDS count id ...`; none if there are other options."""
+    """Return the stream ids in `[KEEPREF] IDS count id ...`; none if it has other options."""
     if args and args[0].upper() == b"KEEPREF":
         args = args[1:]
     is_plain = len(args) > 2 and args[0].upper() == b"IDS" and args[1] == b"%d" % (len(args) - 2)

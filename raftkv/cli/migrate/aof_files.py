@@ -140,7 +140,7 @@ class AppendOnlyLog:
         self.libraries = list(self._replay.libraries.values())
 
     def _read_commands(self, stream: BinaryIO) -> int | None:
-        """Replay the commands; if the file is truncated, return where the incomplete tail is."""
+        """Replay a file's commands; return the offset of its incomplete tail, if any."""
         queued: list[Command] = []
         start, in_transaction = self._position, False
         while True:

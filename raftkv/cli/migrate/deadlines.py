@@ -1,4 +1,4 @@
-"""Finds the expiry time in a write command, and commands whose effect depends on when they run.
+"""Finds the expiry times in write commands, and detects commands that use expired keys.
 
 Redis lets nothing expire while it loads an append-only file, because a later command may extend a
 deadline that has passed by now, or may rely on the key's earlier value.
@@ -91,7 +91,7 @@ class ExpiryWatch:
         self._count = 0
 
     def expired_key(self, command: Command, database: int, now_ms: int) -> bytes | None:
-        """Process the next command; return a key it needs that has expired by `now_ms`."""
+        """Process the next command; return a key that it needs but that expired by `now_ms`."""
         found = None
         if self._deadlines:
             for key in replaced_keys(command):

@@ -1,4 +1,4 @@
-"""Reads every key of a cluster, page by page, as `Part`s.
+"""Reads every key of a cluster for an export, page by page.
 
 Small keys are read in batches, each atomically with its TTL. Large collections are read in chunks,
 so neither this process nor the cluster buffers more than a few megabytes.
@@ -220,7 +220,7 @@ def _with_field_deadlines(client: Client[bytes], parts: list[Part]) -> list[Part
 
 
 def _items(kind: str, value: Any) -> list[bytes]:
-    """Convert a reply to `Part.items`; empty if the key no longer exists."""
+    """Convert a reply to the flat list of a key's exported elements; empty if the key is gone."""
     if kind == "string":
         return [] if value is None else [value]
     if kind == "hash":

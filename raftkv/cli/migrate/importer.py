@@ -363,7 +363,7 @@ def holds_commands(head: bytes) -> bool:
 
 
 def _transactions(queued: list[_Request], *, is_discarded: bool) -> Iterator[_Request]:
-    """Merge a MULTI...EXEC block into one request per sequence of same-database commands."""
+    """Convert a MULTI...EXEC block into requests, starting a new one when the database changes."""
     size = sum(one.size for one in queued)
     if is_discarded or not any(one.commands for one in queued):
         yield queued[-1]._replace(size=size)
@@ -417,7 +417,7 @@ def _count_part(part: Part, commands: list[Command], replies: list[object], coun
 
 
 def _was_there(part: Part, commands: list[Command], replies: list[object]) -> bool:
-    """Whether a staging key is missing because it expired, rather than because it was empty."""
+    """Whether a key's temporary copy is missing because it expired, not because it was empty."""
     if part.kind == "string":
         return True
     return any(

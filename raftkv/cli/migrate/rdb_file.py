@@ -89,7 +89,7 @@ class _FileReader(Reader):
         return data
 
     def claim(self, items: int, size: int) -> None:
-        """Skip the size limit check: only keys and function libraries are decompressed here."""
+        """Enforce no size limit, as only keys and function libraries are decompressed here."""
 
     def taken(self) -> bytes:
         """Return the bytes read since the last call."""

@@ -1,4 +1,4 @@
-"""Splits large Redis values into `Part`s.
+"""Splits large Redis values into chunks for import.
 
 RESTORE is limited to one request. A larger value is assembled under a staging key, like a large key
 in a `raftkv export` file.
@@ -67,7 +67,7 @@ def _joined(elements: Iterable[tuple[Any, ...]]) -> list[bytes]:
 
 
 def _pieces(elements: Iterable[tuple[Any, ...]]) -> Iterator[list[tuple[Any, ...]]]:
-    """Group elements into chunks within the element and byte limits of a `Part`."""
+    """Group elements into chunks that stay within the limits on element count and size."""
     some: list[tuple[Any, ...]] = []
     size = 0
     for element in elements:

@@ -184,7 +184,7 @@ class RedisImporter:
         return replies
 
     def _in_parts(self, record: Record) -> object:
-        """Write a large key to a staging key, then rename it; return the final reply or error."""
+        """Write a large key under a temporary name, then rename it; return the last reply."""
         stage = staging_key(record.key)
         rename: list[Command] = []
         try:

@@ -267,7 +267,7 @@ class RedisSource:
         )
 
     def _name_of(self, database: int) -> int:
-        """Hash the run id and database, because a cursor is valid for only one server process."""
+        """Hash the server's run id and the database, to tie a resume offset to that process."""
         return crc32(f"{self._run_id} {database}".encode())
 
     def _read_libraries(self) -> list[bytes]:

@@ -281,7 +281,7 @@ def _selected_at(offset: int, stream: BinaryIO) -> int:
 
 
 def _source_in(stream: BinaryIO, choices: ImportOptions, size: int | None) -> Source | None:
-    """Return the source for an RDB, etcd or Consul dump; None for a file that `Importer` reads.
+    """Return a reader for an RDB, etcd or Consul dump; None for a JSON Lines or RESP file.
 
     Args:
         stream: Positioned at its start; on return, where the import begins.
