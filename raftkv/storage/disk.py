@@ -52,7 +52,7 @@ def _sync_failed(error: OSError, path: str) -> DiskFailedError:
     )
 
 
-def _sync_data(descriptor: int) -> None:
+def sync_data(descriptor: int) -> None:
     """Make the file's bytes, and the metadata needed to read them, durable."""
     if sys.platform == "darwin":
         # On macOS, fsync leaves the data in the drive's cache.
@@ -162,7 +162,7 @@ class RealFile:
                 disk (ADR 0010).
         """
         try:
-            _sync_data(self._descriptor)
+            sync_data(self._descriptor)
         except OSError as error:
             raise _sync_failed(error, self._path) from error
 

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from tests.support.fuzz import core_target, file_targets, store_targets, wire_targets
+from tests.support.fuzz import (
+    backup_targets,
+    core_target,
+    file_targets,
+    store_targets,
+    wire_targets,
+)
 
 TARGETS = {
     **wire_targets.TARGETS,
     **core_target.TARGETS,
     **file_targets.TARGETS,
+    **backup_targets.TARGETS,
     **store_targets.TARGETS,
 }

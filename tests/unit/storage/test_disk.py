@@ -119,7 +119,7 @@ def test_a_sync_that_fails_is_always_a_failure(
         raise OSError(number, os.strerror(number))
 
     file = disk.open("x", create=True)
-    monkeypatch.setattr(disk_module, "_sync_data", fail)
+    monkeypatch.setattr(disk_module, "sync_data", fail)
     with pytest.raises(DiskFailedError, match=os.strerror(number)) as caught:
         file.sync()
     # Only then does the message blame the file system, and the file may be given up.

@@ -1,0 +1,1 @@
+"""Backups and log archives: their stored format, and fetching them from a cluster."""

@@ -1,0 +1,181 @@
+"""A backup file: a record that says where it came from, then a node's snapshot file in blocks.
+
+Invariant: the writer verifies the snapshot as it passes, and holds back the last block until then,
+so a file is complete only if it is intact. Neither side keeps more than a chunk in memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from hashlib import blake2b
+from typing import BinaryIO, cast
+
+import msgspec
+
+from raftkv.backup.records import BackupError, FileKind, RecordReader, RecordWriter
+from raftkv.errors import ProtocolError
+from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.store import KvStore
+from raftkv.seams import DataKeys, DiskFile
+from raftkv.storage.snapshot_format import (
+    HASH_SIZE,
+    SnapshotFormatError,
+    UnknownVersionError,
+    read_footer,
+    read_header,
+    walk,
+)
+from raftkv.types import SnapshotMeta
+
+
+class Origin(msgspec.Struct, frozen=True, kw_only=True):
+    """The first record of a backup.
+
+    Attributes:
+        node: Id of the node that took the snapshot.
+        version: That node's version of raftkv.
+        taken_ms: The cluster's time when the backup was requested. Every write acknowledged before
+            then is included. On an idle cluster, this is later than the snapshot's log time.
+        snapshot_bytes: Size of the snapshot file that follows.
+    """
+
+    node: str
+    version: str
+    taken_ms: int
+    snapshot_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class BackupHeader:
+    """What is known about a backup without reading its data.
+
+    Attributes:
+        meta: Index, term, revision, times and members; `image_hash` is empty.
+        key_id: Id of the key that encrypts the file, or `plain`.
+    """
+
+    origin: Origin
+    meta: SnapshotMeta
+    key_id: str
+
+    @property
+    def cluster_id(self) -> str:
+        return self.meta.configuration.cluster_id
+
+    @property
+    def time_ms(self) -> int:
+        """The time at which the store had this state."""
+        return max(self.origin.taken_ms, self.meta.log_time_ms)
+
+
+class _Snapshot:
+    """Verifies a snapshot file that arrives in blocks, by presenting it to the snapshot reader."""
+
+    def __init__(self, next_block: Callable[[], bytes], size: int) -> None:
+        self._next_block = next_block
+        self._size = size
+        self._buffer = bytearray()
+        self._first = self._previous = 0
+        self._file = cast(DiskFile, self)
+        self.meta = read_header(self._file, size)
+
+    def read(self, position: int, size: int) -> bytes:
+        """Read like a `DiskFile`, but from no earlier than the start of the last two reads."""
+        first = max(self._first, min(position, self._previous))
+        del self._buffer[: first - self._first]
+        self._first, self._previous = first, position
+        end = min(position + size, self._size) - first
+        while len(self._buffer) < end:
+            self._buffer += self._next_block()
+        if first + len(self._buffer) > self._size:
+            raise SnapshotFormatError(self._size, "the snapshot is longer than announced")
+        return bytes(self._buffer[position - first : end])
+
+    def pieces(self) -> Iterator[bytes]:
+        digest = blake2b(digest_size=HASH_SIZE)
+        for chunk in walk(self._file, self._size):
+            for piece in chunk:
+                digest.update(piece)
+                yield piece
+        if read_footer(self._file, self._size)[0].image_hash != digest.digest():
+            raise SnapshotFormatError(self._size, "the data does not match its hash")
+
+
+def write_backup(
+    stream: BinaryIO, origin: Origin, next_block: Callable[[], bytes], keys: DataKeys
+) -> BackupHeader:
+    """Write a backup of the snapshot file whose bytes `next_block` returns in order.
+
+    Raises:
+        BackupError: The snapshot is not intact. The file is left incomplete.
+    """
+    writer = RecordWriter(stream, FileKind.BACKUP, keys)
+    held = msgspec.msgpack.encode(origin)
+
+    def copy_block() -> bytes:
+        nonlocal held
+        writer.write(held)
+        held = next_block()
+        if not held:
+            raise BackupError(f"the snapshot of {origin.node} is shorter than announced")
+        return held
+
+    try:
+        snapshot = _Snapshot(copy_block, origin.snapshot_bytes)
+        for _ in snapshot.pieces():
+            pass
+    except SnapshotFormatError as error:
+        raise BackupError(f"the snapshot of {origin.node} is damaged at {error}") from error
+    except UnknownVersionError as error:
+        raise BackupError(f"the snapshot of {origin.node} has the later {error}") from error
+    writer.write(held)
+    return BackupHeader(origin, snapshot.meta, keys.newest_id)
+
+
+class BackupReader:
+    """Reads one backup from a stream, once.
+
+    The constructor and every method raise:
+        BackupError: The file is of a later version, or its key is missing.
+        DamagedDataError: The file is damaged or truncated. Has its name and the position.
+    """
+
+    def __init__(self, stream: BinaryIO, name: str, keys: DataKeys) -> None:
+        self._records = RecordReader(stream, name, FileKind.BACKUP, keys)
+        origin = self._records.read_as(Origin)
+        with self._reporting():
+            self._snapshot = _Snapshot(self._records.read, origin.snapshot_bytes)
+        self.header = BackupHeader(origin, self._snapshot.meta, self._records.key_id)
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield the snapshot data; it is known to be intact only once the iterator is exhausted."""
+        with self._reporting():
+            yield from self._snapshot.pieces()
+        self._records.expect_end()
+
+    def load(self) -> KvStore:
+        """Verify the whole file, and return the store that it holds."""
+        loader = SnapshotLoader()
+        with self._reporting():
+            for piece in self.pieces():
+                loader.feed(piece)
+            store = loader.finish()
+        meta = self.header.meta
+        found = (store.applied_index, store.revision, store.state_hash)
+        if found != (meta.index, meta.revision, meta.state_hash):
+            raise self._records.damaged("the data does not match its header")
+        return store
+
+    @contextlib.contextmanager
+    def _reporting(self) -> Iterator[None]:
+        try:
+            yield
+        except SnapshotFormatError as error:
+            raise self._records.damaged(f"invalid snapshot: {error.detail}") from error
+        except ProtocolError as error:
+            raise self._records.damaged(f"invalid snapshot data: {error}") from error
+        except UnknownVersionError as error:
+            name = self._records.name
+            raise BackupError(f"{name} holds a snapshot of the later {error}") from error

@@ -1,0 +1,129 @@
+"""A store with its log, from which tests make backups and log archives without a cluster."""
+
+from __future__ import annotations
+
+import dataclasses
+import random
+from io import BytesIO
+from pathlib import Path
+
+from raftkv.backup.archive import Block
+from raftkv.backup.archive_writer import ArchiveWriter
+from raftkv.backup.backup_file import Origin, write_backup
+from raftkv.config.schema import Limits
+from raftkv.engine.ready import KIND_COMMANDS, LogEntry
+from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.registry import PARSERS
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.store import KvStore
+from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
+from raftkv.storage.snapshots import SnapshotStore
+from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
+from tests.support.kv.driver import words
+from tests.support.storage.crashing_disk import CrashingDisk
+
+CLUSTER_ID = "0123456789abcdef" * 2
+START_MS = 1_700_000_000_000
+KEY = make_key(bytes(range(32)))
+_MEMBER = Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101", disk_id="a" * 32)
+
+
+def sample_keys() -> DataKeys:
+    """Return keys whose salts and nonces are reproducible."""
+    return DataKeys([KEY], random_bytes=random.Random(1).randbytes)
+
+
+def command_of(line: str) -> Command:
+    arguments = words(line)
+    return PARSERS[arguments[0].upper()](arguments, Limits())
+
+
+class LoggedStore:
+    """A store of cluster version 3 that records its entries, which are one second apart."""
+
+    def __init__(self, cluster_id: str = CLUSTER_ID) -> None:
+        self.cluster_id = cluster_id
+        self.store = KvStore()
+        self.term = 1
+        self.entries: list[LogEntry] = []
+        self.write((int(Opcode.SET_LEVEL), 3))
+
+    @property
+    def time_ms(self) -> int:
+        return START_MS + 1000 * self.store.applied_index
+
+    def write(self, *commands: str | Command) -> None:
+        """Apply one entry."""
+        parsed = [command_of(one) if isinstance(one, str) else one for one in commands]
+        payload = encode_batch(self.time_ms + 1000, 0, 0, parsed)
+        index = self.store.applied_index + 1
+        self.store.apply(index, payload)
+        self.entries.append((bytes((KIND_COMMANDS,)) + payload, index, self.term))
+
+    def snapshot(self) -> tuple[Origin, bytes]:
+        """Return the snapshot file of the present state."""
+        store, state = self.store, self.store.start_snapshot()
+        meta = SnapshotMeta(
+            index=Index(store.applied_index),
+            term=Term(self.term),
+            configuration=Configuration(self.cluster_id, (_MEMBER,)),
+            state_hash=store.state_hash,
+            image_hash=b"",
+            log_time_ms=store.log_time_ms,
+            lease_time_ms=store.lease_time_ms,
+            revision=store.revision,
+            keys=store.key_count,
+        )
+        snapshots = SnapshotStore(CrashingDisk(), chunk_bytes=128)
+        writer = snapshots.writer(meta)
+        for piece in state.slices():
+            writer.write(piece)
+        list(writer.finish(dataclasses.replace(meta, image_hash=state.image_hash)))
+        raw = snapshots.open_raw(meta)
+        origin = Origin(node="n1", version="0.3.0", taken_ms=self.time_ms, snapshot_bytes=raw.size)
+        return origin, raw.read(0, raw.size)
+
+    def backup(self, keys: DataKeys = NO_KEYS, block_bytes: int = 200) -> bytes:
+        origin, data = self.snapshot()
+        source, target = BytesIO(data), BytesIO()
+        write_backup(target, origin, lambda: source.read(block_bytes), keys)
+        return target.getvalue()
+
+    def start_span(self, writer: ArchiveWriter) -> None:
+        origin, data = self.snapshot()
+        writer.expect_cluster(self.cluster_id)
+        writer.start_span(writer.add_backup(self.store.applied_index, origin, BytesIO(data).read))
+
+    def append_to(self, writer: ArchiveWriter) -> None:
+        """Add the entries that the archive lacks, as one block."""
+        block = Block(self.entries[writer.span.last_index :], self.store.state_hash)
+        writer.append(block, until_ms=self.time_ms, revision=self.store.revision)
+
+
+def sample() -> LoggedStore:
+    logged = LoggedStore()
+    logged.write("SET greeting hello", "SET soon gone EX 3600", "HSET user:7 name ada")
+    logged.write("RPUSH queue a b c", "ZADD scores 1.5 ada")
+    return logged
+
+
+def write_sample_archive(directory: Path, keys: DataKeys = NO_KEYS) -> LoggedStore:
+    """Write entries 4 to 7 in two files, a gap, a second backup at entry 9, and entry 10."""
+    logged = sample()
+    for runs, lines in enumerate((("SET a 1", "INCR a"), ("FLUSHALL", "SET b 2"))):
+        writer = ArchiveWriter(directory, keys)
+        if not runs:
+            logged.start_span(writer)
+        for line in lines:
+            logged.write(line)
+            logged.append_to(writer)
+        writer.close()
+    logged.term = 2
+    logged.write("SET missed 1")
+    logged.write("SET missed 2")
+    writer = ArchiveWriter(directory, keys)
+    logged.start_span(writer)
+    logged.write("DEL b")
+    logged.append_to(writer)
+    writer.close()
+    return logged
