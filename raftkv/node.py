@@ -492,7 +492,7 @@ class Node:
         self._ended.set()
 
     def _on_uncaught(self, _loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """Log an uncaught exception. Replica iterations and worker callbacks catch their own."""
+        """Log an exception that reached the event loop; the replica handles its own errors."""
         self._observer.event(
             "unexpected_error",
             message=context.get("message", ""),

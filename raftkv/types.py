@@ -22,25 +22,25 @@ SKIPPED_ENTRIES_MAX = 16
 
 
 class Pairs(list[object]):
-    """Alternating keys and values: a map in RESP3, a flat array in RESP2."""
+    """A reply of alternating keys and values: a map in RESP3, a flat array in RESP2."""
 
     __slots__ = ()
 
 
 class PairList(list[object]):
-    """Flattened pairs: two-element arrays in RESP3, a flat array in RESP2."""
+    """A reply of flattened pairs: two-element arrays in RESP3, a flat array in RESP2."""
 
     __slots__ = ()
 
 
 class Members(list[object]):
-    """Distinct elements: a set in RESP3, an array in RESP2."""
+    """A reply of distinct elements: a set in RESP3, an array in RESP2."""
 
     __slots__ = ()
 
 
 class Decimals(list[bytes]):
-    """Numbers as decimal text: doubles in RESP3, bulk strings in RESP2."""
+    """A reply of numbers as decimal text: doubles in RESP3, bulk strings in RESP2."""
 
     __slots__ = ()
 
@@ -134,7 +134,7 @@ class Member:
 
     @property
     def role_code(self) -> int:
-        """Its key in `ROLE_CODES`."""
+        """The code of this member's role, as listed in `ROLE_CODES`."""
         return _CODE_OF_ROLE[self.role, self.joining]
 
 
@@ -184,7 +184,7 @@ class Configuration:
 
     @property
     def shortage(self) -> str:
-        """Why there are too few data voters for the witnesses, or "" if there are enough."""
+        """A message if there are too few data-holding voters for the witnesses; otherwise ""."""
         data, witnesses = len(self.data_voters), len(self.witnesses)
         quorum = (data + witnesses) // 2 + 1
         if not witnesses or data >= quorum:

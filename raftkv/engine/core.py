@@ -196,7 +196,7 @@ class RaftCore:
         return self._engine.is_removed
 
     def may_be_new_member(self, hello: PeerHello) -> bool:
-        """Whether an unknown peer may be a member that was added by entries this node lacks."""
+        """Whether an unknown peer may be a member, added by log entries that this node lacks."""
         engine = self._engine
         return hello.admitted and (
             hello.term > engine.term or hello.last_index > engine.log.last_index
@@ -219,7 +219,7 @@ class RaftCore:
 
     @property
     def quorum_log_time_ms(self) -> int:
-        """Median of the log time estimates sent with this leader's votes; 0 if unknown."""
+        """The median log time estimate of the voters that elected this leader; 0 if unknown."""
         return self._engine.quorum_log_time_ms()
 
     @property
@@ -240,7 +240,7 @@ class RaftCore:
 
     @property
     def transfer_target(self) -> NodeId | None:
-        """Target of the leadership transfer in progress. Propose nothing while this is set."""
+        """The target of the leadership transfer in progress; no proposals are allowed meanwhile."""
         return self._engine.transfer_target
 
     def transfer_refusal(self, target: NodeId | None) -> str:
@@ -441,7 +441,7 @@ class RaftCore:
         return [(node_id, encode(message)) for node_id, message in notices]
 
     def allocate_sequence(self) -> WriteSequence:
-        """Return a sequence number for a WAL write that carries no records."""
+        """Return a sequence number for a WAL write that contains no records, only a sync mark."""
         return self._engine.log.allocate_sequence()
 
     def has_backlog(self) -> bool:
@@ -561,11 +561,12 @@ def _hard_state(recovered: RecoveredLog) -> HardState:
 
 
 def join_log(recovered: RecoveredLog, snapshot: SnapshotMeta | None) -> tuple[RecoveredLog, bool]:
-    """Decide where the log starts, given a verified snapshot (finding N2).
+    """Decide where the log starts, given a verified snapshot.
 
-    A log that contains the snapshot's last entry keeps its tail. If the snapshot is ahead of the
-    log or conflicts with it, the node stopped after making the snapshot durable and before
-    resetting the log, so the log restarts after the snapshot.
+    A log that contains the snapshot's last entry keeps its tail (finding N2 in
+    docs/internals/engine.md). If the snapshot is ahead of the log or conflicts with it, the node
+    stopped after making the snapshot durable and before resetting the log, so the log restarts
+    after the snapshot.
 
     Returns:
         The log to start with, and whether the restart must be recorded in the WAL.

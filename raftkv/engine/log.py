@@ -198,7 +198,7 @@ class RaftLog:
             self.memory_bytes -= memory_bytes(dropped)
 
     def _drop_first(self, count: int) -> None:
-        """Drop the first `count` entries from memory; the last of them becomes the placeholder."""
+        """Drop the first `count` entries from memory, keeping the last one's index and term."""
         _, index, term = self._entries[count]
         self.evicted_index = Index(index)
         self._entries[: count + 1] = [(_BASE_COMMAND, index, term)]

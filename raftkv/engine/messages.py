@@ -70,7 +70,7 @@ class AppendReply(msgspec.Struct, tag=3, array_like=True, frozen=True, gc=False)
 
 
 class RoundReply(msgspec.Struct, tag=4, array_like=True, frozen=True, gc=False):
-    """Confirms that the sender still followed the leader of `term` at broadcast `round`."""
+    """A follower's confirmation that it still followed the leader at broadcast `round`."""
 
     term: int
     round: int
@@ -134,7 +134,7 @@ class ReadIndexReply(msgspec.Struct, tag=9, array_like=True, frozen=True, gc=Fal
 
 
 class Freshness(msgspec.Struct, tag=10, array_like=True, frozen=True, gc=False):
-    """Lets a follower bound its staleness, based on a broadcast round that a quorum confirmed.
+    """A message from the leader that lets a follower compute how stale its data may be.
 
     Attributes:
         round: Latest round that the leader had the receiver's reply to when the confirmed round
@@ -202,7 +202,7 @@ def encode(message: Message) -> bytes:
 
 
 def subject(body: bytes) -> Message | bytes:
-    """Return a key that is equal for two messages to one peer if the later supersedes the earlier.
+    """Return a key that two messages to a peer share if the later one supersedes the earlier.
 
     A reply to a later round proves everything that a reply to an earlier one would, and a later
     ticket also serves the reads that wait for an earlier one.

@@ -26,7 +26,7 @@ class OwnStalls:
         self._latest.append((now_ms, stalled_ms))
 
     def excuses_another(self, heard_ms: int) -> bool:
-        """Whether another local stall may be subtracted from a peer's silence since `heard_ms`."""
+        """Whether a peer's silence since `heard_ms` may be discounted for one more local stall."""
         return len(self._latest) < EXCUSED_MAX or self._latest[0][0] <= heard_ms
 
     def silence_ms(self, heard_ms: int, now_ms: int) -> int:

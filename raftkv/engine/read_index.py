@@ -15,7 +15,7 @@ from raftkv.types import Index
 
 
 class ReadIndex:
-    """Pending linearizable reads of the current term, ordered by broadcast round (their ticket)."""
+    """Tracks the linearizable reads of this term that wait for a quorum to confirm the leader."""
 
     def __init__(self) -> None:
         self._waiting: deque[ReadsReady] = deque()
@@ -26,7 +26,7 @@ class ReadIndex:
         return bool(self._waiting)
 
     def register(self, ticket: int, index: Index) -> None:
-        """Register reads that wait until round `ticket` is confirmed and `index` is applied."""
+        """Register reads that wait until broadcast `ticket` is confirmed and `index` is applied."""
         self._waiting.append(ReadsReady(ticket, index))
 
     def confirm(self, confirmed_round: int) -> ReadsReady | None:

@@ -175,7 +175,7 @@ class PeerMessage(NamedTuple):
 
 
 class PeerBusy(NamedTuple):
-    """A member is executing a long command.
+    """Engine input: a member has announced that it is executing a long command.
 
     Attributes:
         term: The member's term.
@@ -190,26 +190,26 @@ class PeerBusy(NamedTuple):
 
 
 class Synced(NamedTuple):
-    """Every WAL write up to `sequence` is durable."""
+    """Engine input: every WAL write up to `sequence` is durable."""
 
     sequence: WriteSequence
 
 
 class DiskSpace(NamedTuple):
-    """The disk has become full, or has room for entries again."""
+    """Engine input: the disk has become full, or has room for entries again."""
 
     full: bool
 
 
 class SnapshotTaken(NamedTuple):
-    """A durable snapshot covers the log up to `meta.index`; drop entries below `keep_from`."""
+    """Engine input: a new snapshot is durable, so entries below `keep_from` can be dropped."""
 
     meta: SnapshotMeta
     keep_from: Index
 
 
 class SnapshotReceived(NamedTuple):
-    """A snapshot from the leader is verified and durable; install it if it is newer."""
+    """Engine input: a snapshot from the leader is verified and durable, ready to install."""
 
     node: NodeId
     meta: SnapshotMeta
@@ -309,7 +309,7 @@ class OutgoingMessage(NamedTuple):
 
 
 class ReadsReady(NamedTuple):
-    """Reads up to round `ticket` are confirmed, and may be served once `index` is applied."""
+    """Engine output: the reads up to `ticket` may be served once `index` is applied."""
 
     ticket: int
     index: Index  # type: ignore[assignment]  # hides tuple.index

@@ -130,7 +130,7 @@ class ApplyOverrides(ConfChangeOverrides):
                 del waiting[index]
 
     def answer_covered_proposals(self, index: Index) -> None:
-        """Report an unknown outcome for the proposals that an installed snapshot covers."""
+        """Report an unknown outcome for pending proposals whose entries a snapshot replaced."""
         waiting = self._SyncObj__commandsWaitingCommit
         for covered in sorted(waiting):
             if covered <= index:
@@ -138,5 +138,5 @@ class ApplyOverrides(ConfChangeOverrides):
                     self.ready.outcomes.append(ProposalOutcome(token, False, "leadership lost"))
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> NoReturn:  # noqa: N802
-        """Unreachable: the library would unpickle here."""
+        """Never called; overridden because PySyncObj's version would unpickle the command."""
         raise SafetyViolationError("the library tried to apply a command itself")

@@ -30,7 +30,7 @@ REMOVAL_NOTICE_MS = 10_000
 
 @dataclass(slots=True)
 class _CatchUp:
-    """One round of a learner's catch-up, whose goal is the leader's last index at its start.
+    """One round of a learner's catch-up: it must reach what was then the leader's last index.
 
     Attributes:
         goal: Index to reach.

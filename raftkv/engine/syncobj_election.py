@@ -26,7 +26,7 @@ from raftkv.types import Index, NodeId
 
 
 class ElectionOverrides(ReplicationOverrides):
-    """The voter's and the candidate's side of an election, and stepping down."""
+    """Implements both voting and campaigning in an election, and stepping down as leader."""
 
     # ------------------------------------------------------------------- voter
 
@@ -191,7 +191,10 @@ class ElectionOverrides(ReplicationOverrides):
                 self.send(node_id, request)
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
-        """Become the leader, and discard all peer progress from earlier terms (finding A)."""
+        """Become the leader, and discard the peers' replication progress from earlier terms.
+
+        See finding A in docs/internals/engine.md.
+        """
         SyncObj._SyncObj__onBecomeLeader(self)
         for state in self.peers.values():
             self.next_indexes[state.node] = self.noop_index
@@ -298,5 +301,5 @@ class ElectionOverrides(ReplicationOverrides):
 
 
 def _lower_median(values: list[int]) -> int:
-    """Return the lower median: expiring keys late does less harm than expiring them early."""
+    """Return the lower median of clock values, since expiring keys late is safer than early."""
     return sorted(values)[(len(values) - 1) // 2]

@@ -1,4 +1,4 @@
-"""Decides which nodes count towards a quorum: configuration, bootstrap and disk admission.
+"""Decides which nodes count towards a quorum, from the configuration and their disk ids.
 
 Fixes finding K (after a restart, PySyncObj's configuration entries take effect only once applied),
 and replaces the library's membership commands, which contain pickles. The current configuration is
@@ -149,7 +149,7 @@ class MembershipOverrides(EngineState):
         return self.quorum_view().peers
 
     def _is_settled(self) -> bool:
-        """Whether all members are voters, and none waits for a replaced disk to be admitted."""
+        """Whether all members are voters, and none has a new disk that awaits admission."""
         for member in self.configurations.in_force.members:
             state = self.peers.get(member.id)
             if not member.voter or not member.disk_id:

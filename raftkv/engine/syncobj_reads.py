@@ -1,4 +1,4 @@
-"""Leader leases, follower reads and staleness bounds, all derived from broadcast rounds.
+"""Leader leases, follower reads and staleness bounds, all derived from heartbeat rounds.
 
 A round is one broadcast by the leader. The replies prove who was leader when the round began, and
 which leader each node followed when the round arrived. This supports three kinds of read that need
@@ -54,14 +54,14 @@ class _ReceivedRound(NamedTuple):
 
 
 class _Proof(NamedTuple):
-    """A freshness proof: all writes acknowledged before `since_ms` are at or below `index`."""
+    """Evidence that all writes acknowledged before `since_ms` are at or below log `index`."""
 
     since_ms: int
     index: int  # type: ignore[assignment]  # hides tuple.index
 
 
 class _ProofBegun(NamedTuple):
-    """A broadcast round that gives each peer a freshness proof once a quorum confirms it.
+    """A pending broadcast that lets each follower bound its staleness once a quorum confirms it.
 
     Attributes:
         answered: For each peer, the latest round that it had replied to when this one began.
@@ -74,7 +74,7 @@ class _ProofBegun(NamedTuple):
 
 
 class ReadOverrides(MembershipOverrides):
-    """The leader lease, freshness proofs and read index requests from followers."""
+    """Implements the leader lease, staleness bounds, and read index requests from followers."""
 
     transfer_target: NodeId | None = None
     # Last term in which a TimeoutNow was sent; its receiver may still act on it.
@@ -103,7 +103,7 @@ class ReadOverrides(MembershipOverrides):
 
     @property
     def refusal_ms(self) -> int:
-        """How long a leader may rely on this node's refusal to vote, even across a restart."""
+        """How long this node promises its leader not to vote for another, even if restarted."""
         return min(REFUSAL_MS, self.settings.election_timeout_min_ms)
 
     @property
@@ -112,7 +112,7 @@ class ReadOverrides(MembershipOverrides):
         return max(REFUSAL_MS, self.settings.election_timeout_min_ms)
 
     def election_due_ms(self) -> int:
-        """Return when to start an election. A node that just started cannot vote for itself."""
+        """Return when to start an election, but not before a newly started node may vote."""
         deadline_ms = int(self._SyncObj__raftElectionDeadline * 1000) + 1 + self.leader_hold_ms
         return max(deadline_ms, self.started_ms + self.start_refusal_ms)
 
@@ -215,7 +215,7 @@ class ReadOverrides(MembershipOverrides):
             heard.append(_ReceivedRound(round_, self.now_ms))
 
     def prove_freshness(self) -> None:
-        """Send followers a staleness bound once its round is confirmed, and start the next one."""
+        """Send followers a staleness bound once a quorum confirms it, and prepare the next one."""
         self.proof_due_ms = self.now_ms + self.settings.heartbeat_ms
         begun = self._proof_begun
         if begun is not None and begun.term == self.term:

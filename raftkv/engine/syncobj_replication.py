@@ -30,7 +30,7 @@ _REFUSED = Index(0)
 
 
 class ReplicationOverrides(ReadOverrides):
-    """Both sides of AppendEntries, and the commit rule."""
+    """Implements sending and receiving AppendEntries, and advancing the commit index."""
 
     # ---------------------------------------------------------------- follower
 
@@ -82,7 +82,7 @@ class ReplicationOverrides(ReadOverrides):
         self._acknowledge(node_id, message, Index(verified))
 
     def _follow(self, node_id: NodeId, term: int) -> None:
-        """Update leader, role and election timer through the library's handler, without entries."""
+        """Accept the sender as leader: update this node's role, leader and election timer."""
         if self.is_leader:
             raise SafetyViolationError(f"{node_id} also leads term {term}")
         if self.role == FOLLOWER and term == self.term and self.leader_id == node_id:
@@ -310,7 +310,7 @@ class ReplicationOverrides(ReadOverrides):
         )
 
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
-        """Return an empty append with the commit index for each follower; changes no state.
+        """Return an empty AppendEntries with the commit index for each follower; changes no state.
 
         It repeats the last round, because a reply to a new round would confirm reads that arrive
         later.

@@ -20,7 +20,7 @@ from raftkv.types import Index, NodeId, SnapshotMeta
 
 
 class SnapshotOverrides(ApplyOverrides):
-    """Updates the log for durable snapshots. As the last subclass, it is the complete engine."""
+    """Updates the log when a snapshot is durable. This final subclass is the complete engine."""
 
     def on_snapshot_taken(self, keep_from: Index) -> None:
         """Drop the entries below `keep_from`, but never an entry that is not yet applied."""
@@ -53,13 +53,13 @@ class SnapshotOverrides(ApplyOverrides):
             )
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> NoReturn:  # noqa: N802, N803
-        """Unreachable: the library would unpickle here."""
+        """Never called; overridden because PySyncObj's version would unpickle a dump file."""
         raise SafetyViolationError("the library tried to load a dump file")
 
     def _SyncObj__tryLogCompaction(self) -> NoReturn:  # noqa: N802
-        """Unreachable: the replica decides when to take a snapshot."""
+        """Never called; the replica, not PySyncObj, decides when to take a snapshot."""
         raise SafetyViolationError("the library tried to compact the log")
 
     def _onTick(self, timeToWait: float = 0.0) -> NoReturn:  # noqa: N802, N803
-        """Unreachable: `RaftCore.step` replaces it."""
+        """Never called; `RaftCore.step` replaces PySyncObj's tick."""
         raise SafetyViolationError("the library tried to tick by itself")

@@ -246,7 +246,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
 
     @property
     def role(self) -> int:
-        """FOLLOWER, CANDIDATE or LEADER."""
+        """This node's Raft role: FOLLOWER, CANDIDATE or LEADER."""
         return self._SyncObj__raftState  # type: ignore[no-any-return]
 
     @property
@@ -280,7 +280,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
 
     @property
     def leader_hold_ms(self) -> int:
-        """Extra time after the last contact that a busy leader has asked this node to wait."""
+        """The extra time that a busy leader has asked this node to wait before an election."""
         leader: PeerNode | None = self._SyncObj__raftLeader
         state = None if leader is None else self.peers.get(leader.id)
         return 0 if state is None else max(0, state.busy_until_ms - self.leader_contact_ms)
@@ -305,7 +305,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
     def send(
         self, node_id: NodeId, message: messages.Message, depends: WriteSequence | None = None
     ) -> None:
-        """Queue a message, to be sent no earlier than the latest term and vote are durable."""
+        """Queue a message, which is sent only once the latest term and vote are durable."""
         hard_state = self.log.hard_state_sequence
         needed = hard_state if depends is None or depends < hard_state else depends
         self.ready.messages.append(OutgoingMessage(node_id, messages.encode(message), needed))

@@ -147,7 +147,7 @@ class Gateway:
             self._waiting[client].cancel()
 
     async def _place(self, client: ClientEnd) -> None:
-        """Connect a client to a node; try other nodes only if no client data was forwarded yet."""
+        """Connect a client to a node; try another only if none of its data has been forwarded."""
         loop, failure = asyncio.get_running_loop(), ""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._hold_s):

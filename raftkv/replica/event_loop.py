@@ -285,7 +285,7 @@ class TurnScheduler:
             self._arm(replica.next_deadline_ms())
 
     def _arm(self, deadline_ms: int) -> None:
-        """Keep a single timer, and reset it only if it would fire too late."""
+        """Set the single wake-up timer, unless it is already set to fire early enough."""
         now_ms = self._clock.now_ms()
         deadline_ms = min(deadline_ms, now_ms + _SLEEP_MS_MAX)
         if self._timer is not None:

@@ -125,7 +125,7 @@ class ReadLevels(ReplicaRequests):
 
 
 class _TokenCompletion:
-    """Completion that replies with the applied log position once a linearizable read is allowed."""
+    """A callback that replies with the applied log position once reads are linearizable."""
 
     def __init__(self, replica: ReadLevels, completion: Completion) -> None:
         self._replica = replica

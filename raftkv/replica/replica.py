@@ -508,9 +508,10 @@ class Replica(ReadLevels):
         return ready
 
     def _takes_reads(self, now_ms: int, proposals: list[Proposal]) -> bool:
-        """Whether to confirm new reads in this Raft step.
+        """Whether to start confirming the newly arrived reads in this Raft step.
 
-        With proposals, that costs no messages.
+        This is always worthwhile if there are proposals, because the reads then share their
+        messages.
         """
         if not self._reads.has_new:
             return False

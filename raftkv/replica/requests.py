@@ -196,7 +196,7 @@ class ReplicaRequests(ReplicaViews):
 
 
 class _Refusal:
-    """Completion that delivers version errors once the rejected exactly-once writes are fenced."""
+    """Delays the errors for unsupported commands until no retry of them can execute."""
 
     def __init__(
         self, commands: Sequence[Command], refusals: list[ErrorReply], completion: Completion

@@ -23,7 +23,7 @@ from raftkv.types import NodeId, SnapshotMeta
 
 
 class SnapshotManager:
-    """Owns the snapshot components, and a received store until the engine accepts or rejects it."""
+    """Coordinates snapshots, and holds a received one until the engine accepts or rejects it."""
 
     def __init__(
         self,

@@ -113,7 +113,7 @@ class DiskReserve:
             self._extend(size, goal)
 
     def take_back(self, name: str) -> None:
-        """Turn an abandoned file into the reserve, keeping its space."""
+        """Turn an abandoned snapshot file into the disk reserve, keeping its space allocated."""
         self._disk.rename(name, RESERVE_NAME)
         self._lent_bytes = 0
 

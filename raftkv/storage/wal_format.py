@@ -73,7 +73,7 @@ class SyncedEnd(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentHeader:
-    """The first frame of a segment, with all that recovery needs if older segments are gone.
+    """The header of a WAL segment, which lets recovery start there if older segments are gone.
 
     Attributes:
         number: Segment number; consecutive, starting at 1.

@@ -358,7 +358,7 @@ class Recovery:
         self._last_mark = frame.position if frame.kind == KIND_MARK else -1
 
     def _read_closing_mark(self, segment: Segment, data: bytes) -> None:
-        """Verify the sync mark that ends a segment once the next segment exists."""
+        """Verify the final sync mark of a segment, which is written once the next one exists."""
         mark = decode_frame(data, segment.end, len(data), segment.tag)
         if mark is not None and mark.kind == KIND_MARK:
             self._proof = max(self._proof, mark.synced)

@@ -82,7 +82,7 @@ class PreparedSegment(NamedTuple):
 
 
 class ClosingMark(NamedTuple):
-    """A sync mark to write after the last frame of a segment that has a successor."""
+    """A pending sync mark that closes a WAL segment once the next segment exists."""
 
     segment: Segment
     file: DiskFile

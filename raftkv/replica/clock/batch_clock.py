@@ -69,7 +69,7 @@ class BatchClock:
         return 0
 
     def steer(self, now_ms: int) -> None:
-        """About once per second, steer the log's clock towards the voters' median wall clock."""
+        """About once per second, adjust the log's clock towards the voters' median wall clock."""
         if now_ms < self._steered_ms + STEERING_INTERVAL_MS:
             return
         self._steered_ms = now_ms

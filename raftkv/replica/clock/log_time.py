@@ -34,7 +34,7 @@ class LogTime:
             log_time_ms: The store's log time.
             lease_time_ms: The store's lease time.
             present_ms: The electing quorum's estimate of the current log time.
-            now_ms: Boot clock.
+            now_ms: Monotonic time.
         """
         self._log_time = float(max(log_time_ms, present_ms))
         self._lease_base = lease_time_ms
@@ -45,7 +45,7 @@ class LogTime:
         """Advance log time by the elapsed monotonic time.
 
         Args:
-            now_ms: Boot clock.
+            now_ms: Monotonic time.
             wall_ms: Median wall clock of the voters, approached slowly; None if unknown.
         """
         elapsed = max(0, now_ms - self._read_ms)
@@ -56,7 +56,7 @@ class LogTime:
         self._log_time = steady + max(-room, min(room, error))
 
     def pause_leases(self, paused_ms: int, stamped_ms: int) -> None:
-        """Subtract a pause from lease time, but not below the last timestamp, `stamped_ms`."""
+        """Exclude a pause from the lease clock, but never go below the last logged `stamped_ms`."""
         self._lease_base -= max(0, min(paused_ms, self.lease_time_ms - stamped_ms))
 
     def catch_up(self, log_time_ms: int, lease_time_ms: int) -> None:

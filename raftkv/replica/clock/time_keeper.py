@@ -82,12 +82,12 @@ class TimeKeeper:
         return self.log_time_ms(self._clock.now_ms())
 
     def error_ms(self, now_ms: int) -> int:
-        """Return this node's wall clock minus log time."""
+        """Return how far this node's wall clock is ahead of the cluster's replicated clock."""
         log_time_ms = self.log_time_ms(now_ms)
         return self._clock.wall_ms() - log_time_ms if log_time_ms else 0
 
     def note_old(self, last_index: int) -> None:
-        """Ignore the timestamps of entries up to `last_index`, which were written in the past."""
+        """Ignore the timestamps of entries up to `last_index`, as they are too old to be useful."""
         self._old_index = max(self._old_index, last_index)
 
     def note(self, index: int, stamp_ms: int, now_ms: int) -> None:
@@ -135,7 +135,10 @@ class TimeKeeper:
 
 
 def _since(anchor: ClockAnchor | None, clock: Clock, log_time_ms: int) -> int:
-    """Extrapolate log time from saved readings, at least `log_time_ms`; 0 without readings."""
+    """Estimate the current log time from saved clock readings; return 0 if there are none.
+
+    The estimate is never below `log_time_ms`.
+    """
     if anchor is None:
         return 0
     if anchor.boot and anchor.boot == clock.boot():

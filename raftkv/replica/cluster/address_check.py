@@ -77,14 +77,14 @@ class AddressCheck:
             self._is_unannounced = not self._is_unannounced
 
     def take_unannounced(self) -> bool:
-        """Return and clear the flag that the address status last sent to peers is out of date."""
+        """Return whether peers must be told of a changed address mismatch, and reset that flag."""
         unannounced, self._is_unannounced = self._is_unannounced, False
         return unannounced
 
     def turn(
         self, core: RaftCore, network: Network, leader_transfer: LeaderTransfer, now_ms: int
     ) -> None:
-        """On an address mismatch, transfer leadership away; notify peers if the status changed."""
+        """Transfer leadership away if this node's addresses mismatch, and tell peers of changes."""
         if not core.is_leader:
             # Reconnect now, since the leader may be looking for a successor. A leader does not,
             # because it would stall.
@@ -114,7 +114,7 @@ class AddressCheck:
         Args:
             committed: The committed configuration.
             match_index: Returns a member's match index.
-            now_ms: Boot time.
+            now_ms: Monotonic time.
             commit_index: A member with a shorter log cannot take over immediately.
         """
         if not self.warning:

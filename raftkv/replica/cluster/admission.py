@@ -18,7 +18,7 @@ from raftkv.types import Configuration, EntryId, Member, WriteSequence
 
 
 class Admission:
-    """Owns this directory's identity while the node runs.
+    """Maintains the data directory's identity file while the node runs.
 
     Attributes:
         identity: The identity as saved on disk.
@@ -34,7 +34,7 @@ class Admission:
     def note_admission(
         self, admitted: bool, committed: Member | None, sequence: WriteSequence
     ) -> None:
-        """Record whether this node's votes count; `note_durable` saves an admission later.
+        """Record whether this node's votes count; `note_durable` later saves that to disk.
 
         Args:
             admitted: The engine's decision.

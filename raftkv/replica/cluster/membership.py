@@ -43,7 +43,7 @@ def new_role_refusal(change: MembershipChange, configuration: Configuration, ver
 
 
 class PendingChange:
-    """A proposed membership change. It is the proposal's token in the engine."""
+    """A proposed membership change, which also identifies its proposal to the Raft engine."""
 
     __slots__ = ("completion", "deadline_ms")
 
@@ -58,7 +58,7 @@ class PendingChange:
             completion.resolve(["OK"])
 
     def fail(self, failure: Failure, *, lasting: bool = False) -> None:
-        """Report a failure. A `lasting` one means an invalid change, and becomes an error reply."""
+        """Report that the change failed; if it is invalid (`lasting`), reply with an error."""
         if self.completion is None:
             return
         completion, self.completion = self.completion, None

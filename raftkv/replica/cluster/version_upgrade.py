@@ -156,7 +156,7 @@ class VersionUpgrade(LeaderProposal):
         return hello.version if hello is not None else ""
 
     def _wanted(self, store: KvStore, configuration: Configuration, _now_ms: int) -> Command | None:
-        """Propose SET_LEVEL if all members of the latest configuration support a newer version."""
+        """Return a command that raises the cluster version, if all members support a newer one."""
         if store.cluster_version >= self.newest:
             return None
         others = (self._known_by(m.id) for m in configuration.members if m.id != self._node_id)

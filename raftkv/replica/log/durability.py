@@ -102,7 +102,7 @@ class Durability:
         self.start_sync()
 
     def mark_if_quiet(self, now_ms: int) -> None:
-        """Write a sync mark after a pause, so that recovery can tell damage from a torn write.
+        """Write a sync mark when the WAL is idle, so recovery can tell damage from a torn write.
 
         The sync at the end of the replica iteration covers the mark. If a sync failed here, the
         rest of the iteration would still send its messages.

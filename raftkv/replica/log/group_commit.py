@@ -45,7 +45,7 @@ class GroupCommit:
         return self._until_ms if self.active else None
 
     def begin(self, now_ms: int, clients: int) -> None:
-        """Start delaying new requests, if the batch just sent serves enough `clients`."""
+        """Start delaying new requests, if the batch just sent came from enough `clients`."""
         self.active = clients >= self._clients_min
         self._until_ms = now_ms + GROUP_COMMIT_MS
 

@@ -54,7 +54,7 @@ _FIRST_TERM = Term(1)
 
 
 class Token(NamedTuple):
-    """The choices that all nodes of a new cluster share. It holds no secret.
+    """The time and random value from which all nodes derive a new cluster; not a secret.
 
     Attributes:
         time_ms: Wall clock time at which it was made.

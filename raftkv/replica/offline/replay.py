@@ -39,7 +39,7 @@ class Moment(NamedTuple):
     time_ms: int | None = None
 
     def precedes(self, revision: int, time_ms: int) -> bool:
-        """Whether a state with this revision and log time is already past the moment."""
+        """Whether a state with this revision and log time is later than this point in history."""
         if self.revision is not None:
             return self.revision < revision
         return self.time_ms is not None and self.time_ms < time_ms
@@ -106,7 +106,7 @@ def check_state(store: KvStore, state_hash: bytes) -> None:
 
 
 def _stop_within(store: KvStore, payload: memoryview, until: Moment) -> bool:
-    """If the next batch passes the moment, apply only what precedes it, and return True."""
+    """If the next batch goes past the target point, apply only its earlier part and return True."""
     if until.revision is None:
         return until.precedes(store.revision, log_time_of(payload))
     # Apart from the first, each revision belongs to a command or a key in the payload or in earlier

@@ -37,7 +37,7 @@ class _Round:
 
 
 class Reads:
-    """Queues of linearizable reads: new, awaiting a quorum, and awaiting apply of their index."""
+    """Queues linearizable reads until a quorum confirms them and their index is applied."""
 
     def __init__(self, request_timeout_ms: int, stopwatch: Stopwatch | None = None) -> None:
         self._stopwatch = stopwatch

@@ -149,12 +149,12 @@ class Stalls:
         return self._waited_ms
 
     def _count_wait(self, begun_ms: int, now_ms: int) -> None:
-        """Add a period to `waited_ms`, without overlap: leader and followers block together."""
+        """Add a blocked period to `waited_ms`, leaving out any part that was already counted."""
         self._waited_ms += max(0, now_ms - max(begun_ms, self._waited_until_ms))
         self._waited_until_ms = now_ms
 
     def note_peer(self, busy: PeerBusy) -> None:
-        """Add the time between a long-blocked leader's busy frames to `waited_ms`."""
+        """Add the time for which the leader has reported itself as busy to `waited_ms`."""
         if busy.node != self._core.leader_id or busy.term != self._core.term:
             return
         now_ms = self._clock.now_ms()
@@ -204,7 +204,7 @@ class Stalls:
         self._network.announce(PEER_BUSY, body)
 
     def _cover(self, stall: _Stall, now_ms: int) -> None:
-        """Count the time since the last busy frame, capped at how long the peers agreed to wait."""
+        """Count the time since this node last reported busy, up to what its peers will wait."""
         self._covered_ms += min(now_ms - stall.announced_ms, stall.patience_ms)
 
     def end(self) -> None:

@@ -44,7 +44,7 @@ class Checkpoints(LeaderProposal):
             corruption_check: Receives the hashes, and tracks which peers request a checkpoint.
             snapshotter: Requests a checkpoint before each snapshot, and takes the snapshot there.
             interval_ms: Time between unrequested checkpoints; 0 disables them.
-            now_ms: Boot time.
+            now_ms: Monotonic time.
         """
         super().__init__()
         self._corruption_check = corruption_check
@@ -66,7 +66,7 @@ class Checkpoints(LeaderProposal):
 
         Args:
             store: The store at the checkpoint's index.
-            now_ms: Boot time.
+            now_ms: Monotonic time.
             commit_index: If this is far ahead, the other nodes have already dropped their hashes.
         """
         self._reached_ms = now_ms
@@ -91,7 +91,7 @@ class Checkpoints(LeaderProposal):
         """Continue hashing if that is due, and ask the leader for a checkpoint if one is needed.
 
         Args:
-            now_ms: Boot time.
+            now_ms: Monotonic time.
             leads: This node can propose a checkpoint itself.
         """
         if self._state_snapshot is not None and (

@@ -104,7 +104,7 @@ def decode(body: bytes) -> StateReport:
 
 
 class _Hashes:
-    """Hashes of one kind, by index.
+    """The state hashes or snapshot hashes of this node and its peers, by log index.
 
     Attributes:
         own: This node's hashes, oldest first.

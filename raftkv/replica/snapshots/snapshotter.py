@@ -505,9 +505,9 @@ class Snapshotter:
             self._fail(outcome)
 
     def _cleared(self, outcome: object) -> None:
-        """Allow the next snapshot after cleanup.
+        """Allow the next snapshot, now that the cleanup of an abandoned one has ended.
 
-        It removes any file that a full disk left behind.
+        If a full disk made the cleanup fail, the next snapshot removes the leftover file.
         """
         self._is_clearing = False
         if isinstance(outcome, BaseException) and not isinstance(outcome, DiskFullError):

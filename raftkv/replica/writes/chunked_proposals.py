@@ -43,7 +43,7 @@ def asker_of(completion: Completion) -> object:
 
 
 class ChunkedRun:
-    """A large request that is being replicated in chunks. Also the completion of each chunk.
+    """A large request that is being replicated in chunks; it receives each chunk's outcome.
 
     Attributes:
         completion: Receives the run's results.

@@ -44,12 +44,12 @@ class LeaderProposal(ABC):
         self.is_in_flight = False
 
     def take(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
-        """Return the command to propose now, with this object as its completion, or None.
+        """Return the command to propose now, or None; this object receives its outcome.
 
         Args:
             store: This node's store. The node is the leader and has committed an entry of its term.
             configuration: The current members.
-            now_ms: Boot time.
+            now_ms: Monotonic time.
         """
         if self.is_in_flight or now_ms < self._next_ms:
             return None

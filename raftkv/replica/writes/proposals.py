@@ -58,7 +58,7 @@ class _SplitRun:
         self.reply_bytes = 0
 
     def split_last(self) -> None:
-        """Expect one more part, because the last one, not yet proposed, is being split in two."""
+        """Expect one more result group, because the last unproposed part is being split in two."""
         self._waiting += 1
 
     def resolve(self, results: Sequence[object]) -> None:
@@ -89,14 +89,14 @@ class _SplitRun:
 
 
 class Batch:
-    """The client requests in one proposed log entry; also the proposal's token in the engine.
+    """The client requests in one proposed log entry; also identifies it to the Raft engine.
 
     Attributes:
         runs: The completion and the number of commands of each request.
         commands: The commands of all runs, or None if decoding the entry would not give the same
             values.
         size: Bytes of the payload.
-        deadline_ms: Boot time at which the runs time out.
+        deadline_ms: Monotonic time at which the runs time out.
         answered: The completions have been called.
         ended: The outcome of the entry is known.
         begun_s: Stopwatch time at which it was proposed.
@@ -502,7 +502,7 @@ class Batches:
 
 
 def _split(completion: Completion, reply_bytes: int) -> _SplitRun:
-    """Return one completion for both parts of a request with scripts; it may be split again."""
+    """Return a callback that joins the results of a request split across log entries."""
     if type(completion) is _SplitRun:
         completion.split_last()
     else:
