@@ -174,7 +174,7 @@ class KvStore:
 
     @property
     def forward_markers(self) -> list[bytes]:
-        """Log markers that identify the requests in the last batch that other nodes forwarded."""
+        """The markers that identify the forwarded requests in the last applied batch."""
         return self._keyspace.local.forward_markers
 
     @property
@@ -223,7 +223,7 @@ class KvStore:
 
     @property
     def next_deadline_ms(self) -> int | None:
-        """Earliest key deadline; at or before `log_time_ms` while expired keys await removal.
+        """The earliest key expiry time, which is in the past while expired keys await removal.
 
         If no key has a deadline, the time at which an incomplete chunked command is discarded.
         """
@@ -257,7 +257,7 @@ class KvStore:
 
     @property
     def counts(self) -> KeyspaceStats:
-        """Hits, misses and expired keys on this node since it started."""
+        """The numbers of key hits, misses and expirations on this node since it started."""
         local = self._keyspace.local
         return KeyspaceStats(local.hits, local.misses, local.expired_count)
 
@@ -287,14 +287,14 @@ class KvStore:
         return self._keyspace.has_due()
 
     def await_keys(self, keys: Collection[bytes]) -> None:
-        """Track the `keys` of blocked clients, noting when a collection is stored or removed.
+        """Watch the `keys` that clients are blocked on, for collections being stored or removed.
 
         The caller keeps updating the container, which is consulted on every such write.
         """
         self._keyspace.local.awaited = keys
 
     def take_ready(self) -> Iterable[bytes]:
-        """Return and clear the keys of blocked clients where a collection was stored or removed."""
+        """Return and reset the awaited keys at which a collection was stored or removed."""
         return self._keyspace.local.take_ready()
 
     # ------------------------------------------------------------ scripts
@@ -323,7 +323,7 @@ class KvStore:
 
     @property
     def at_checkpoint(self) -> bool:
-        """Whether the last batch asked all nodes to compare their snapshot hashes at this index."""
+        """Whether the last batch was a checkpoint, at which all nodes compare their state."""
         return self._keyspace.local.at_checkpoint
 
     # ------------------------------------------------------------ the log
@@ -539,7 +539,7 @@ class KvStore:
     # ------------------------------------------------------------ reads
 
     def measure_idle_times_with(self, present_ms: Callable[[], int]) -> None:
-        """Set the function that estimates the current time; log time advances only with writes.
+        """Set the function that estimates the current time; log time advances only on writes.
 
         Reads that bypass the log use it for idle times, but never to decide whether a key exists.
         """
@@ -648,7 +648,7 @@ class KvStore:
         return self._keyspace.is_viewed
 
     def retire(self) -> None:
-        """Queue this store's content for lazy free once replaced; it accepts no further entries."""
+        """Queue a replaced store's content for lazy free; the store accepts no further entries."""
         self._failed = True
         self._keyspace.retire()
         self._keyspace.system.sessions.retire()

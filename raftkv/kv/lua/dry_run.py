@@ -118,7 +118,7 @@ def as_user(command: Command, user: int) -> Command:
 
 
 class DryRun:
-    """Executes commands provisionally; `close` rolls them back."""
+    """Executes commands provisionally to learn the effects of scripts; `close` rolls them back."""
 
     def __init__(
         self,
@@ -230,7 +230,7 @@ class DryRun:
         )
 
     def _must_pin(self, command: Command, result: ErrorReply) -> bool:
-        """Whether to log this error in place of the command, whose result might differ at apply."""
+        """Whether to log the error instead of the command, which might succeed when applied."""
         if self._version < cluster_version.VERSION_3:
             return False
         if command[0] == _ONCE and command[ONCE_HEAD] in _SCRIPTS and self._scripting.done:
@@ -266,7 +266,7 @@ def _unwrapped(command: Command) -> Command:
 
 
 def _with_lease_refusals(command: Command, results: list[object]) -> Command:
-    """Replace each command of an EXEC that hit a lease limit with its error."""
+    """Replace each command in a transaction that exceeded a lease limit with its error reply."""
     if command[0] == _ONCE:
         return command[:ONCE_HEAD] + _with_lease_refusals(command[ONCE_HEAD:], results)
     inner = commands_inside(command)
@@ -280,7 +280,7 @@ def _with_lease_refusals(command: Command, results: list[object]) -> Command:
 
 
 def _refused(command: Command, error: ErrorReply) -> Command:
-    """Return a command that only returns `error`, wrapped so that a session still records it."""
+    """Return a command whose only result is `error`, keeping any exactly-once wrapper."""
     refusal = (_SCRIPTED, _PACK.encode(pack_result(error)), 0)
     return command[:ONCE_HEAD] + refusal if command[0] == _ONCE else refusal
 

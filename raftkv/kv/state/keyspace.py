@@ -261,7 +261,7 @@ class Keyspace:
         return bool(self.views)
 
     def frontier(self) -> int:
-        """Return the first bucket whose writes must be reported to a view, or `BUCKET_COUNT`."""
+        """Return the lowest bucket whose writes an open view must see; `BUCKET_COUNT` if none."""
         if not self.views:
             return BUCKET_COUNT
         return min(view.frontier(self.buckets) for view in self.views)
@@ -299,7 +299,7 @@ class Keyspace:
         self.dataset_bound = bytes_max or UNLIMITED
 
     def overshoot_limit(self) -> int:
-        """Return the dataset size that a transaction or script starting now may reach."""
+        """Return the maximum dataset size that a transaction or script starting now may reach."""
         return max(self.dataset_bound + OVERSHOOT_BYTES_MAX, self.dataset_bytes)
 
     def expect_databases(self) -> DatabaseIndex:
@@ -317,7 +317,10 @@ class Keyspace:
             self.expect_databases()
 
     def find_for_write(self, key: bytes) -> Entry | None:
-        """Return the entry of a live key; remove an expired one under a revision of its own."""
+        """Return a live key's entry.
+
+        If the key has expired, remove it under a separate revision.
+        """
         number = bucket_of(key)
         entry = self.buckets[number].get(key)
         if entry is not None and (
@@ -612,7 +615,7 @@ class Keyspace:
     # ------------------------------------------------------------ commit and rollback
 
     def record(self) -> None:
-        """Commit the changes in `undo`, which must not be empty, to the history."""
+        """Move the current command's changes from the non-empty undo list into the MVCC history."""
         history, revision, undo = self.history, self.revision, self.undo
         key, before, expiry_revision = undo[0]
         if len(undo) == 1 and key is not None and not expiry_revision:
@@ -636,7 +639,7 @@ class Keyspace:
             self.lazy_free.free_nodes()
 
     def roll_back(self, revision: int) -> None:
-        """Revert all changes in `undo`, and reset the revision to `revision`."""
+        """Undo the current command's changes, and reset the revision to `revision`."""
         for key, before, expiry_revision in reversed(self.undo):
             if key is None:
                 self.buckets, self.databases = before.buckets, before.databases
@@ -682,7 +685,7 @@ class Keyspace:
     # ------------------------------------------------------------ loading a snapshot
 
     def load_entries(self, number: int, entries: Bucket) -> None:
-        """Add new keys to bucket `number`, without undo or history; may keep the dict."""
+        """Add keys to bucket `number` without recording undo or history; may take over the dict."""
         size = 0
         for key, (value, deadline_ms, _, _, _) in entries.items():
             size += bytes_of(key, value, deadline_ms)
@@ -725,7 +728,7 @@ class Keyspace:
     # ------------------------------------------------------------ lazy free
 
     def retire(self) -> None:
-        """Queue all content for lazy free; the keyspace is unusable afterwards."""
+        """Queue all content to be freed incrementally; the keyspace is unusable afterwards."""
         self.flush()
         self.undo.clear()
         self.leases.undo.clear()
