@@ -184,7 +184,7 @@ class RedisImporter:
         return replies
 
     def _in_parts(self, record: Record) -> object:
-        """Write a large key under a temporary name, then rename it; return the last reply."""
+        """Write a large key to a temporary key and rename it; return that reply or an error."""
         stage = staging_key(record.key)
         rename: list[Command] = []
         try:
