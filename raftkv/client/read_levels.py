@@ -214,7 +214,7 @@ def _try(
 def _with_token(session: ReadSession, conversation: Conversation) -> Conversation:
     """Send requests followed by RAFT TOKEN, and store a valid token in the session."""
     session.uncertain = True
-    asked_last = 0
+    asked_last, known = 0, session.token
     replies: list[object]
     try:
         effect = next(conversation)
@@ -227,8 +227,16 @@ def _with_token(session: ReadSession, conversation: Conversation) -> Conversatio
     except StopIteration as stop:
         *replies, token = stop.value
     # A token requested on its own may come from another connection or node than the writes.
-    session.uncertain = not (asked_last > 1 and session.note(token))
+    is_noted = asked_last > 1 and session.note(token)
+    # A cluster that was restored to an earlier moment may not reach the known token for a long
+    # time, and each read that waited for it would time out.
+    session.uncertain = not is_noted or _index_of(token) < _index_of(known)
     return replies
+
+
+def _index_of(token: object) -> int:
+    form = _TOKEN_FORM.match(token) if isinstance(token, bytes) else None
+    return 0 if form is None else int(form[1])
 
 
 def _without_early_token(exchanged: ExchangeResult) -> ExchangeResult:

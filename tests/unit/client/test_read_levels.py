@@ -185,6 +185,15 @@ class TestSession:
         ]
         assert session.token == b"1/9"
 
+    def test_after_a_restore_reads_do_not_wait_for_a_token_of_the_old_cluster(self) -> None:
+        reading, session = self.reading()
+        session.note(b"5/900")
+        play(reading, led_by(), [SET], [complete(b"OK", b"2/7")])
+        for _ in range(2):
+            replies, sent = play(reading, led_by(), [GET], [complete(b"OK", b"v", b"2/7", b"OK")])
+            assert replies == [b"v"]
+            assert sent[0][1][0] == "RAFT READS LINEARIZABLE"
+
     def test_a_token_never_goes_back(self) -> None:
         session = ReadSession()
         assert session.note(b"2/10")
