@@ -1,0 +1,128 @@
+"""Writes the directories of a restored cluster.
+
+Invariants: nothing that exists is overwritten. A restore that fails removes what it wrote, and one
+that is killed leaves nothing that starts: a local cluster has a marker until it is complete, and
+gets its config files last.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from raftkv.backup.new_file import sync_directory, sync_file
+from raftkv.backup.records import BackupError
+from raftkv.config.schema import Config
+from raftkv.deploy.cluster_files import DATA_DIRECTORY, write_cluster
+from raftkv.deploy.restore_marker import RESTORE_MARKER, unfinished_restore
+from raftkv.file_writing import create_file
+from raftkv.replica.offline.new_cluster import NewCluster, write_node
+from raftkv.seams import DataKeys
+from raftkv.storage.disk import LOCK_NAME, RealDisk
+from raftkv.storage.identity import IDENTITY_NAME
+
+# What a new file system and a node that failed to start leave in a directory.
+_HARMLESS: Final = frozenset(("lost+found", LOCK_NAME))
+
+
+def check_empty(directory: Path, *, own: str = "") -> None:
+    """Raise `BackupError` unless a directory is missing, or has nothing but the file `own`."""
+    names = sorted({*os.listdir(directory)} - _HARMLESS - {own}) if directory.exists() else []
+    if RESTORE_MARKER in names:
+        raise BackupError(unfinished_restore(directory))
+    if names:
+        raise BackupError(
+            f"{directory} must be empty or missing, but contains {names[0]}; a restore never "
+            "overwrites"
+        )
+
+
+def write_local_cluster(
+    directory: Path, cluster: NewCluster, *, base_port: int, keys: DataKeys, key_file: str
+) -> None:
+    """Write a cluster that `raftkv up` serves; durable on return.
+
+    Args:
+        directory: Missing or empty.
+        cluster: Its members are the `local_members` for `base_port`.
+        base_port: Client port of the first node.
+        keys: Encrypt the data directories.
+        key_file: Where the nodes find these keys; empty for none.
+
+    Raises:
+        OSError, RaftKvError: The directory is not empty or cannot be written.
+    """
+    members = cluster.configuration.members
+    marker = directory / RESTORE_MARKER
+    directory.mkdir(parents=True, exist_ok=True)
+    create_file(marker).close()
+    try:
+        check_empty(directory, own=RESTORE_MARKER)
+    except BaseException:
+        marker.unlink()
+        raise
+    with _emptied_on_failure(directory, last=RESTORE_MARKER):
+        sync_directory(directory)
+        sync_directory(directory.absolute().parent)
+        for member in members:
+            disk = RealDisk(str(directory / DATA_DIRECTORY / member.id))
+            disk.keys = keys
+            write_node(disk, cluster, member.id)
+        files = write_cluster(
+            directory,
+            nodes=len(members),
+            base_port=base_port,
+            working_directory=directory,
+            routing="proxy",
+        )
+        for path in files.configs:
+            _finish_config(path, key_file)
+        for path in (files.peer_secret.parent, directory):
+            sync_directory(path)
+    marker.unlink()
+    sync_directory(directory)
+
+
+def _finish_config(path: Path, key_file: str) -> None:
+    """Name the key file in a new config, whose last section is [security], and sync it."""
+    with path.open("ab") as file:
+        if key_file:
+            quoted = json.dumps(os.path.abspath(key_file), ensure_ascii=False)
+            file.write(os.fsencode(f"data_key_file = {quoted}\n"))
+        sync_file(file)
+
+
+def write_member(config: Config, cluster: NewCluster, keys: DataKeys) -> None:
+    """Write the data directory of the node with this config; durable on return.
+
+    Raises:
+        OSError, RaftKvError: The directory is in use, is not empty or cannot be written.
+    """
+    directory = Path(config.node.data_dir)
+    disk = RealDisk(config.node.data_dir)
+    disk.keys = keys
+    disk.lock()
+    try:
+        check_empty(directory)
+        with _emptied_on_failure(directory, last=IDENTITY_NAME):
+            write_node(disk, cluster, config.node.id, limits=config.limits)
+    finally:
+        disk.unlock()
+
+
+@contextlib.contextmanager
+def _emptied_on_failure(directory: Path, *, last: str) -> Iterator[None]:
+    """Remove what a failed block wrote into an empty directory; `last` keeps it from starting."""
+    try:
+        yield
+    except BaseException:
+        with contextlib.suppress(OSError):
+            for name in sorted({*os.listdir(directory)} - _HARMLESS, key=last.__eq__):
+                path = directory / name
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+        raise
