@@ -173,6 +173,11 @@ class Configuration:
         return tuple(member for member in self.members if member.role is MemberRole.VOTER)
 
     @property
+    def data_majority(self) -> int:
+        """Number of data voters that form a majority of them."""
+        return len(self.data_voters) // 2 + 1
+
+    @property
     def witnesses(self) -> tuple[Member, ...]:
         """Witnesses, including those that do not vote yet."""
         return tuple(member for member in self.members if member.is_witness)

@@ -85,6 +85,10 @@ class ConfigurationHistory:
                 return configuration
         return self._stack[0][1]
 
+    def since(self, index: Index) -> list[Configuration]:
+        """Return the configuration at `index` and all later ones."""
+        return [self.at(index), *(later for position, later in self._stack if position > index)]
+
     def append(self, index: Index, configuration: Configuration) -> None:
         """Record a configuration entry that was appended to the log."""
         self._stack.append((index, configuration))

@@ -51,6 +51,8 @@ class RaftCore:
 
     Attributes:
         is_leader: Whether this node was the leader at the end of the last step.
+        serves: Whether it was the leader and may propose, which a witness may not.
+        serving_leader_id: The leader as of the last step, unless it is unknown or a witness.
     """
 
     engine_class: type[SnapshotOverrides] = SnapshotOverrides
@@ -68,6 +70,7 @@ class RaftCore:
         random: RandomSource,
         new_cluster_id: str,
         now_ms: int,
+        is_witness: bool = False,
     ) -> None:
         """Start from the state recovered from disk.
 
@@ -85,8 +88,11 @@ class RaftCore:
             random: Source of election timeout jitter.
             new_cluster_id: Id to give the cluster if this node becomes its first leader.
             now_ms: Monotonic time of the start.
+            is_witness: Whether the data directory is a witness's.
         """
-        self.is_leader = False
+        self.is_leader = self.serves = False
+        self.is_witness = is_witness
+        self.serving_leader_id: NodeId | None = None
         self._random = random
         self._new_cluster_id = new_cluster_id
         self._reads = ReadIndex()
@@ -118,7 +124,10 @@ class RaftCore:
             commit_index=commit,
             admitted=admitted,
             now_ms=now_ms,
+            is_witness=is_witness,
         )
+        if snapshot is not None:
+            self._engine.compactable_index = snapshot.index
         # Finding K: a configuration takes effect as soon as it is in the log.
         for command, index, _ in (*recovered.configurations, *recovered.entries):
             if command[0] == KIND_CONFIGURATION and index > history.last_index:
@@ -195,6 +204,25 @@ class RaftCore:
         """Whether a committed configuration has removed this node."""
         return self._engine.is_removed
 
+    @property
+    def has_wrong_role(self) -> bool:
+        """Whether the cluster and the data directory disagree on whether this node is a witness."""
+        return self._engine.has_wrong_role
+
+    @property
+    def data_quorum_index(self) -> Index:
+        """Highest committed index known to be held by a quorum's number of data voters."""
+        return self._engine.data_quorum_index
+
+    def is_witness_peer(self, node_id: NodeId) -> bool:
+        """Whether a peer has said that its data directory is a witness's."""
+        state = self._engine.peers.get(node_id)
+        return state is not None and state.hello is not None and state.hello.witness
+
+    def may_skip_to(self, node_id: NodeId, index: Index) -> bool:
+        """Whether a witness may be sent a snapshot at a committed index, in place of entries."""
+        return self._engine.may_skip_to(node_id, index)
+
     def may_be_new_member(self, hello: PeerHello) -> bool:
         """Whether an unknown peer may be a member, added by log entries that this node lacks."""
         engine = self._engine
@@ -214,8 +242,8 @@ class RaftCore:
 
     @property
     def has_own_noop(self) -> bool:
-        """Whether this node is the leader and has committed an entry of its own term."""
-        return self.is_leader and self._engine.commit_index >= self._engine.noop_index
+        """Whether this node serves as the leader and has committed an entry of its own term."""
+        return self.serves and self._engine.commit_index >= self._engine.noop_index
 
     @property
     def quorum_log_time_ms(self) -> int:
@@ -268,6 +296,7 @@ class RaftCore:
             founding=engine.is_blank,
             admitted=engine.admitted,
             refusal_ms=engine.refusal_ms,
+            witness=self.is_witness,
         )
 
     def lease_holds(self, now_ms: int) -> bool:
@@ -430,6 +459,7 @@ class RaftCore:
         engine.ready = Ready(ready.sequence)
         engine.last_step_ms = now_ms
         self.is_leader = engine.is_leader
+        self.serves = self.is_leader and not self.is_witness
         return ready
 
     def commit_notices(self) -> list[tuple[NodeId, bytes]]:
@@ -493,6 +523,9 @@ class RaftCore:
                 engine.admit_new_disk()
                 engine.record_learner_disk()
                 engine.measure_learners()
+                engine.promote_witness()
+            if engine.has_witnesses:
+                engine.lead_witnesses()
         if engine.transfer_target is not None:
             engine.tick_transfer()
         engine._SyncObj__applyLogEntries()
@@ -532,11 +565,13 @@ class RaftCore:
             ready.snapshot_peers = tuple(
                 node_id
                 for node_id, state in engine.peers.items()
-                if state.connected and state.wants_snapshot
+                if state.connected and state.wants_snapshot and engine.may_send_snapshot()
             )
         seen = (engine.term, engine.leader_id)
         ready.leader_changed = seen != self._leader_seen
         self._leader_seen = seen
+        if ready.leader_changed:
+            self.serving_leader_id = self._unless_witness(engine.leader_id)
         if engine.configurations.in_force is not self._configuration_seen:
             self._configuration_seen = engine.configurations.in_force
             ready.configuration = self._configuration_seen
@@ -546,6 +581,11 @@ class RaftCore:
             if contacts_key != self._contacts_key:
                 self._contacts_key = contacts_key
                 ready.contacts = self.contacts
+
+    def _unless_witness(self, node_id: NodeId | None) -> NodeId | None:
+        if node_id is None or self.is_witness_peer(node_id):
+            return None
+        return None if node_id == self.node_id and self.is_witness else node_id
 
 
 def _hard_state(recovered: RecoveredLog) -> HardState:

@@ -121,3 +121,5 @@ def _receive(engine: SnapshotOverrides, node_id: NodeId, message: messages.Messa
         engine.on_read_index_reply(node_id, message)
     elif type(message) is messages.Freshness:
         engine.on_freshness(node_id, message)
+    elif type(message) is messages.DataQuorum:
+        engine.on_data_quorum(message)

@@ -24,6 +24,9 @@ _LogEntry = tuple[bytes, int, int]
 ENTRY_OVERHEAD_BYTES = 192
 # Command bytes between two size samples: 64 MiB of log need 64 KiB of memory.
 SAMPLE_BYTES = 16 * 1024
+# The distance grows by that much with every this many samples, because a witness may have to keep
+# many gigabytes of log.
+SAMPLES_PER_STEP = 16 * 1024
 
 
 def memory_bytes(entries: Sequence[_LogEntry]) -> int:
@@ -87,12 +90,13 @@ class EvictedEntries:
         """Record newly evicted entries, which must directly follow `last_index`."""
         size, sampled = self._bytes, self._sample_bytes[-1]
         terms = self._run_terms
+        distance = SAMPLE_BYTES * (1 + len(self._sample_bytes) // SAMPLES_PER_STEP)
         for command, index, term in entries:
             if term != terms[-1]:
                 self._run_firsts.append(index)
                 terms.append(term)
             size += len(command)
-            if size - sampled >= SAMPLE_BYTES:
+            if size - sampled >= distance:
                 self._sample_indexes.append(index)
                 self._sample_bytes.append(size)
                 sampled = size
@@ -117,7 +121,7 @@ class EvictedEntries:
     def first_within(self, last: int, bytes_max: int) -> int:
         """Return the first index of the longest range ending at `last` that fits in `bytes_max`.
 
-        The range may be shorter by up to twice `SAMPLE_BYTES`, but never longer.
+        The range may be shorter by up to twice the distance between samples, but never longer.
         """
         place = bisect_left(self._sample_indexes, last)
         known = place < len(self._sample_bytes)

@@ -147,6 +147,17 @@ class Freshness(msgspec.Struct, tag=10, array_like=True, frozen=True, gc=False):
     index: int
 
 
+class DataQuorum(msgspec.Struct, tag=11, array_like=True, frozen=True, gc=False):
+    """Tells witnesses what they may drop. Sent only in a cluster that has one.
+
+    Attributes:
+        index: A committed index that as many data voters as make a quorum hold durably.
+    """
+
+    term: int
+    index: int
+
+
 Message = (
     Append
     | Heartbeat
@@ -158,6 +169,7 @@ Message = (
     | ReadIndexRequest
     | ReadIndexReply
     | Freshness
+    | DataQuorum
 )
 
 _ENCODER = msgspec.msgpack.Encoder()

@@ -44,8 +44,10 @@ class ApplyOverrides(ConfChangeOverrides):
 
     def propose(self, proposal: Proposal) -> None:
         """Append one proposal to the log, or report that it was definitely not executed."""
-        if not self.is_leader or (
-            proposal.behind is not None and proposal.behind != (self.term, self.log.last_index)
+        if (
+            not self.is_leader
+            or self.is_witness
+            or (proposal.behind is not None and proposal.behind != (self.term, self.log.last_index))
         ):
             self.ready.outcomes.append(ProposalOutcome(proposal.token, True, "not leader"))
             return

@@ -6,6 +6,8 @@
 * A new member starts as a learner: it receives the log and snapshots but is not counted. The leader
   records the learner's disk in a separate configuration entry, so that the disk is committed before
   it can count. A learner is promoted only once it keeps up.
+* A new witness starts the same way, and the leader itself promotes it. An observer is never
+  promoted.
 * A leader that removes or demotes itself does not count itself for that entry. Once the entry is
   committed, it transfers leadership or steps down.
 * The leader keeps sending to a removed node until the entry is committed and for a bounded time
@@ -20,8 +22,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from raftkv.engine.ready import ChangeRequest, ProposalOutcome
-from raftkv.engine.syncobj_leader_transfer import TransferOverrides
 from raftkv.engine.syncobj_membership import with_disk
+from raftkv.engine.syncobj_witness import WitnessOverrides
 from raftkv.types import ChangeKind, Configuration, Member, MemberRole, MembershipChange, NodeId
 
 # How long the leader keeps sending to a removed node after the removal is committed.
@@ -43,7 +45,7 @@ class _CatchUp:
     kept_up: bool = False
 
 
-class ConfChangeOverrides(TransferOverrides):
+class ConfChangeOverrides(WitnessOverrides):
     """Validates membership changes on the leader, and follows up on learners and removals."""
 
     _catch_ups_term = -1
@@ -86,7 +88,7 @@ class ConfChangeOverrides(TransferOverrides):
 
     def temporary_refusal(self, change: MembershipChange) -> str:
         """Return the reason why a change cannot be made yet, or "" if it can."""
-        if not self.is_leader:
+        if not self.is_leader or self.is_witness:
             return "not leader"
         if self.transfer_target is not None:
             return f"leadership is being transferred to {self.transfer_target}"
@@ -100,13 +102,16 @@ class ConfChangeOverrides(TransferOverrides):
             refusal = self._promotion_refusal(change.node)
             if refusal:
                 return refusal
-        return self._quorum_refusal(change)
+        result = changed(self.configurations.in_force, change)
+        return self._quorum_refusal(change) or self.stripped_entries_refusal(result, change.node)
 
     def _promotion_refusal(self, node_id: NodeId) -> str:
         member = self.configurations.in_force.member(node_id)
         state = self.peers.get(node_id)
         if member is None or state is None or not state.connected or state.hello is None:
             return f"{node_id} is not connected"
+        if not self.fits_role(node_id, state):
+            return f"the data directory of {node_id} was not created for a {member.role}"
         # The current configuration is committed at this point, and so is this disk.
         if member.disk_id != state.hello.disk_id:
             return f"the disk of {node_id} has not been admitted yet"
@@ -169,8 +174,17 @@ class ConfChangeOverrides(TransferOverrides):
             if member.voter or member.disk_id or member.id == self.node_id:
                 continue
             state = self.peers[member.id]
-            if state.connected and state.hello is not None:
+            if state.connected and state.hello is not None and self.fits_role(member.id, state):
                 self.propose_configuration(with_disk(configuration, member.id, state.hello.disk_id))
+                return
+
+    def promote_witness(self) -> None:
+        """Make a new witness vote, under the same conditions as a learner that is promoted."""
+        configuration = self.configurations.in_force
+        for member in configuration.witnesses:
+            change = MembershipChange(kind=ChangeKind.PROMOTE, node=member.id)
+            if member.joining and not self.temporary_refusal(change):
+                self._append_configuration(changed(configuration, change))
                 return
 
     # --------------------------------------------------------- removed members

@@ -22,7 +22,7 @@ from raftkv.engine.messages import VoteReply, VoteRequest
 from raftkv.engine.ready import PeerBusy
 from raftkv.engine.syncobj_library import CANDIDATE, SyncObj
 from raftkv.engine.syncobj_replication import ReplicationOverrides
-from raftkv.types import Index, NodeId
+from raftkv.types import Index, MemberRole, NodeId
 
 
 class ElectionOverrides(ReplicationOverrides):
@@ -43,6 +43,10 @@ class ElectionOverrides(ReplicationOverrides):
     def on_vote_request(self, node_id: NodeId, message: VoteRequest) -> None:
         """Handle a vote or pre-vote request."""
         state = self.peers[node_id]
+        if self.is_observer:
+            return
+        if self.is_witness and not self._is_up_to_date(message):
+            self.counted_ms = self.now_ms
         if not self._may_answer(message):
             if not self._is_up_to_date(message):
                 self.counted_ms = self.now_ms
@@ -70,6 +74,14 @@ class ElectionOverrides(ReplicationOverrides):
                 "last_log_index": message.last_index,
                 "last_log_term": message.last_term,
             },
+        )
+
+    @property
+    def is_observer(self) -> bool:
+        """Whether this node is an observer, which unlike a learner never votes or campaigns."""
+        mine = self.member
+        return (
+            mine is not None and mine.role is MemberRole.OBSERVER and mine.disk_id == self.disk_id
         )
 
     def _may_answer(self, message: VoteRequest) -> bool:

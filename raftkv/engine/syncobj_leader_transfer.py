@@ -28,7 +28,9 @@ class TransferOverrides(ElectionOverrides):
             return f"a transfer to {self.transfer_target} is under way"
         if target == self.node_id:
             return "this node is already the leader"
-        candidates = self._transfer_candidates()
+        candidates = self.transfer_candidates()
+        if any(one.id == target for one in self.configurations.in_force.witnesses):
+            return f"{target} is a witness, which holds no data and cannot lead"
         if target is not None and target not in candidates:
             return f"{target} is not a connected voter"
         return "" if candidates else "no other voter is connected"
@@ -36,7 +38,7 @@ class TransferOverrides(ElectionOverrides):
     def begin_transfer(self, target: NodeId | None) -> NodeId:
         """Start a transfer to `target`, or by default to the voter with the longest log."""
         if target is None:
-            candidates = self._transfer_candidates()
+            candidates = self.transfer_candidates()
             target = max(
                 candidates, key=lambda node_id: self.match_indexes[self.peers[node_id].node]
             )
@@ -63,9 +65,11 @@ class TransferOverrides(ElectionOverrides):
         if message.term == self.term and self.leader_id == node_id and self.may_vote:
             self.campaign(transfer=True)
 
-    def _transfer_candidates(self) -> list[NodeId]:
+    def transfer_candidates(self) -> list[NodeId]:
+        """Return the connected voters that hold data."""
+        witnesses = [witness.id for witness in self.configurations.in_force.witnesses]
         return [
             node_id
             for node_id, state in self.peers.items()
-            if state.connected and self.counts(node_id, state)
+            if state.connected and self.counts(node_id, state) and node_id not in witnesses
         ]

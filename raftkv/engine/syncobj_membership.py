@@ -20,7 +20,7 @@ from dataclasses import replace
 from raftkv.engine.configuration import decode_configuration, encode_configuration
 from raftkv.engine.ready import KIND_CONFIGURATION, PeerHello
 from raftkv.engine.syncobj_state import EngineState, PeerNode, PeerState, QuorumView
-from raftkv.types import Configuration, Index, Member, NodeId
+from raftkv.types import Configuration, Index, Member, MemberRole, NodeId
 
 
 class MembershipOverrides(EngineState):
@@ -30,6 +30,7 @@ class MembershipOverrides(EngineState):
         """Update PySyncObj's tables and the peer states to match the current configuration."""
         self.members_changed()
         configuration = self.configurations.in_force
+        self.has_witnesses = bool(configuration.witnesses)
         others = [member for member in configuration.members if member.id != self.node_id]
         kept = {member.id for member in others}
         for node_id in [node_id for node_id in self.peers if node_id not in kept]:
@@ -98,7 +99,9 @@ class MembershipOverrides(EngineState):
     def may_vote(self) -> bool:
         """Whether this node may vote, campaign and count itself towards a quorum."""
         mine = self.member
-        return self.admitted and mine is not None and mine.voter
+        if not self.admitted or mine is None:
+            return False
+        return mine.voter and mine.is_witness == self.is_witness
 
     def is_named(self, node_id: NodeId, state: PeerState) -> bool:
         """Whether the current configuration lists this peer as a voter with its current disk id.
@@ -108,7 +111,28 @@ class MembershipOverrides(EngineState):
         member = self.configurations.in_force.member(node_id)
         if member is None or not member.voter or state.hello is None:
             return False
-        return member.disk_id in ("", state.hello.disk_id)
+        return member.disk_id in ("", state.hello.disk_id) and self.fits_role(node_id, state)
+
+    def fits_role(self, node_id: NodeId, state: PeerState) -> bool:
+        """Whether a peer's data directory is a witness's exactly if its role says so."""
+        member = self.configurations.in_force.member(node_id)
+        hello = state.hello
+        return member is not None and hello is not None and member.is_witness == hello.witness
+
+    @property
+    def has_wrong_role(self) -> bool:
+        """Whether the cluster and the data directory disagree on whether this node is a witness.
+
+        Only the present counts: an earlier member of the same name may have had another role.
+        """
+        mine, commit = self.member, self.commit_index
+        return (
+            mine is not None
+            and mine.is_witness != self.is_witness
+            and self.configurations.last_index <= commit
+            and self._SyncObj__leaderCommitIndex == commit
+            and self.log.term_at(commit) == self.term
+        )
 
     def is_other_disk(self, node_id: NodeId, state: PeerState) -> bool:
         """Whether the current configuration lists this peer with a different disk id."""
@@ -149,10 +173,10 @@ class MembershipOverrides(EngineState):
         return self.quorum_view().peers
 
     def _is_settled(self) -> bool:
-        """Whether all members are voters, and none has a new disk that awaits admission."""
+        """Whether no member is catching up to vote, or waits for its disk to be admitted."""
         for member in self.configurations.in_force.members:
             state = self.peers.get(member.id)
-            if not member.voter or not member.disk_id:
+            if not member.disk_id or not (member.voter or member.role is MemberRole.OBSERVER):
                 return False
             if state is not None and self.is_other_disk(member.id, state):
                 return False
@@ -172,7 +196,7 @@ class MembershipOverrides(EngineState):
         return tuple(
             node_id
             for node_id, state in self.peers.items()
-            if state.reached and not state.connected
+            if state.reached and not (state.connected and self.fits_role(node_id, state))
         )
 
     def try_bootstrap(self) -> None:
@@ -180,9 +204,11 @@ class MembershipOverrides(EngineState):
         if self.admitted or not self.is_blank or self.member is None:
             return
         hellos: list[PeerHello] = []
-        for state in self.peers.values():
+        for node_id, state in self.peers.items():
             if state.reached:
                 if not state.connected or state.hello is None or not state.hello.founding:
+                    return
+                if not self.fits_role(node_id, state):
                     return
                 hellos.append(state.hello)
         # This node may have voted and then lost its disk. The candidate that got such a vote knows
@@ -216,7 +242,7 @@ class MembershipOverrides(EngineState):
         Returns:
             False, without changing anything, if that is not allowed now.
         """
-        if not self.is_leader or self.commit_index < self.noop_index:
+        if not self.is_leader or self.is_witness or self.commit_index < self.noop_index:
             return False
         if self.configurations.last_index > self.commit_index:
             return False
@@ -257,6 +283,8 @@ class MembershipOverrides(EngineState):
             if member.disk_id in ("", state.hello.disk_id) or state.hello.admitted:
                 continue
             if self.match_indexes[state.node] < self.commit_index:
+                continue
+            if not self.fits_role(node_id, state):
                 continue
             self.propose_configuration(
                 with_disk(self.configurations.in_force, node_id, state.hello.disk_id)

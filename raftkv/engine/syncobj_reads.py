@@ -112,8 +112,13 @@ class ReadOverrides(MembershipOverrides):
         return max(REFUSAL_MS, self.settings.election_timeout_min_ms)
 
     def election_due_ms(self) -> int:
-        """Return when to start an election, but not before a newly started node may vote."""
+        """Return when to start an election, but not before a newly started node may vote.
+
+        A witness lets the data voters go first, unless it has had to refuse one of them.
+        """
         deadline_ms = int(self._SyncObj__raftElectionDeadline * 1000) + 1 + self.leader_hold_ms
+        if self.is_witness and self.counted_ms <= self.leader_contact_ms:
+            deadline_ms += self.settings.election_timeout_max_ms
         return max(deadline_ms, self.started_ms + self.start_refusal_ms)
 
     def lease_end_ms(self) -> int:

@@ -271,7 +271,7 @@ class ReplicationOverrides(ReadOverrides):
         state.wants_snapshot = next_index <= self.log.base_index
         if state.wants_snapshot:
             if due:
-                self.send(node_id, Heartbeat(term=self.term, round=self.round))
+                self.send(node_id, self._heartbeat_for(state))
             return
         entries: list[LogEntry] = []
         if (
@@ -294,6 +294,16 @@ class ReplicationOverrides(ReadOverrides):
             state.inflight_bytes += size
             if last < self.log.evicted_index:
                 self._want(state, last + 1)
+
+    def _heartbeat_for(self, state: PeerState) -> Append | Heartbeat:
+        """Return the heartbeat for a peer that seems to need entries from before the log's start.
+
+        A rejection may rewind further than necessary. Where a witness is involved, a snapshot may
+        be impossible, so keep asking whether the peer has the entry that the log starts after.
+        """
+        if self.is_witness or (state.hello is not None and state.hello.witness):
+            return self._append_from(self.log.base_index + 1, [])
+        return Heartbeat(term=self.term, round=self.round)
 
     def _append_from(self, next_index: int, entries: list[LogEntry]) -> Append:
         previous_term = self.log.term_at(next_index - 1)

@@ -24,9 +24,7 @@ class SnapshotOverrides(ApplyOverrides):
 
     def on_snapshot_taken(self, keep_from: Index) -> None:
         """Drop the entries below `keep_from`, but never an entry that is not yet applied."""
-        index = Index(min(keep_from - 1, self.applied_index))
-        self.log.compact(index)
-        self.configurations.compact(index)
+        self.compact_log(Index(min(keep_from - 1, self.applied_index)))
 
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
         """Install a verified, durable snapshot if it is ahead of the commit index."""
@@ -35,8 +33,7 @@ class SnapshotOverrides(ApplyOverrides):
                 self.log.restart(meta.index, meta.term)
                 self.configurations.reset(meta.index, meta.configuration)
             else:
-                self.log.compact(meta.index)
-                self.configurations.compact(meta.index)
+                self.compact_log(meta.index)
             self.set_commit(meta.index)
             self._SyncObj__raftLastApplied = meta.index
             self.answer_covered_proposals(meta.index)

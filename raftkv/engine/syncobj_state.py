@@ -72,7 +72,7 @@ class QuorumView(NamedTuple):
         peers: Peers whose acknowledgements and round replies count, connected or not.
         own: This node counts itself.
         quorum: Quorum size of the current configuration.
-        settled: All members are voters, and no disk is waiting for admission.
+        settled: No member is catching up to vote, and no disk is waiting for admission.
     """
 
     peers: list[PeerState]
@@ -177,6 +177,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         commit_index: Index,
         admitted: bool,
         now_ms: int,
+        is_witness: bool = False,
     ) -> None:
         # Set before the library's __init__: SyncObj treats attributes added later as snapshot
         # state.
@@ -186,6 +187,8 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.configurations = configurations
         self.settings = settings
         self.admitted = admitted
+        self.is_witness = is_witness
+        self.has_witnesses = False
         self.now_ms = now_ms
         self.started_ms = now_ms
         self.last_step_ms = now_ms

@@ -21,12 +21,13 @@ from raftkv.engine.ready import (
     RecoveredLog,
     SnapshotRecord,
 )
-from raftkv.errors import ProtocolError
+from raftkv.errors import IdentityRefusedError, ProtocolError
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
 from raftkv.replica.writes.apply import replay_entry
+from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import Clock, Disk, Observer
 from raftkv.storage.damage import damaged
 from raftkv.storage.identity import Identity, load_identity, save_identity
@@ -100,7 +101,7 @@ def recover(
 
     Raises:
         DamagedDataError: Durable data is damaged or missing.
-        IdentityRefusedError: The directory belongs to another node.
+        IdentityRefusedError: The directory belongs to another node, or to another role.
         DiskFullError, DiskFailedError: The disk cannot be used.
         EntryFailedError: A committed entry cannot be applied.
     """
@@ -113,6 +114,8 @@ def recover(
     )
     newest = snapshots.newest()
     store = KvStore() if newest is None else load_store(disk, snapshots, newest)
+    if identity.witness:
+        store = WitnessStore.of(store)
     wal, log = Wal.recover(
         disk,
         segment_bytes=config.limits.wal_segment_bytes,
@@ -140,6 +143,7 @@ def recover(
         random=random,
         new_cluster_id=f"{random.getrandbits(128):032x}",
         now_ms=clock.now_ms(),
+        is_witness=identity.witness,
     )
     identity = _note_cluster(disk, identity, wal, core, observer)
     observer.event(
@@ -185,10 +189,21 @@ def load_store(disk: Disk, snapshots: SnapshotStore, meta: SnapshotMeta) -> KvSt
 
 def _identity(config: Config, disk: Disk, random: RandomSource, observer: Observer) -> Identity:
     identity = load_identity(disk, node_id=config.node.id)
+    witness = any(member.is_witness for member in config.members if member.id == config.node.id)
     if identity is not None:
+        if identity.witness != witness:
+            raise IdentityRefusedError(
+                f"{disk.path('')} {'belongs' if identity.witness else 'does not belong'} to a "
+                f"witness, but the config file {'makes' if witness else 'does not make'} "
+                f"{config.node.id} one: correct the file, or to change the role, remove the member "
+                "and add it again with an empty data directory"
+            )
         return identity
     identity = Identity(
-        cluster_id="", node_id=config.node.id, disk_id=f"{random.getrandbits(128):032x}"
+        cluster_id="",
+        node_id=config.node.id,
+        disk_id=f"{random.getrandbits(128):032x}",
+        witness=witness,
     )
     save_identity(disk, identity)
     observer.event("directory_created", path=disk.path(""), disk_id=identity.disk_id)

@@ -580,7 +580,7 @@ class Replica(ReadLevels):
                 "peer_log_regressed", peer=node, acknowledged=acknowledged, last_index=last_index
             )
         if ready.leader_changed:
-            self._last_leader = self._core.leader_id or self._last_leader
+            self._last_leader = self._core.serving_leader_id or self._last_leader
             self._observer.event(
                 "leader_changed",
                 role=str(self._core.role),
@@ -662,7 +662,7 @@ class Replica(ReadLevels):
         """Run all periodic work that is due."""
         core, store = self._core, self.store
         leads = core.has_own_noop
-        self._snapshots.sender.turn(ready.snapshot_peers, core.term, now_ms)
+        self._snapshots.send(ready.snapshot_peers, store, now_ms)
         self._snapshots.snapshotter.turn(store, now_ms)
         self._durability.mark_if_quiet(now_ms)
         self._time_keeper.turn(now_ms)
@@ -677,6 +677,12 @@ class Replica(ReadLevels):
                     self.propose((command,), kind)
         for node in self._version_upgrade.take_outdated(store.cluster_version):
             self._network.drop(node, RefusalReason.TOO_OLD.text)
+        if not core.admitted:
+            self._membership.check_role()
+        if core.is_witness:
+            # Its log is also compacted between snapshots, and it has no hashes to compare.
+            self._snapshots.snapshotter.cut_wal()
+            return
         self._corruption_check.turn(
             now_ms,
             store.applied_index,
@@ -708,7 +714,7 @@ class Replica(ReadLevels):
 
     def next_deadline_ms(self) -> int:
         """Return the time at which `turn` must next be called, even if no input arrives."""
-        leads = self._core.is_leader
+        leads = self._core.serves
         deadline = self._core.next_deadline_ms()
         for other in (
             self._batches.next_deadline_ms(),
@@ -752,7 +758,7 @@ class Replica(ReadLevels):
         self._leader_transfer.close(SHUTTING_DOWN)
         self._membership.close(SHUTTING_DOWN)
         self._follower_reads.close(SHUTTING_DOWN)
-        self._snapshots.sender.stop()
+        self._snapshots.stop_sending()
         self._wal.close()
 
     def fail(self, error: BaseException) -> None:

@@ -56,7 +56,7 @@ class ReplicaRequests(ReplicaViews):
         `NOT_LEADER`, `OVERLOADED` and `SHUTTING_DOWN` are reported immediately, and mean that
         nothing was proposed.
         """
-        if not self._core.is_leader:
+        if not self._core.serves:
             completion.fail(NOT_LEADER)
         elif self._draining or self.stopped is not None:
             completion.fail(SHUTTING_DOWN)

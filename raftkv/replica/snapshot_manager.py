@@ -7,6 +7,7 @@ reports it. The WAL is compacted, or the loaded store discarded, only after the 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
@@ -17,7 +18,9 @@ from raftkv.replica.recovery import Recovered
 from raftkv.replica.snapshots import transfer
 from raftkv.replica.snapshots.checkpoints import Checkpoints
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
+from raftkv.replica.snapshots.keyless import KeylessSnapshots
 from raftkv.replica.snapshots.snapshotter import Snapshotter
+from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import Clock, Network, Observer, Worker
 from raftkv.types import NodeId, SnapshotMeta
 
@@ -63,15 +66,18 @@ class SnapshotManager:
         self._step_now = step_now
         self._discard = discard
         self._loaded: tuple[SnapshotMeta, KvStore] | None = None
-        self.sender = transfer.SnapshotSender(
+        sender = partial(
+            transfer.SnapshotSender,
             network=network,
-            snapshots=recovered.snapshots,
             background=background,
             observer=observer,
             chunk_bytes=config.limits.snapshot_chunk_bytes,
             match_index=recovered.core.match_index,
             fail=fail,
         )
+        self.sender = sender(snapshots=recovered.snapshots)
+        self._keyless = KeylessSnapshots(recovered.core)
+        self._witness_sender = sender(snapshots=self._keyless)
         self.snapshotter = Snapshotter(
             core=recovered.core,
             wal=recovered.wal,
@@ -105,6 +111,18 @@ class SnapshotManager:
             fail=fail,
         )
 
+    def send(self, peers: tuple[NodeId, ...], store: KvStore, now_ms: int) -> None:
+        """Send snapshots to exactly these peers: the newest file, or to witnesses no keys."""
+        core = self._core
+        witnesses = tuple(filter(core.is_witness_peer, peers))
+        self.sender.turn(tuple(node for node in peers if node not in witnesses), core.term, now_ms)
+        self._witness_sender.turn(self._keyless.prepare(witnesses, store), core.term, now_ms)
+
+    def stop_sending(self) -> None:
+        """End every transfer."""
+        self.sender.stop()
+        self._witness_sender.stop()
+
     def receive(
         self, node: NodeId, message: transfer.SnapshotChunk | transfer.SnapshotAnswer
     ) -> None:
@@ -116,7 +134,8 @@ class SnapshotManager:
             if core.leader_id == node and not core.is_leader:
                 self._inbox.received(node, message)
         elif type(message) is transfer.SnapshotAnswer and core.is_leader:
-            self.sender.answered(node, message, self._clock.now_ms())
+            sender = self._witness_sender if core.is_witness_peer(node) else self.sender
+            sender.answered(node, message, self._clock.now_ms())
 
     def take_loaded(self, meta: SnapshotMeta) -> KvStore:
         """Return the store loaded from the snapshot that the engine has accepted."""
@@ -137,7 +156,7 @@ class SnapshotManager:
 
     def _on_loaded(self, node: NodeId, meta: SnapshotMeta, store: KvStore) -> None:
         """Offer a received snapshot, now durable and loaded, to the engine."""
-        self._loaded = (meta, store)
+        self._loaded = (meta, WitnessStore.of(store) if self._core.is_witness else store)
         self._step_now(SnapshotReceived(node, meta))
         if self._loaded is not None:
             self._discard(self._loaded[1])

@@ -38,7 +38,7 @@ def build_status(
         durable_index=log.durable_index(),
         snapshot_index=snapshot_index,
         configuration=core.configuration,
-        state_hash=store.state_hash.hex(),
+        state_hash="" if core.is_witness else store.state_hash.hex(),
         state_hash_index=Index(store.applied_index),
         keys=store.key_count,
         keys_expiring=store.expiring_count,

@@ -66,7 +66,13 @@ class ReplicaViews:
 
     @property
     def is_leader(self) -> bool:
-        return self._core.is_leader
+        """Whether this node leads and serves clients. An elected witness only hands over."""
+        return self._core.serves
+
+    @property
+    def is_witness(self) -> bool:
+        """Whether this node is a witness, whose store holds no keys."""
+        return self._core.is_witness
 
     @property
     def history(self) -> History:
@@ -90,12 +96,13 @@ class ReplicaViews:
 
     @property
     def has_leader(self) -> bool:
-        return self._core.leader_id is not None
+        """Whether a leader that serves clients is known."""
+        return self._core.serving_leader_id is not None
 
     @property
     def leader(self) -> Member | None:
         """The last known leader, which may be gone."""
-        leader_id = self._core.leader_id or self._last_leader
+        leader_id = self._core.serving_leader_id or self._last_leader
         return self.configuration.member(leader_id) if leader_id else None
 
     @property
@@ -129,7 +136,11 @@ class ReplicaViews:
     @property
     def required_cluster_version(self) -> int:
         """Cluster version that a peer must support to be linked."""
-        return self._version_upgrade.required(self.store.cluster_version)
+        required = self._version_upgrade.required(self.store.cluster_version)
+        # A cluster that is founded with these roles has them before it has any version.
+        if self.configuration.has_version_4_roles:
+            return max(required, cluster_version.VERSION_4)
+        return required
 
     @property
     def is_raising_cluster_version(self) -> bool:

@@ -252,6 +252,21 @@ def decode_footer(body: bytes, position: int) -> Footer:
     )
 
 
+def encode_file(meta: SnapshotMeta, pieces: list[bytes]) -> bytes:
+    """Return a whole snapshot file with one chunk per piece, for data that fits in memory."""
+    pieces = [piece for piece in pieces if piece]
+    chunks = (encode_chunk(ordinal, [piece]) for ordinal, piece in enumerate(pieces))
+    frames = b"".join((encode_header(meta), *chunks))
+    footer = Footer(
+        chunks=len(pieces),
+        pieces=len(pieces),
+        data_bytes=sum(map(len, pieces)),
+        image_hash=meta.image_hash,
+        digest=hashlib.blake2b(frames, digest_size=DIGEST_SIZE).digest(),
+    )
+    return frames + encode_footer(footer)
+
+
 def content_id(footer_frame: bytes) -> str:
     """Return 32 hex digits that identify the content of a whole file.
 

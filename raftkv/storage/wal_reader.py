@@ -22,6 +22,9 @@ from raftkv.storage.wal_format import decode_frame, decode_records, segment_name
 # Distance between samples. A read starts at most this far ahead of its first entry, and 32 MiB of
 # log need a few hundred samples.
 SAMPLE_BYTES = 128 * 1024
+# The distance grows by that much with every this many samples, because a witness may have to keep
+# many gigabytes of log.
+SAMPLES_PER_STEP = 1024
 
 
 class Sample(NamedTuple):
@@ -71,7 +74,8 @@ class EntryIndex:
                 samples.pop()
         elif samples:
             last = samples[-1]
-            if last.segment == segment and position - last.position < SAMPLE_BYTES:
+            distance = SAMPLE_BYTES * (1 + len(samples) // SAMPLES_PER_STEP)
+            if last.segment == segment and position - last.position < distance:
                 return
         samples.append(Sample(lowest, segment, position))
 

@@ -123,7 +123,7 @@ class AddressCheck:
             return None
         voters = [
             voter.id
-            for voter in committed.voters
+            for voter in committed.data_voters
             if self._misplaced.get(voter.id) is False and match_index(voter.id) >= commit_index
         ]
         if not voters:

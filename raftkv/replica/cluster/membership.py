@@ -89,7 +89,7 @@ class Membership:
 
     def add(self, change: MembershipChange, completion: Completion) -> None:
         """Queue a membership change for the next Raft step."""
-        if not self._core.is_leader:
+        if not self._core.serves:
             completion.fail(NOT_LEADER)
         else:
             self._new.append((change, completion))
@@ -165,6 +165,21 @@ class Membership:
         return IdentityRefusedError(
             f"{who} belong to another cluster than this node's data directory"
         )
+
+    def check_role(self) -> None:
+        """Check that the cluster and the data directory agree on whether this node is a witness.
+
+        Raises:
+            IdentityRefusedError: They do not.
+        """
+        core = self._core
+        member = core.configuration.member(core.node_id)
+        if member is not None and core.has_wrong_role:
+            raise IdentityRefusedError(
+                f"{member.id} is a member with the role {member.role}, but its config file "
+                f"{'makes' if core.is_witness else 'does not make'} it a witness: correct the "
+                "file, and start it with an empty data directory"
+            )
 
     def retirement(self) -> Stopped | None:
         """Return the reason to stop if this node was removed from the cluster; reported once."""

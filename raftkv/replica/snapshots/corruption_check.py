@@ -7,7 +7,7 @@ a checkpoint (`replica.snapshots.checkpoints`), including data that no command h
 A node has diverged if a quorum of voters agrees on a different hash at the same index. It writes a
 report to its directory and stops, and refuses to restart until its data is replaced. A node on the
 quorum's side logs which peer differs. If neither side has a quorum, the difference is logged and no
-node stops.
+node stops. Witnesses take no part: a quorum here is a majority of the voters that hold data.
 """
 
 from __future__ import annotations
@@ -231,7 +231,7 @@ class CorruptionCheck:
             voter_hashes = self._voter_hashes(at, mine, self._snapshot_hashes, configuration)
             if (
                 sum(voter_hash == mine for voter_hash in voter_hashes.values())
-                >= configuration.quorum
+                >= configuration.data_majority
             ):
                 return Verdict.AGREED
             if self._snapshot_hashes.differ(at):
@@ -329,7 +329,7 @@ class CorruptionCheck:
         for theirs in set(voter_hashes.values()) - {mine}:
             if (
                 sum(voter_hash == theirs for voter_hash in voter_hashes.values())
-                >= configuration.quorum
+                >= configuration.data_majority
             ):
                 raise self._diverged(what, index, hashes)
         for node, theirs in hashes.reports[index].items():
@@ -343,7 +343,7 @@ class CorruptionCheck:
         self, index: int, mine: bytes, hashes: _Hashes, configuration: Configuration
     ) -> dict[NodeId, bytes]:
         """Return the voters' hashes, including this node's if it is a voter."""
-        voters = {member.id for member in configuration.voters}
+        voters = {member.id for member in configuration.data_voters}
         known = {**hashes.reports.get(index, {}), self._node_id: mine}
         return {node: theirs for node, theirs in known.items() if node in voters}
 

@@ -6,7 +6,7 @@ at a time, then reads the file back in pieces, with a pause after each (ADR 32).
 
 The file gets its final name only once a checkpoint at or after its index shows that a quorum has
 the same data in memory (`replica.snapshots.checkpoints`). A bit flip in this node's memory must not
-become permanent or spread to other nodes.
+become permanent or spread to other nodes. A witness has no such data, and waits for no checkpoint.
 
 If there is no space for another WAL segment, a snapshot is due immediately, provided that it frees
 one. Only the newest snapshot and the log after it are kept then.
@@ -245,7 +245,7 @@ class Snapshotter:
             return
         if self._due_ms is None:
             self._due_ms = now_ms
-        if now_ms - self._due_ms < CHECKPOINT_WAIT_MS:
+        if now_ms - self._due_ms < CHECKPOINT_WAIT_MS and not self._core.is_witness:
             self.wants_checkpoint = True
         else:
             self._start(store, now_ms, at_checkpoint=False)
@@ -380,6 +380,11 @@ class Snapshotter:
 
     def _confirm(self, attempt: _Attempt, now_ms: int) -> None:
         """Finish the snapshot once a quorum is known to have the same data."""
+        if self._core.is_witness:
+            # After a crash, a snapshot beyond the log would replace entries that it must keep.
+            if self._core.log.durable_index() >= attempt.index:
+                self._finish(attempt, now_ms)
+            return
         if attempt.written_ms is None:
             attempt.written_ms = now_ms
         waited_ms = now_ms - attempt.written_ms
@@ -387,6 +392,8 @@ class Snapshotter:
         if verdict is not Verdict.AGREED:
             patience_ms = PATIENCE_FULL_MS if self._space.full else PATIENCE_MS
             patience_ms += 2 * (attempt.written_ms - attempt.started_ms)
+            if verdict is Verdict.OPEN and self._cannot_be_confirmed():
+                patience_ms = RECHECK_MS
             if waited_ms < patience_ms:
                 self.wants_checkpoint = waited_ms >= RECHECK_MS
                 return
@@ -395,6 +402,18 @@ class Snapshotter:
                 self._abandon(attempt, STATES_DIFFER)
                 return
             self._observer.event("snapshot_unverified", index=attempt.index)
+        self._finish(attempt, now_ms)
+
+    def _cannot_be_confirmed(self) -> bool:
+        """Whether witnesses keep the cluster running without a majority of the data voters."""
+        core = self._core
+        if not core.configuration.witnesses:
+            return False
+        linked = {core.node_id, *(peer.id for peer in core.peer_statuses() if peer.connected)}
+        count = sum(voter.id in linked for voter in core.configuration.data_voters)
+        return count < core.configuration.data_majority
+
+    def _finish(self, attempt: _Attempt, now_ms: int) -> None:
         attempt.is_written = False
         attempt.steps = attempt.writer.finish(attempt.meta())
         attempt.next_ms = now_ms
@@ -466,9 +485,9 @@ class Snapshotter:
         A tail is kept for followers that lag slightly. Up to a limit, so are the entries needed by
         a follower that is receiving an older snapshot or catching up from the log. Otherwise it
         would have to start over with a snapshot, and a slow follower might never finish. If the
-        disk has no space for the log, nothing is kept.
+        disk has no space for the log, nothing is kept. The engine decides what a witness keeps.
         """
-        if self._space.missing_bytes:
+        if self._space.missing_bytes or self._core.is_witness:
             return Index(index + 1)
         log = self._core.log
         # Old encryption keys can be removed only once the segments that need them are gone.

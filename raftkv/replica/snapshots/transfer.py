@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import Protocol
 
 import msgspec
 
@@ -21,7 +22,6 @@ from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.seams import PEER_SNAPSHOT, Network, Observer, Worker
 from raftkv.storage.snapshots import (
-    RawSnapshot,
     SnapshotReader,
     SnapshotReceiver,
     SnapshotStore,
@@ -76,12 +76,32 @@ def decode(body: bytes) -> SnapshotChunk | SnapshotAnswer:
     return message
 
 
+class OpenSnapshot(Protocol):
+    """A snapshot file that is being sent; see `storage.snapshots.RawSnapshot`."""
+
+    meta: SnapshotMeta
+    content_id: str
+    size: int
+
+    def read(self, offset: int, size: int) -> bytes: ...
+
+    def close(self) -> None: ...
+
+
+class SnapshotSource(Protocol):
+    """Provides the snapshots to send; see `storage.snapshots.SnapshotStore`."""
+
+    def newest(self) -> SnapshotMeta | None: ...
+
+    def open_raw(self, snapshot: SnapshotMeta) -> OpenSnapshot: ...
+
+
 class _Sending:
     """The transfer of one file to one follower."""
 
     __slots__ = ("acknowledged", "heard_ms", "next_offset", "raw", "reading")
 
-    def __init__(self, raw: RawSnapshot, now_ms: int) -> None:
+    def __init__(self, raw: OpenSnapshot, now_ms: int) -> None:
         self.raw = raw
         self.next_offset = 0
         self.acknowledged = -1
@@ -100,7 +120,7 @@ class SnapshotSender:
         self,
         *,
         network: Network,
-        snapshots: SnapshotStore,
+        snapshots: SnapshotSource,
         background: Worker,
         observer: Observer,
         chunk_bytes: int,

@@ -15,6 +15,7 @@ from raftkv.engine.configuration import encode_configuration
 from raftkv.engine.core import EngineSettings, RaftCore, join_log
 from raftkv.engine.ready import (
     KIND_CONFIGURATION,
+    ChangeRequest,
     CommittedEntry,
     EntriesRead,
     EntryRecord,
@@ -40,6 +41,7 @@ from raftkv.types import (
     HardState,
     Index,
     Member,
+    MemberRole,
     NodeId,
     SnapshotMeta,
     Term,
@@ -60,10 +62,20 @@ class Dice:
         return self.value
 
 
-def members(names: str) -> Configuration:
+def members(names: str, roles: dict[str, MemberRole] | None = None) -> Configuration:
     """A configuration as in the config file, without cluster id or disk ids."""
+    role_of = (roles or {}).get
     return Configuration(
-        "", tuple(Member(id=NodeId(name), client=f"{name}:1", peer=f"{name}:2") for name in names)
+        "",
+        tuple(
+            Member(
+                id=NodeId(name),
+                client=f"{name}:1",
+                peer=f"{name}:2",
+                role=role_of(name, MemberRole.VOTER),
+            )
+            for name in names
+        ),
     )
 
 
@@ -133,6 +145,7 @@ def core(
     core_class: type[RaftCore] = RaftCore,
     now_ms: int = 0,
     dice: Dice | None = None,
+    is_witness: bool = False,
 ) -> RaftCore:
     """One core, already admitted unless a test says otherwise."""
     return core_class(
@@ -146,6 +159,7 @@ def core(
         random=dice or Dice(),
         new_cluster_id=CLUSTER_ID,
         now_ms=now_ms,
+        is_witness=is_witness,
     )
 
 
@@ -198,6 +212,7 @@ class Node:
             core_class=self.core_class,
             now_ms=now_ms,
             dice=self.dice,
+            is_witness=any(one.id == self.name for one in self.configuration.witnesses),
         )
         self.inbox: list[Inbound] = []
         self.held: list[OutgoingMessage] = []
@@ -252,10 +267,11 @@ class Cluster:
         *,
         core_class: type[RaftCore] = RaftCore,
         settings: EngineSettings = SETTINGS,
+        roles: dict[str, MemberRole] | None = None,
     ) -> None:
         self.now_ms = 10_000
         self.names = names
-        configuration = members(names)
+        configuration = members(names, roles)
         self.nodes = {
             name: Node(
                 name, configuration, now_ms=self.now_ms, core_class=core_class, settings=settings
@@ -318,6 +334,7 @@ class Cluster:
         reads: bool = False,
         asks: bool = False,
         stalled_ms: int = 0,
+        changes: Sequence[ChangeRequest] = (),
     ) -> Ready:
         """Take one step of one node."""
         node = self.nodes[name]
@@ -326,6 +343,7 @@ class Cluster:
             self.now_ms,
             [*waiting, *inbox],
             proposals,
+            changes=changes,
             reads=reads,
             asks=asks,
             wall_ms=self.now_ms,

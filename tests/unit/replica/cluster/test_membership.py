@@ -37,7 +37,7 @@ def members(*names: str, learners: str = "") -> Configuration:
 class FakeCore:
     configuration: Configuration = field(default_factory=lambda: members("n1", "n2", "n3"))
     node_id: NodeId = NodeId("n3")
-    is_leader: bool = True
+    serves: bool = True
     is_removed: bool = False
     admitted: bool = True
 
@@ -73,7 +73,7 @@ class TestChanges:
         assert completion.answer == ["OK"]
 
     def test_elsewhere_it_is_not_proposed(self) -> None:
-        one, completion = membership(FakeCore(is_leader=False)), TestSlot()
+        one, completion = membership(FakeCore(serves=False)), TestSlot()
         one.add(REMOVE, completion)
         assert one.take(0) == []
         assert completion.answer is NOT_LEADER

@@ -28,7 +28,7 @@ class FakeLog:
 
 class FakeCore:
     def __init__(self) -> None:
-        self.is_leader = True
+        self.is_leader = self.serves = True
         self.has_own_noop = True
         self.can_ask = True
         self.commit_index = 7
@@ -147,7 +147,7 @@ def test_a_leader_asks_a_quorum_for_a_token_of_what_others_answered() -> None:
 
 def test_a_follower_asks_the_leader_for_a_token_of_what_others_answered() -> None:
     replica, completion = Levels(), TestSlot()
-    replica.core.is_leader = False
+    replica.core.is_leader = replica.core.serves = False
     replica.take_token(completion, ask=True)
     assert completion.answers == []
     ready = Ready(sequence=WriteSequence(0))

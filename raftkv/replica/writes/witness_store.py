@@ -1,0 +1,116 @@
+"""The store of a witness: users, settings, the cluster version and the times, but no keys.
+
+It reads the same log as every other store, and executes only the commands that change those. None
+of them depends on a key, and none may be part of a transaction or script, so the result is the same
+as on a data node. Its state hash means nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.apply import chunked_commands
+from raftkv.kv.apply.batch_codec import decode_batch
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import MACHINE_ERRORS, USER_OPCODES, Command, ErrorReply, Opcode
+from raftkv.kv.store import KvStore
+
+NO_DATA: Final = ErrorReply("ERR this node is a witness, which holds no data")
+
+_KEPT: Final = frozenset(
+    map(int, (*USER_OPCODES, Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.LIMIT_DATASET))
+)
+_READS: Final = frozenset(
+    map(int, (Opcode.ACL_GETUSER, Opcode.ACL_LIST, Opcode.ACL_USERS, Opcode.ACL_DRYRUN))
+)
+_PART: Final = int(Opcode.PART)
+_WHOLE: Final = int(Opcode.WHOLE)
+# Position of the first argument in a PART; in a command's first chunk, that is its opcode.
+_CHUNK_START: Final = 3
+
+
+class WitnessStore(KvStore):
+    """What a witness keeps of the state at one log index."""
+
+    __slots__ = ()
+
+    @classmethod
+    def of(cls, store: KvStore) -> WitnessStore:
+        """Return the part of any store's state that a witness keeps."""
+        witness, source = cls(), store._keyspace
+        keyspace = witness._keyspace
+        keyspace.begin_batch(source.log_time_ms, source.lease_time_ms, 0, source.cluster_version)
+        keyspace.limit_dataset(source.dataset_bytes_max)
+        keyspace.system.users = source.system.users
+        keyspace.system.settings = source.system.settings
+        for ends_ms, chunks, _ in source.system.chunks.values():
+            for chunk in chunks:
+                witness._keep_chunk(chunk, ends_ms)
+        witness.applied_index = store.applied_index
+        return witness
+
+    def keeps(self, opcode: object) -> bool:
+        """Whether a witness executes commands with this opcode."""
+        return opcode in _KEPT
+
+    def apply(
+        self,
+        index: int,
+        payload: bytes | memoryview,
+        commands: Sequence[Command] | None = None,
+    ) -> list[object]:
+        """Execute the commands of a batch that a witness keeps. Nobody waits for the results."""
+        self._check_next(index)
+        batch = decode_batch(payload, commands)
+        version = cluster_version.VERSION_2 if batch.keeps_history else cluster_version.VERSION_1
+        self._keyspace.begin_batch(batch.log_time_ms, batch.lease_time_ms, batch.seed, version)
+        chunked_commands.discard_overdue(self._keyspace)
+        for command in batch.commands:
+            try:
+                self._execute(command)
+            except CommandError:
+                continue
+            except MACHINE_ERRORS:
+                raise
+            except Exception as error:
+                self._raise_alarm(index, command, error)
+        self.applied_index = index
+        return []
+
+    def _execute(self, command: Command) -> None:
+        keyspace, opcode = self._keyspace, command[0]
+        if opcode == _PART:
+            self._keep_chunk(command, keyspace.log_time_ms + chunked_commands.KEPT_MS)
+        elif opcode == _WHOLE:
+            chunks = dict(keyspace.system.chunks)
+            kept = chunks.pop(command[1], None)
+            keyspace.system.chunks = chunks
+            if kept is not None and self.keeps(kept[1][0][_CHUNK_START]):
+                self._execute(kept[2].finish())
+        elif self.keeps(opcode):
+            self._handlers[opcode](keyspace, command)
+
+    def _keep_chunk(self, chunk: Command, ends_ms: int) -> None:
+        """Store a chunk of a command that a witness keeps, and an empty one in place of any other.
+
+        Without the empty one, the next chunk would look like the start of a command.
+        """
+        number = chunk[1]
+        kept = self._keyspace.system.chunks.get(number)
+        first = chunk if kept is None else kept[1][0]
+        if not self.keeps(first[_CHUNK_START]):
+            chunk = (_PART, number, 0, b"")
+        chunked_commands.keep(self._keyspace, chunk, ends_ms)
+
+    def execute_all(self, commands: Sequence[Command]) -> list[object]:
+        """Execute the reads of users, and refuse all others."""
+        return [
+            KvStore.execute_all(self, (command,))[0] if command[0] in _READS else NO_DATA
+            for command in commands
+        ]
+
+    def _sliced(self, command: Command) -> Generator[None, None, object]:
+        yield
+        return NO_DATA
