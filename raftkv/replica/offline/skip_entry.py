@@ -17,6 +17,7 @@ from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.replica.offline.data_dir_reader import read_log
+from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import DataKeys
 from raftkv.storage.identity import read_identity, save_identity
@@ -39,14 +40,23 @@ def lost_commands(directory: str, keys: DataKeys, entry: EntryId) -> list[Comman
     """
     index, term = entry
     snapshot_index, log = read_log(directory, keys)
-    if index <= snapshot_index:
+    record = next((one[0] for one in log.entries if (one[1], one[2]) == (index, term)), None)
+    commands = None if record is None else commands_of(index, record)
+    if index <= snapshot_index and not _had_no_effect(directory, commands):
         raise RaftKvError(
             f"this node has applied entry {index}: its snapshot is at index {snapshot_index}. "
             "Give the other nodes the same resources, such as more memory, or start this node "
             "with an empty directory"
         )
-    record = next((one[0] for one in log.entries if (one[1], one[2]) == (index, term)), None)
-    return None if record is None else commands_of(index, record)
+    return commands
+
+
+def _had_no_effect(directory: str, commands: list[Command] | None) -> bool:
+    """Whether this is a witness, and the commands are known to have changed nothing on it."""
+    identity = read_identity(RealDisk(directory))
+    if identity is None or not identity.witness or commands is None:
+        return False
+    return not any(one[0] == Opcode.WHOLE or WitnessStore.keeps(one[0]) for one in commands)
 
 
 def commands_of(index: int, record: bytes) -> list[Command]:

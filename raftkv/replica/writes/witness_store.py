@@ -51,7 +51,8 @@ class WitnessStore(KvStore):
         witness.applied_index = store.applied_index
         return witness
 
-    def keeps(self, opcode: object) -> bool:
+    @staticmethod
+    def keeps(opcode: object) -> bool:
         """Whether a witness executes commands with this opcode."""
         return opcode in _KEPT
 

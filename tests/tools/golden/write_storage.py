@@ -2,6 +2,7 @@
 
     python -m tests.tools.golden.write_storage DIRECTORY               version 1
     python -m tests.tools.golden.write_storage DIRECTORY encrypted     version 2
+    python -m tests.tools.golden.write_storage DIRECTORY roles         version 3
 
 The identity is stored as `identity.bin`, so that tools treat it as binary. Never rewrite the files
 of a released version: a new format gets a new version number and new files.
@@ -15,6 +16,7 @@ import random
 import sys
 from pathlib import Path
 
+from raftkv.engine.configuration import encode_configuration
 from raftkv.engine.ready import (
     EntryRecord,
     HardStateRecord,
@@ -29,6 +31,7 @@ from raftkv.storage.identity import Identity, save_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal
 from raftkv.types import (
+    ROLE_CODES,
     Configuration,
     Index,
     Member,
@@ -75,6 +78,17 @@ META = SnapshotMeta(
     lease_time_ms=456_789,
     revision=42,
     keys=3,
+)
+WITNESS_IDENTITY = dataclasses.replace(IDENTITY_WITH_SKIPS, witness=True)
+META_WITH_ROLES = dataclasses.replace(
+    META,
+    configuration=Configuration(
+        CLUSTER_ID,
+        tuple(
+            Member(id=NodeId(f"n{code}"), client="c:1", peer="p:2", role=role, joining=joining)
+            for code, (role, joining) in ROLE_CODES.items()
+        ),
+    ),
 )
 KEY = make_key(bytes(range(32)))
 PIECES = [b"first piece", b"", b"second piece " * 40]
@@ -137,15 +151,28 @@ def write_all(disk: Disk) -> None:
     write_snapshot(disk)
 
 
-def write_snapshot(disk: Disk) -> None:
+def write_snapshot(disk: Disk, meta: SnapshotMeta = META) -> None:
     """Write one snapshot of several chunks."""
-    writer = SnapshotStore(disk, chunk_bytes=300).writer(dataclasses.replace(META, image_hash=b""))
+    writer = SnapshotStore(disk, chunk_bytes=300).writer(dataclasses.replace(meta, image_hash=b""))
     for piece in PIECES:
         writer.write(piece)
-    list(writer.finish(META))
+    list(writer.finish(meta))
 
 
-if __name__ == "__main__":
+def write_roles(directory: Path) -> None:
+    """Write the formats that have roles: an identity, a snapshot and a configuration entry."""
+    disk = RealDisk(str(directory))
+    save_identity(disk, WITNESS_IDENTITY)
+    (directory / "identity").rename(directory / "identity.bin")
+    write_snapshot(disk, META_WITH_ROLES)
+    (directory / "configuration.bin").write_bytes(
+        encode_configuration(META_WITH_ROLES.configuration)
+    )
+
+
+if __name__ == "__main__" and "roles" in sys.argv:
+    write_roles(Path(sys.argv[1]))
+elif __name__ == "__main__":
     data = RealDisk(sys.argv[1])
     directory = Path(sys.argv[1])
     if "encrypted" in sys.argv:

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from raftkv.engine.configuration import decode_configuration
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import DataKeys
 from raftkv.storage.identity import load_identity
@@ -24,6 +25,7 @@ from tests.tools.golden import write_storage as golden
 CONTENT_ID = "9a2f61c8fd1a5a44d4d3e76330986afa"
 VERSION_1 = GOLDEN / "storage-v1"
 VERSION_2 = VERSION_1.with_name("storage-v2")
+VERSION_3 = VERSION_1.with_name("storage-v3")
 
 
 @pytest.fixture(params=[VERSION_1, VERSION_2], ids=["plain", "encrypted"])
@@ -38,6 +40,20 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> RealDisk:
 def test_identity_with_skipped_entries(tmp_path: Path) -> None:
     shutil.copy(VERSION_2 / "identity.bin", tmp_path / "identity")
     assert load_identity(RealDisk(str(tmp_path)), node_id="n1") == golden.IDENTITY_WITH_SKIPS
+
+
+def test_the_formats_with_roles(tmp_path: Path) -> None:
+    shutil.copytree(VERSION_3, tmp_path / "read")
+    shutil.copy(VERSION_3 / "identity.bin", tmp_path / "read" / "identity")
+    disk = RealDisk(str(tmp_path / "read"))
+    assert load_identity(disk, node_id="n1") == golden.WITNESS_IDENTITY
+    assert SnapshotStore(disk).newest() == golden.META_WITH_ROLES
+    assert list(SnapshotStore(disk).reader(golden.META_WITH_ROLES)) == golden.PIECES
+    entry = (VERSION_3 / "configuration.bin").read_bytes()
+    assert decode_configuration(entry) == golden.META_WITH_ROLES.configuration
+    golden.write_roles(tmp_path / "written")
+    for name in ("identity.bin", "configuration.bin"):
+        assert (tmp_path / "written" / name).read_bytes() == (VERSION_3 / name).read_bytes()
 
 
 def test_identity(tmp_path: Path) -> None:
