@@ -24,6 +24,7 @@ from raftkv.config.limit_relations import fit_limits
 from raftkv.config.schema import (
     MEMBERS_MAX,
     Address,
+    Choice,
     Config,
     DurabilityConfig,
     Limits,
@@ -53,7 +54,7 @@ from raftkv.config.validation import (
     type_name,
 )
 from raftkv.errors import ConfigError
-from raftkv.types import Member, NodeId
+from raftkv.types import Member, MemberRole, NodeId
 
 SECTIONS: Mapping[str, type] = {
     "node": NodeConfig,
@@ -72,6 +73,11 @@ MEMBER_KEYS: Mapping[str, SettingKind] = {
     "id": Name("Name of the member."),
     "client": Address("Advertised client address, used in redirects."),
     "peer": Address("Advertised peer address, which the other members dial."),
+    "role": Choice(
+        ("voter", "observer", "witness"),
+        "Optional; the default is `voter`. An `observer` holds the data and never votes; a "
+        "`witness` votes and holds no data. A witness's own file must always say so.",
+    ),
 }
 ENVIRONMENT_PREFIX = "RAFTKV_"
 # Suffixes of the variables that Kubernetes adds to every pod for each Service. For a Service named
@@ -427,12 +433,17 @@ def _read_members(value: object) -> tuple[Member, ...] | list[str]:
             if name not in MEMBER_KEYS:
                 advice = did_you_mean(name, list(MEMBER_KEYS))
                 problems.append(f"{path}.{name}: unknown setting{advice}")
-        problems += _check_member(path, table)
-        members.append(table)
+        members.append({"role": MemberRole.VOTER.value, **table})
+        problems += _check_member(path, members[-1])
     if problems:
         return problems
     return tuple(
-        Member(id=NodeId(table["id"]), client=table["client"], peer=table["peer"])
+        Member(
+            id=NodeId(table["id"]),
+            client=table["client"],
+            peer=table["peer"],
+            role=MemberRole(table["role"]),
+        )
         for table in members
     )
 

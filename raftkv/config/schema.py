@@ -357,3 +357,8 @@ class Config:
     tls: TlsConfig = field(default_factory=TlsConfig)
     notifications: NotificationsConfig = field(default_factory=NotificationsConfig)
     log: LogConfig = field(default_factory=LogConfig)
+
+    @property
+    def own_member(self) -> Member:
+        """This node's entry in `members`."""
+        return next(member for member in self.members if member.id == self.node.id)

@@ -27,7 +27,7 @@ from raftkv.config.schema import (
     split_address,
 )
 from raftkv.config.value_types import EventFlags, UserOverrides
-from raftkv.types import Member
+from raftkv.types import Configuration, Member
 
 MEMBERS = "members"
 
@@ -210,12 +210,21 @@ def _check_members(values: Mapping[str, Any]) -> list[str]:
         for position, member in enumerate(members)
         for name in ("client", "peer")
     )
+    problems += check_roles(members)
     known = [str(member.id) for member in members]
     node_id = values.get("node.id")
     if node_id is not None and node_id not in known:
         advice = did_you_mean(node_id, known) or f"; the members are {', '.join(known)}"
         problems.append(f"node.id: {node_id!r} is not one of the members{advice}")
     return problems
+
+
+def check_roles(members: Iterable[Member]) -> list[str]:
+    """Return why these members cannot form a cluster, if they cannot."""
+    configuration = Configuration("", tuple(members))
+    if not configuration.voters:
+        return [f"{MEMBERS}: at least one must be a voter, but all are observers"]
+    return [f"{MEMBERS}: {configuration.shortage}"] if configuration.shortage else []
 
 
 def _check_unique(pairs: Iterable[tuple[str, str]]) -> list[str]:
@@ -279,10 +288,12 @@ def find_warnings(values: Mapping[str, Any], given: Container[str]) -> Iterator[
         One message per warning, starting with the key.
     """
     members: tuple[Member, ...] = values[MEMBERS]
-    if len(members) % 2 == 0:
+    voters = sum(member.voter for member in members)
+    if voters % 2 == 0:
+        counted = "" if voters == len(members) else " voters"
         yield (
-            f"{MEMBERS}: a cluster of {len(members)} tolerates no more failures "
-            f"({len(members) // 2 - 1}) than a cluster of {len(members) - 1}; use an odd number"
+            f"{MEMBERS}: a cluster of {voters}{counted} tolerates no more failures "
+            f"({voters // 2 - 1}) than a cluster of {voters - 1}; use an odd number"
         )
     if values["tls.peers"] == "optional":
         yield (

@@ -15,11 +15,14 @@ import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import NamedTuple
 
 from raftkv.config.schema import MEMBERS_MAX, Config, ListenConfig, is_loopback, split_address
+from raftkv.config.validation import check_roles
+from raftkv.config.writer import FILE_HEADER, quoted, render_members
 from raftkv.errors import ConfigError
 from raftkv.file_writing import create_file, link_target
-from raftkv.types import Member, NodeId
+from raftkv.types import Member, MemberRole, NodeId
 
 LOCAL_HOST = "127.0.0.1"
 BASE_PORT = 7001
@@ -59,12 +62,44 @@ class ClusterFiles:
     password: Path | None = None
 
 
-def local_members(nodes: int, *, base_port: int = BASE_PORT) -> tuple[Member, ...]:
+class RoleCounts(NamedTuple):
+    """How many nodes of a new cluster are not plain voters."""
+
+    observers: int = 0
+    witnesses: int = 0
+
+    def for_nodes(self, nodes: int) -> list[MemberRole]:
+        """Return each node's role: voters first, then observers, then witnesses.
+
+        Raises:
+            ConfigError: Too few voters would hold the data.
+        """
+        voters = nodes - self.observers - self.witnesses
+        if min(self) < 0 or voters < 1:
+            raise ConfigError([
+                f"nodes: {nodes} must include {self.observers} observers, {self.witnesses} "
+                "witnesses and at least one voter with data"
+            ])  # fmt: skip
+        roles = [MemberRole.VOTER] * voters
+        roles += [MemberRole.OBSERVER] * self.observers + [MemberRole.WITNESS] * self.witnesses
+        members = (Member(id=NodeId(""), client="", peer="", role=role) for role in roles)
+        if problems := check_roles(members):
+            raise ConfigError(problems)
+        return roles
+
+
+ALL_VOTERS = RoleCounts()
+
+
+def local_members(
+    nodes: int, *, base_port: int = BASE_PORT, roles: RoleCounts = ALL_VOTERS
+) -> tuple[Member, ...]:
     """Return the members n1, n2, ... of a cluster on this machine.
 
     Args:
         nodes: Number of nodes, 1..15.
         base_port: Client port of the first node; the others use consecutive ports.
+        roles: How many of the nodes are observers and witnesses.
 
     Raises:
         ConfigError: An argument is out of range.
@@ -81,8 +116,9 @@ def local_members(nodes: int, *, base_port: int = BASE_PORT) -> tuple[Member, ..
             id=NodeId(f"n{number}"),
             client=f"{LOCAL_HOST}:{base_port + number - 1}",
             peer=f"{LOCAL_HOST}:{base_port + PEER_PORT_STEP + number - 1}",
+            role=role,
         )
-        for number in range(1, nodes + 1)
+        for number, role in enumerate(roles.for_nodes(nodes), start=1)
     )
 
 
@@ -101,35 +137,27 @@ def render_node_config(
     Limits are omitted, so that the node picks up better defaults from later versions.
     """
     password = (
-        f"password_file = {_quoted(password_file)}  # initial password of the `default` user\n"
+        f"password_file = {quoted(password_file)}  # initial password of the `default` user\n"
         if password_file
         else ""
     )
     relative = "" if data_dir.startswith("/") else "  # relative to the working directory"
-    member_tables = "\n\n".join(
-        f"[[members]]\n"
-        f"id = {_quoted(member.id)}\n"
-        f"client = {_quoted(member.client)}\n"
-        f"peer = {_quoted(member.peer)}"
-        for member in members
-    )
     return f"""\
-# One node of a raftkv cluster. Start it with: raftkv start --config FILE
-# All settings, with ranges and defaults: docs/reference/config.md
+{FILE_HEADER}
 
 [node]
-id = {_quoted(node_id)}
-data_dir = {_quoted(data_dir)}{relative}
+id = {quoted(node_id)}
+data_dir = {quoted(data_dir)}{relative}
 
 [listen]
-client = {_quoted(listen.client)}  # Redis protocol
-peer = {_quoted(listen.peer)}  # the other members
-admin = {_quoted(listen.admin)}  # HTTP: /livez /readyz /metrics
+client = {quoted(listen.client)}  # Redis protocol
+peer = {quoted(listen.peer)}  # the other members
+admin = {quoted(listen.admin)}  # HTTP: /livez /readyz /metrics
 
 # The founding members; list the same ones on every node. Clients and the
 # other members connect to these addresses.
 
-{member_tables}
+{render_members(members)}
 
 [durability]
 sync = "always"  # always | interval | never
@@ -138,7 +166,7 @@ sync = "always"  # always | interval | never
 level = "linearizable"  # linearizable | lease | bounded | stale
 
 [writes]
-on_follower = {_quoted(routing)}  # redirect | proxy
+on_follower = {quoted(routing)}  # redirect | proxy
 
 [timing]
 heartbeat_ms = 50
@@ -147,7 +175,7 @@ leader_wait_ms = 2000
 request_timeout_ms = 4000
 
 [security]
-peer_secret_file = {_quoted(peer_secret_file)}  # mode 0600, the same on every node
+peer_secret_file = {quoted(peer_secret_file)}  # mode 0600, the same on every node
 {password}"""
 
 
@@ -155,6 +183,7 @@ def write_cluster(
     directory: str | Path,
     *,
     nodes: int = 3,
+    roles: RoleCounts = ALL_VOTERS,
     base_port: int = BASE_PORT,
     data_directory: str = DATA_DIRECTORY,
     working_directory: str | Path = ".",
@@ -166,6 +195,7 @@ def write_cluster(
     Args:
         directory: Directory for the config files; created if missing.
         nodes: Number of nodes, 1..15.
+        roles: How many of them are observers and witnesses.
         base_port: Client port of the first node.
         data_directory: Directory for the secret and all nodes' data; written to the files as given.
         working_directory: Directory in which the nodes will start, used to resolve a relative
@@ -177,7 +207,7 @@ def write_cluster(
     Raises:
         ConfigError: An argument is out of range, or a file exists or cannot be written.
     """
-    members = local_members(nodes, base_port=base_port)
+    members = local_members(nodes, base_port=base_port, roles=roles)
     data_path = data_directory.rstrip("/") or data_directory
     secret_file = f"{data_path}/{PEER_SECRET_NAME}"
     texts = {
@@ -210,6 +240,7 @@ def write_for_hosts(
     directory: str | Path,
     hosts: Sequence[str],
     *,
+    roles: RoleCounts = ALL_VOTERS,
     base_port: int = BASE_PORT,
     routing: str = "redirect",
     overwrite: bool = False,
@@ -219,6 +250,7 @@ def write_for_hosts(
     Args:
         directory: Output directory, from which the operator copies the files.
         hosts: Host names or IP addresses that clients and peers connect to.
+        roles: As in `write_cluster`.
         base_port: Client port on every host.
         routing: As in `write_cluster`.
         overwrite: As in `write_cluster`.
@@ -232,7 +264,9 @@ def write_for_hosts(
             client=_on_host(host, base_port),
             peer=_on_host(host, base_port + PEER_PORT_STEP),
         )
-        for host, member in zip(hosts, local_members(len(hosts), base_port=base_port), strict=True)
+        for host, member in zip(
+            hosts, local_members(len(hosts), base_port=base_port, roles=roles), strict=True
+        )
     )
     problems = []
     for host, member in zip(hosts, members, strict=True):
@@ -371,13 +405,3 @@ def ensure_peer_secret(path: Path) -> bool:
     finally:
         temporary.unlink()
     return True
-
-
-def _quoted(text: str) -> str:
-    """Quote `text` as a TOML string."""
-    escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return '"' + "".join(_escape_control(char) for char in escaped) + '"'
-
-
-def _escape_control(char: str) -> str:
-    return f"\\u{ord(char):04x}" if ord(char) < 32 or ord(char) == 127 else char

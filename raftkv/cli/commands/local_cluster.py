@@ -28,6 +28,7 @@ from raftkv.deploy.cluster_files import (
     ADMIN_PORT_STEP,
     BASE_PORT,
     LOCAL_HOST,
+    RoleCounts,
     check_shared,
     local_members,
     write_cluster,
@@ -41,6 +42,7 @@ from raftkv.deploy.processes import (
     save_record,
 )
 from raftkv.errors import RaftKvError
+from raftkv.types import MemberRole
 
 DIRECTORY_DEFAULT = Path("raftkv-data")
 # The smallest cluster that survives the loss of a node.
@@ -70,6 +72,7 @@ class LocalNode:
         config: Path of its config file.
         client: Its client address.
         addresses: All addresses it listens on.
+        role: Its role according to its config.
         log_start: Offset in its log file when the node was started.
         process: Set if this command started the node.
         adopted: Set instead if another command has since restarted it.
@@ -79,6 +82,7 @@ class LocalNode:
     config: Path
     client: str
     addresses: tuple[str, ...]
+    role: MemberRole = MemberRole.VOTER
     log_start: int = 0
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
     adopted: ProcessRecord | None = None
@@ -314,6 +318,7 @@ def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> LocalCluster
                 config=path,
                 client=config.listen.client,
                 addresses=(config.listen.client, config.listen.peer, config.listen.admin),
+                role=config.own_member.role,
             )
         )
     return LocalCluster(directory, nodes) if nodes else None
@@ -343,6 +348,8 @@ def make_cluster(
     *,
     nodes: int | None,
     base_port: int | None,
+    observers: int | None = None,
+    witnesses: int | None = None,
     routing: str = "proxy",
     overrides: Sequence[str] = (),
 ) -> LocalCluster:
@@ -352,6 +359,8 @@ def make_cluster(
         directory: Kept between runs.
         nodes: Number of nodes; None for the existing number, or three.
         base_port: Client port of the first node; None for the existing one, or 7001.
+        observers: How many nodes are observers; None for the existing number, or none.
+        witnesses: The same for witnesses.
         routing: `writes.on_follower` in the files of a new cluster.
         overrides: Arguments for `--set` to check against the files; they are not written.
 
@@ -369,6 +378,7 @@ def make_cluster(
         write_cluster(
             directory,
             nodes=nodes,
+            roles=RoleCounts(observers or 0, witnesses or 0),
             base_port=base_port,
             working_directory=directory,
             routing=routing,
@@ -384,4 +394,14 @@ def make_cluster(
             f"from port {first_port} on. "
             "Start it without --nodes and --base-port, or choose another --dir."
         )
+    for role, wanted, option in (
+        (MemberRole.OBSERVER, observers, "--observers"),
+        (MemberRole.WITNESS, witnesses, "--witnesses"),
+    ):
+        found = sum(node.role is role for node in cluster.nodes)
+        if wanted not in (None, found):
+            raise LocalClusterError(
+                f"{directory} holds a cluster with {option} {found}, not {wanted}. "
+                f"Start it without {option}, or choose another --dir."
+            )
     return cluster

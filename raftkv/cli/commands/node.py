@@ -23,6 +23,14 @@ OVERRIDES = click.option(
 )  # fmt: skip
 ROUTINGS = click.Choice(["proxy", "redirect"])
 ROUTING_HELP = "Whether a follower forwards requests to the leader, or replies MOVED."
+OBSERVERS = click.option(
+    "--observers", type=click.IntRange(0, 14), metavar="N",
+    help="How many of the nodes are observers, which hold the data but never vote.",
+)  # fmt: skip
+WITNESSES = click.option(
+    "--witnesses", type=click.IntRange(0, 7), metavar="N",
+    help="How many of the nodes are witnesses, which vote but hold no data.",
+)  # fmt: skip
 
 
 def refuse(error: ConfigError) -> NoReturn:
@@ -157,6 +165,8 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @click.command()
 @click.option("--nodes", type=click.IntRange(1, 15), default=3, show_default=True,
               metavar="N", help="Number of nodes.")  # fmt: skip
+@OBSERVERS
+@WITNESSES
 @click.option("--hosts", metavar="HOST,...", help="Configure one node on each of these machines.")
 @click.option("--dir", "directory", type=click.Path(file_okay=False, path_type=Path),
               default=Path("cluster-configs"), show_default=True, metavar="DIR",
@@ -166,35 +176,45 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @click.option("--routing", type=ROUTINGS, default="proxy", show_default=True, help=ROUTING_HELP)
 @click.option("--force", is_flag=True, help="Replace existing config files, but never the secret.")
 def init(
-    nodes: int, hosts: str | None, directory: Path, base_port: int, routing: str, force: bool
-) -> None:
+    nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
+    base_port: int, routing: str, force: bool,
+) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
 
-    The files are for a cluster on this machine or, with --hosts, on several machines.
+    The files are for a cluster on this machine or, with --hosts, on several machines. Voters come
+    first, then observers, then witnesses.
     """
     from raftkv.deploy.cluster_files import (
         HOST_CONFIG,
         HOST_PASSWORD,
         HOST_SECRET,
+        RoleCounts,
         write_cluster,
         write_for_hosts,
     )
 
     names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
+    roles = RoleCounts(observers or 0, witnesses or 0)
     try:
         if hosts is not None:
             files = write_for_hosts(
-                directory, names, base_port=base_port, routing=routing, overwrite=force
+                directory, names, roles=roles, base_port=base_port, routing=routing, overwrite=force
             )
         else:
             files = write_cluster(
-                directory, nodes=nodes, base_port=base_port, routing=routing, overwrite=force
+                directory,
+                nodes=nodes,
+                roles=roles,
+                base_port=base_port,
+                routing=routing,
+                overwrite=force,
             )
     except ConfigError as error:
         refuse(error)
+    notes = ["" if one.role == "voter" else f" ({one.role})" for one in files.members]
     if hosts is not None:
-        for host, path in zip(names, files.configs, strict=True):
-            click.echo(f"{path} is {HOST_CONFIG} on {host}")
+        for host, path, note in zip(names, files.configs, notes, strict=True):
+            click.echo(f"{path} is {HOST_CONFIG} on {host}{note}")
         click.echo(f"{files.peer_secret} is {HOST_SECRET} on all of them: keep it private")
         click.echo(f"{files.password} is {HOST_PASSWORD} on all of them: keep it private")
         click.echo(
@@ -202,8 +222,8 @@ def init(
             f"  raftkv status --nodes {files.members[0].client} --password-file {files.password}"
         )
         return
-    for path in files.configs:
-        click.echo(f"wrote {path}")
+    for path, note in zip(files.configs, notes, strict=True):
+        click.echo(f"wrote {path}{note}")
     click.echo(f"peer secret: {files.peer_secret}")
     for node_directory in files.used_data_directories:
         warning = f"{node_directory} holds data of an earlier node, which would be used"
@@ -306,7 +326,8 @@ def _plain(value: Any) -> Any:
     if isinstance(value, tuple):
         return [_plain(item) for item in value]
     if hasattr(value, "peer"):
-        return {"id": value.id, "client": value.client, "peer": value.peer}
+        role = {"role": value.role} if value.role != "voter" else {}
+        return {"id": value.id, "client": value.client, "peer": value.peer, **role}
     return value
 
 
@@ -315,5 +336,6 @@ def _shown(value: Any) -> str:
     if isinstance(value, tuple):
         return ", ".join(_shown(item) for item in value)
     if hasattr(value, "peer"):
-        return f"{value.id} ({value.client})"
+        role = f", {value.role}" if value.role != "voter" else ""
+        return f"{value.id} ({value.client}{role})"
     return '""' if value == "" else str(value)

@@ -32,7 +32,7 @@ from raftkv.cli.commands.local_cluster import (
     make_cluster,
     open_cluster,
 )
-from raftkv.cli.commands.node import ROUTING_HELP, ROUTINGS, refuse
+from raftkv.cli.commands.node import OBSERVERS, ROUTING_HELP, ROUTINGS, WITNESSES, refuse
 from raftkv.client.status import NodeStatus
 from raftkv.errors import ConfigError
 
@@ -79,6 +79,8 @@ def _exit_label(code: int) -> str:
 @click.command()
 @click.option("--nodes", type=click.IntRange(1, 15), metavar="N",
               help="Number of nodes. [default: 3]")  # fmt: skip
+@OBSERVERS
+@WITNESSES
 @_DIRECTORY
 @click.option("--base-port", type=int, metavar="PORT",
               help="Client port of the first node. [default: 7001]")  # fmt: skip
@@ -94,6 +96,8 @@ def _exit_label(code: int) -> str:
               help="Restart killed or stopped nodes, then exit.")  # fmt: skip
 def up(
     nodes: int | None,
+    observers: int | None,
+    witnesses: int | None,
     directory: Path,
     base_port: int | None,
     routing: str | None,
@@ -107,7 +111,7 @@ def up(
     port is in use or the cluster already runs.
     """
     if restart:
-        if nodes or base_port or routing or overrides:
+        if nodes or observers or witnesses or base_port or routing or overrides:
             raise click.UsageError(
                 "--restart keeps the settings of the running cluster, and takes only --dir"
             )
@@ -120,6 +124,8 @@ def up(
             directory,
             nodes=nodes,
             base_port=base_port,
+            observers=observers,
+            witnesses=witnesses,
             routing=routing or "proxy",
             overrides=overrides,
         )
