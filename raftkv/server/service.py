@@ -70,7 +70,7 @@ from raftkv.server.push.pubsub_relay import PubSubRelay
 from raftkv.server.push.remote_subscriptions import RemoteSubscriptions
 from raftkv.server.push.sentinel_events import SentinelEvents
 from raftkv.server.statistics import Statistics
-from raftkv.types import NodeId
+from raftkv.types import MemberRole, NodeId
 
 C = TypeVar("C", bound=ManagedConnection)
 
@@ -140,7 +140,9 @@ class Service(Generic[C]):
         )
         timing, limits = config.timing, config.limits
         self.flush_queue = FlushQueue(self.turn_ended)
-        self.leader_tracker = LeaderTracker(replica, clock, timing.election_timeout_ms[1])
+        self.leader_tracker = LeaderTracker(
+            replica, clock, timing.election_timeout_ms[1], is_witness=config.own_member.is_witness
+        )
         self.holding = LeaderWait(self.leader_tracker, timing.request_timeout_ms)
         self.redirected_clients = RedirectedClients(clock)
         self.memory_budget = MemoryBudget(limits.uncommitted_bytes_max)
@@ -291,6 +293,9 @@ class Service(Generic[C]):
     def connected(self, client: C) -> None:
         """Assign a new client its user, and include it in an active pause or MONITOR."""
         self.client_services.assign_initial_user(client)
+        own = self.replica.configuration.member(self.replica.node_id)
+        if own is not None and own.role is MemberRole.OBSERVER:
+            client.session.is_on_observer = client.session.proxied = True
         if self.pauses:
             self.pauses.include(client)
         if self.monitors:

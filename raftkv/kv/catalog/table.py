@@ -1442,8 +1442,8 @@ RAFT|CONFIG SET|RESET name [value]
 RAFT|RESETUSER [username record proof]
     Reset a user's password with proof of the peer secret; used by `raftkv acl reset`
     raft 0.2.0 O(1); no_auth noscript loading stale
-RAFT|MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE node [client-address peer-address]
-    Add, promote, demote, remove or move a member
+RAFT|MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE|CONFIG node [client-address peer-address [role]]
+    Add, promote, demote, remove or move a member, or return a config file for it
     raft 0.1.0 O(N); admin loading stale; own audited
 RAFT|TRANSFER [node]
     Transfer leadership to another voter

@@ -21,6 +21,7 @@ class ClientSession:
         name: CLIENT SETNAME.
         library_name: CLIENT SETINFO LIB-NAME.
         library_version: CLIENT SETINFO LIB-VER.
+        is_on_observer: This node is an observer, where the default routing mode is `proxy`.
         proxied: The routing mode is `proxy`, not `redirect`.
         readonly: READONLY was sent, which allows stale reads on a follower.
         stale_reads: The read level is `stale` or `bounded`, so the local store serves reads.
@@ -47,6 +48,7 @@ class ClientSession:
         "database",
         "floor_index",
         "is_logged_in",
+        "is_on_observer",
         "is_page",
         "is_relayed",
         "is_subscribed",
@@ -70,7 +72,7 @@ class ClientSession:
         self._config = config
         self.library_name = self.library_version = b""
         self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
-        self.is_tracking = False
+        self.is_tracking = self.is_on_observer = False
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()
@@ -83,7 +85,9 @@ class ClientSession:
         self.user_number = 0
         self.is_logged_in = False
         self.name = b""
-        self.proxied = self.is_page or self._config.writes.on_follower == "proxy"
+        self.proxied = (
+            self.is_page or self.is_on_observer or self._config.writes.on_follower == "proxy"
+        )
         self.readonly = False
         self.floor_index = Index(0)
         self.choose_default_reads()

@@ -25,6 +25,7 @@ class LeaderTracker:
 
     Attributes:
         replica: Provides the members and the leader.
+        is_witness: This node holds no data; its replica never reports it as the leader.
         linked: Members with a working link.
         draining: The node is about to stop and accepts no new work.
         is_catching_up: This node is a new leader that has not yet applied its whole initial log, or
@@ -33,8 +34,16 @@ class LeaderTracker:
         addresses: The members' client addresses.
     """
 
-    def __init__(self, replica: Replica, clock: Clock, election_timeout_ms_max: int) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        clock: Clock,
+        election_timeout_ms_max: int,
+        *,
+        is_witness: bool = False,
+    ) -> None:
         self.replica = replica
+        self.is_witness = is_witness
         self.linked: set[NodeId] = set()
         self.draining = False
         self.is_catching_up = False
@@ -66,7 +75,7 @@ class LeaderTracker:
     @property
     def can_read_by_index(self) -> bool:
         """Whether this node can serve reads locally, given a read index from the leader."""
-        return self.replica.can_read_by_index
+        return self.replica.can_read_by_index and not self.is_witness
 
     @property
     def leader(self) -> Member | None:

@@ -2,7 +2,8 @@
 
 Each member gets an id of 40 hex digits, a separate host and port, and a bus port. The last known
 leader is the master of all slots. Once a configuration is known, the list is never empty and always
-has a master, because clients refuse to start otherwise.
+has a master, because clients refuse to start otherwise. Witnesses are left out, since clients read
+from every listed node.
 """
 
 from __future__ import annotations
@@ -56,30 +57,30 @@ def redis_address(address: str) -> str:
 
 
 def shard_nodes(leader_tracker: LeaderTracker, *, tls: bool | None = None) -> list[ShardNode]:
-    """Return the members that a client can reach, master first and then by id.
+    """Return the members with data that a client can reach, master first and then by id.
 
     `tls` selects TLS or plain addresses. None returns all members with their addresses in the log.
     """
     replica = leader_tracker.replica
     status = replica.status()
-    members = replica.configuration.members
+    members = [member for member in replica.configuration.members if not member.is_witness]
     leader = replica.leader
     master_id = leader.id if leader is not None else None
     if replica.is_leader:
         master_id = replica.node_id
     if master_id is not None and leader_tracker.is_recently_lost(master_id):
         master_id = None
-    if master_id is None and members:
-        # There is no leader yet, or it was just lost. Naming this node keeps the reply well-formed;
-        # requests sent here are held until there is a leader, or redirected to it.
-        own = replica.configuration.member(replica.node_id)
-        master_id = (own or members[0]).id
     addresses = {member.id: member.client for member in members}
     if tls is not None:
         addresses = {member.id: leader_tracker.addresses.of(member, tls=tls) for member in members}
-        if master_id is not None and not addresses.get(master_id):
-            # The client cannot reach the leader, so this node forwards its requests.
-            master_id = replica.node_id
+    if master_id is None or not addresses.get(master_id):
+        # There is no leader, or the client cannot reach it. Naming this node, or else one that is
+        # up, keeps the reply well-formed; that node holds, forwards or redirects the requests.
+        master_id = min(
+            (member.id for member in members if addresses[member.id]),
+            key=lambda node: (node != replica.node_id, node not in leader_tracker.linked, node),
+            default=None,
+        )
     connected = {peer.id: peer.connected for peer in status.peers}
     nodes = []
     for member in sorted(members, key=lambda member: (member.id != master_id, member.id)):

@@ -14,6 +14,7 @@ from raftkv.server.clients.runs import DeferredResult
 from raftkv.server.cluster.topology import ShardNode, cluster_node_id
 from raftkv.server.commands.connection import parse_integer
 from raftkv.server.commands.context import CommandContext
+from raftkv.types import Configuration, MemberRole
 
 _LAST_SLOT = SLOT_COUNT - 1
 
@@ -41,11 +42,22 @@ HELP
 
 def handle_slots(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER SLOTS"""
+    configuration = context.node.replica.configuration
     nodes = [
-        [node.host.encode(), node.port, node.cluster_id.encode(), []]
+        [node.host.encode(), node.port, node.cluster_id.encode(), _metadata(node, configuration)]
         for node in context.shard_nodes()
     ]
     return [[0, _LAST_SLOT, *nodes]]
+
+
+def _metadata(node: ShardNode, configuration: Configuration) -> object:
+    """Return what tells a client whether the nodes that it reaches can form a quorum."""
+    fields = {}
+    if node.member.role is MemberRole.OBSERVER:
+        fields[b"role"] = b"observer"
+    if node.is_master and configuration.witnesses:
+        fields[b"witnesses"] = b"%d" % len(configuration.witnesses)
+    return fields or []
 
 
 def handle_shards(context: CommandContext, arguments: list[bytes]) -> object:
@@ -129,6 +141,7 @@ def handle_keyslot(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_countkeysinslot(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER COUNTKEYSINSLOT slot"""
+    context.require_data()
     slot = parse_integer(arguments[2])
     if not 0 <= slot < SLOT_COUNT:
         raise CommandError("ERR Invalid slot")

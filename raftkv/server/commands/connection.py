@@ -141,14 +141,15 @@ def handle_hello(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def _greeting(context: CommandContext) -> dict[bytes, object]:
-    leads = context.node.replica.is_leader
+    replica = context.node.replica
+    role = b"witness" if context.is_witness else b"master" if replica.is_leader else b"replica"
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),
         b"proto": context.client.session.protocol,
         b"id": context.client.id,
         b"mode": b"cluster",
-        b"role": b"master" if leads else b"replica",
+        b"role": role,
         b"modules": [],
     }
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from raftkv.config.schema import Config
+from raftkv.errors import CommandError
 from raftkv.seams import Clock
 from raftkv.server.auth.acl_log import AclLog
 from raftkv.server.client_control import ClientControl, ClientHandle
@@ -76,6 +77,23 @@ class CommandContext:
 
     client: ClientHandle
     node: NodeContext
+
+    @property
+    def is_witness(self) -> bool:
+        """Whether this node is a witness, whose store has no keys."""
+        return self.node.leader_tracker.is_witness
+
+    def require_data(self) -> None:
+        """Reject a local command that would answer from the empty store of a witness.
+
+        Raises:
+            CommandError: This node is a witness. The code makes clients try another node.
+        """
+        if self.is_witness:
+            raise CommandError(
+                f"NOTAPPLIED {self.node.replica.node_id} is a witness and holds no data; "
+                "send this command to another node"
+            )
 
     def shard_nodes(self) -> list[ShardNode]:
         """Return the members that the caller can reach, master first."""

@@ -20,6 +20,7 @@ from raftkv.server.commands.connection import REDIS_VERSION
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.commands.raft import status_of
 from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, peak_bytes, resident_bytes
+from raftkv.server.push.sentinel_events import MASTER_NAME
 from raftkv.types import Member
 
 Fields = dict[str, object]
@@ -154,11 +155,14 @@ def _replication(context: CommandContext) -> Fields:
     status = replica.status()
     nodes = shard_nodes(context.node.leader_tracker)
     cluster_id = status.configuration.cluster_id
-    fields: Fields = {"role": "master" if replica.is_leader else "slave"}
+    role = "witness" if context.is_witness else "master" if replica.is_leader else "slave"
+    fields: Fields = {"role": role}
     if replica.is_leader:
         matches = {peer.id: peer for peer in status.peers}
         others = [node for node in nodes if not node.is_self]
-        fields["connected_slaves"] = len([peer for peer in status.peers if peer.connected])
+        fields["connected_slaves"] = sum(
+            matches[node.member.id].connected for node in others if node.member.id in matches
+        )
         for position, node in enumerate(others):
             peer = matches.get(node.member.id)
             state = "online" if peer is not None and peer.connected else "offline"
@@ -203,6 +207,8 @@ def _cluster(_: CommandContext) -> Fields:
 
 def _keyspace(context: CommandContext) -> Fields:
     node = context.node
+    if context.is_witness:
+        return {}
     status = node.replica.status()
     fields: Fields = {}
     counts = node.replica.read_stale((int(Opcode.DBSIZE), None))
@@ -262,9 +268,14 @@ def handle_role(context: CommandContext, arguments: list[bytes]) -> object:
     node = context.node
     replica = node.replica
     status = replica.status()
+    if context.is_witness:
+        # Redis' only role without data.
+        return [b"sentinel", [MASTER_NAME]]
     if replica.is_leader:
         addresses = {
-            member.id: _host_and_port(context, member) for member in status.configuration.members
+            member.id: _host_and_port(context, member)
+            for member in status.configuration.members
+            if not member.is_witness
         }
         return [
             b"master",

@@ -1,6 +1,6 @@
 """KV WATCH, KV UNWATCH and KV PROGRESS: a connection's watches.
 
-Any node serves them, leader or not. `push.watch_messages` encodes the events, and
+Any node with data serves them. `push.watch_messages` encodes the events, and
 `push.key_watches` decides when to send them.
 """
 
@@ -23,6 +23,7 @@ def _parse_revision(arg: bytes) -> int:
 
 def handle_watch(context: CommandContext, arguments: list[bytes]) -> object:
     """KV WATCH KEY key | PREFIX prefix [FROM revision] [PREV]"""
+    context.require_data()
     kind, key = arguments[2].upper(), arguments[3]
     if kind not in (b"KEY", b"PREFIX"):
         raise CommandError(SYNTAX_ERROR)

@@ -29,6 +29,9 @@ SHARDNUMSUB [<shardchannel> ...]
 HELP
     Print this help."""
 
+# How the channels and patterns begin that Sentinel clients subscribe to.
+_SENTINEL_CHANNELS = (b"+", b"-", b"[-+]", b"switch-master")
+
 
 def _count(mailbox: Mailbox, kind: str) -> int:
     """Return the subscription count that Redis reports after a subscribe or unsubscribe."""
@@ -44,6 +47,9 @@ def _subscribing(kind: str) -> Handler:
         limit = context.node.config.limits.key_bytes_max
         if any(len(name) > limit for name in arguments[1:]):
             raise CommandError(f"ERR channel exceeds limits.key_bytes_max ({limit} bytes)")
+        if not all(name.startswith(_SENTINEL_CHANNELS) for name in arguments[1:]):
+            # Keyspace notifications come from the node's own store.
+            context.require_data()
         mailbox = context.client.mailbox
         count = _count(mailbox, kind)
         known = set(getattr(mailbox, kind))

@@ -1,35 +1,25 @@
 """RAFT: cluster status and administration, and a connection's routing and read level.
 
-`RAFT STATUS` and the `raft` section of INFO report the same fields. Only the leader changes the
-membership or transfers leadership. Other nodes reply MOVED even with proxy routing, because these
-commands are for operators.
+`RAFT STATUS` and the `raft` section of INFO report the same fields. The subcommands about members
+are in `raft_member`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import cast
 
-from raftkv.config.schema import is_node_id, split_address
 from raftkv.errors import CommandError
-from raftkv.kv.catalog import cluster_version
-from raftkv.seams import Completion
 from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.cluster.topology import redis_address
 from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
+from raftkv.server.commands.raft_member import NO_LEADER
 from raftkv.types import (
-    ChangeKind,
     Index,
-    MembershipChange,
-    NodeId,
-    Role,
+    MemberRole,
     Status,
     Term,
 )
-
-_NO_LEADER = "CLUSTERDOWN no leader elected"
 
 READ_LEVELS = (b"linearizable", b"lease", b"bounded", b"stale")
 
@@ -54,8 +44,10 @@ CONFIG SET <name> <value>
     Override a setting of the whole cluster, as CONFIG SET notify-keyspace-events does.
 CONFIG RESET <name>
     Return to the value in the leader's config file.
-MEMBER ADD <id> <client address> <peer address>
-    Add a node as a learner, which receives the log but does not vote.
+MEMBER ADD <id> <client address> <peer address> [LEARNER|OBSERVER|WITNESS]
+    Add a node, by default as a learner, which receives the log but does not vote.
+MEMBER CONFIG <id> [<client address> <peer address> [LEARNER|OBSERVER|WITNESS]]
+    Return a config file for a member, or for a node that is about to be added.
 MEMBER PROMOTE|DEMOTE|REMOVE <id>
     Promote a caught-up learner to voter, demote a voter to learner, or remove a member.
 MEMBER MOVE <id> <client address> <peer address>
@@ -113,8 +105,16 @@ def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
 def status_of(context: CommandContext) -> dict[str, str | int]:
     """Return the fields of INFO raft and RAFT STATUS, in order."""
     status = context.node.replica.status()
-    address = "" if status.leader is None else context.address_of(status.leader)
-    return _status_fields(status, address)
+    leader = status.leader
+    # Clients take this address for the node to use, and a witness leads only to hand over.
+    address = "" if leader is None or leader.is_witness else context.address_of(leader)
+    witnesses = status.configuration.witnesses
+    return _status_fields(status, address) | {
+        "raft_member_role": (
+            MemberRole.WITNESS if context.is_witness else status.member_role
+        ).value,
+        "raft_witness_addrs": ",".join(filter(None, map(context.address_of, witnesses))),
+    }
 
 
 def handle_status(context: CommandContext, arguments: list[bytes]) -> object:
@@ -123,29 +123,6 @@ def handle_status(context: CommandContext, arguments: list[bytes]) -> object:
         name.encode(): value if isinstance(value, int) else value.encode()
         for name, value in status_of(context).items()
     }
-
-
-def handle_members(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT MEMBERS"""
-    status = context.node.replica.status()
-    peers = {peer.id: peer for peer in status.peers}
-    members: list[object] = []
-    for member in status.configuration.members:
-        fields: dict[bytes, object] = {
-            b"id": member.id.encode(),
-            b"client": (context.address_of(member) or member.client).encode(),
-            b"peer": member.peer.encode(),
-            b"voter": int(member.voter),
-            b"leader": int(member.id == status.leader_id),
-        }
-        peer = peers.get(member.id)
-        if peer is not None:
-            fields[b"connected"] = int(peer.connected)
-            if status.role is Role.LEADER:
-                # Only the leader knows it.
-                fields[b"match_index"] = peer.match_index
-        members.append(fields)
-    return members
 
 
 def _choice(arguments: list[bytes]) -> bytes | None:
@@ -205,6 +182,7 @@ def _bound_ms(arg: bytes) -> int:
 
 def handle_staleness(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT STALENESS"""
+    context.require_data()
     return context.node.replica.staleness_ms()
 
 
@@ -228,7 +206,7 @@ def handle_token(context: CommandContext, arguments: list[bytes]) -> object:
     ask = context.client.was_forwarded
     elsewhere = ask and not replica.is_leader
     if elsewhere and context.client.leader_wait_expired:
-        raise CommandError(_NO_LEADER)
+        raise CommandError(NO_LEADER)
     return DeferredResult(lambda slot: replica.take_token(slot, ask=ask), forwarded=elsewhere)
 
 
@@ -265,84 +243,6 @@ def handle_resetuser(context: CommandContext, arguments: list[bytes]) -> object:
     )
 
 
-def _on_leader(context: CommandContext, start: Callable[[Completion], None]) -> DeferredResult:
-    """Run `start` if this node is the leader; otherwise raise an error that names the leader."""
-    if context.node.replica.is_leader:
-        return DeferredResult(start)
-    leader = context.node.leader_tracker.leader
-    if leader is None:
-        raise CommandError(_NO_LEADER)
-    address = context.address_of(leader)
-    if not address:
-        raise CommandError(
-            f"ERR send this command to the leader, {leader.id}, "
-            "which has no known port for this connection type (TLS or plain)"
-        )
-    raise CommandError(f"MOVED 0 {redis_address(address)}")
-
-
-def handle_transfer(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT TRANSFER [node]"""
-    if len(arguments) > 3:
-        raise CommandError("ERR wrong number of arguments for 'raft|transfer' command")
-    replica = context.node.replica
-    target = _node_id(arguments[2]) if len(arguments) == 3 else None
-    if target is not None:
-        member = replica.configuration.member(target)
-        if member is None or not member.voter:
-            raise CommandError(f"ERR {target} is not a voter")
-        if replica.is_leader and target == replica.node_id:
-            raise CommandError(f"ERR {target} is already the leader")
-    return _on_leader(context, lambda slot: replica.transfer_leadership(target, slot))
-
-
-_CHANGES = {kind.value.encode(): kind for kind in ChangeKind}
-_WITH_ADDRESSES = (ChangeKind.ADD, ChangeKind.MOVE)
-
-
-def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE node [client peer]"""
-    kind = _CHANGES.get(arguments[2].lower())
-    if kind is None:
-        raise CommandError(
-            "ERR member change must be ADD, PROMOTE, DEMOTE, REMOVE or MOVE, "
-            f"got '{printable(arguments[2])}'"
-        )
-    if len(arguments) != (6 if kind in _WITH_ADDRESSES else 4):
-        raise CommandError("ERR wrong number of arguments for 'raft|member' command")
-    addresses = [_address(arg) for arg in arguments[4:]] or ["", ""]
-    change = MembershipChange(
-        kind=kind, node=_node_id(arguments[3]), client=addresses[0], peer=addresses[1]
-    )
-    replica = context.node.replica
-    if (
-        any(".:" in address for address in addresses)
-        and replica.status().level < cluster_version.VERSION_3
-    ):
-        raise CommandError("ERR host names ending in a dot require all members to be upgraded")
-    return _on_leader(context, lambda slot: replica.change_membership(change, slot))
-
-
-def _node_id(arg: bytes) -> NodeId:
-    text = arg.decode("utf-8", "replace")
-    if not is_node_id(text):
-        raise CommandError(
-            "ERR node id must be 1 to 63 letters, digits, '-', '_' or '.', "
-            "starting with a letter or digit, "
-            f"got '{printable(arg)}'"
-        )
-    return NodeId(text)
-
-
-def _address(arg: bytes) -> str:
-    text = arg.decode("utf-8", "replace")
-    try:
-        split_address(text)
-    except ValueError as error:
-        raise CommandError(f"ERR address {error}") from None
-    return text
-
-
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT HELP"""
     return HELP.split("\n")
@@ -350,7 +250,6 @@ def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
 
 HANDLERS = {
     "raft|status": handle_status,
-    "raft|members": handle_members,
     "raft|routing": handle_routing,
     "raft|reads": handle_reads,
     "raft|staleness": handle_staleness,
@@ -359,7 +258,5 @@ HANDLERS = {
     "raft|after": handle_after,
     "raft|snapshot": handle_snapshot,
     "raft|resetuser": handle_resetuser,
-    "raft|member": handle_member,
-    "raft|transfer": handle_transfer,
     "raft|help": handle_help,
 }

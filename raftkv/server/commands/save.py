@@ -15,11 +15,13 @@ from raftkv.server.commands.context import CommandContext
 
 def handle_save(context: CommandContext, arguments: list[bytes]) -> object:
     """SAVE"""
+    context.require_data()
     return DeferredResult(context.node.saves.begin)
 
 
 def handle_bgsave(context: CommandContext, arguments: list[bytes]) -> object:
     """BGSAVE [SCHEDULE]"""
+    context.require_data()
     is_scheduled = len(arguments) == 2 and arguments[1].lower() == b"schedule"
     if len(arguments) > 1 and not is_scheduled:
         raise CommandError(SYNTAX_ERROR)
@@ -33,6 +35,7 @@ def handle_bgsave(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_lastsave(context: CommandContext, arguments: list[bytes]) -> object:
     """LASTSAVE"""
+    context.require_data()
     return context.node.saves.last_ms // 1000
 
 

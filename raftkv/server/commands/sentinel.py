@@ -11,6 +11,7 @@ from raftkv.resp.encoder import NULL_ARRAY
 from raftkv.server.cluster.topology import ShardNode
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.push.sentinel_events import MASTER_NAME
+from raftkv.types import MemberRole
 
 HELP = """SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 CKQUORUM <master-name>
@@ -22,7 +23,7 @@ MASTER <master-name>
 MASTERS
     List the masters; the only one is the leader.
 REPLICAS <master-name>
-    Show the other members.
+    Show the other members that hold data.
 SENTINELS <master-name>
     Show the other members as Sentinels; every member answers SENTINEL commands.
 HELP
@@ -53,7 +54,7 @@ def _master_fields(context: CommandContext) -> dict[bytes, object]:
         b"role-reported": b"master",
         b"config-epoch": b"%d" % context.node.replica.status().term,
         b"num-slaves": b"%d" % (len(nodes) - 1),
-        b"num-other-sentinels": b"%d" % (len(nodes) - 1),
+        b"num-other-sentinels": b"%d" % sum(not node.is_self for node in nodes),
         b"quorum": b"%d" % quorum,
         b"failover-timeout": b"1000",
         b"parallel-syncs": b"1",
@@ -61,7 +62,7 @@ def _master_fields(context: CommandContext) -> dict[bytes, object]:
 
 
 def _require_master(context: CommandContext, name: bytes) -> None:
-    if name != MASTER_NAME or not context.node.replica.configuration.members:
+    if name != MASTER_NAME or not context.shard_nodes():
         raise CommandError("ERR No such master with that name")
 
 
@@ -96,7 +97,8 @@ def handle_replicas(context: CommandContext, arguments: list[bytes]) -> object:
             b"master-link-status": b"ok" if master.is_reachable else b"err",
             b"master-host": master.host.encode(),
             b"master-port": b"%d" % master.port,
-            b"slave-priority": b"100",
+            # Priority 0 marks a replica that never becomes the master.
+            b"slave-priority": b"0" if node.member.role is MemberRole.OBSERVER else b"100",
         }
         for node in others
     ]

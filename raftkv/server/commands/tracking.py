@@ -32,6 +32,7 @@ def handle_tracking(context: CommandContext, arguments: list[bytes]) -> object:
         return "OK"
     if switch != b"on":
         raise CommandError(SYNTAX_ERROR)
+    context.require_data()
     _check(context.client.tracking, modes, prefixes)
     return context.client.start_tracking(modes, prefixes)
 

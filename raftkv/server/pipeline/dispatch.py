@@ -441,7 +441,7 @@ class RequestDispatcher:
                 if (
                     _is_audited(spec, arguments)
                     or spec.kind in _NEVER_APPENDED
-                    or looks(spec, pipeline, leads=False)
+                    or looks(spec, pipeline, self._leader_tracker)
                 ):
                     break
             position += 1

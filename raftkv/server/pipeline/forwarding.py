@@ -165,7 +165,8 @@ class Forwarder:
         for request in run.requests[run.first : run.end]:
             parts.append(b"*%d\r\n" % len(request))
             parts += [b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in request]
-        if type(run) is Run and not self._has_older():
+        # A witness applies no data commands, so it would mistake them for never executed.
+        if type(run) is Run and not self._has_older() and not context.leader_tracker.is_witness:
             self.lost.expect(self._number, run)
         context.statistics.forwards_sent += 1
         self._network.send(node, PEER_FORWARD, b"".join(parts))

@@ -59,6 +59,11 @@ class NodeState(Protocol):
         ...
 
     @property
+    def is_witness(self) -> bool:
+        """Whether this node holds no data, so that every read needs the leader."""
+        ...
+
+    @property
     def is_full(self) -> bool:
         """Whether commands that may grow the dataset would be rejected."""
         ...
@@ -115,10 +120,9 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
         if session.is_relayed:
             return Route.REFUSE_LOCAL
         return Route.WAIT if spec.ordered and pipeline.awaits_answers else Route.HERE
-    leads = node.leads
-    if (session.stale_reads or session.readonly) and looks(spec, pipeline, leads=leads):
+    if (session.stale_reads or session.readonly) and looks(spec, pipeline, node):
         return Route.WAIT if pipeline.awaits_answers else Route.LOOK
-    if not leads:
+    if not node.leads:
         return _route_to_leader(spec, pipeline, node)
     if spec.grows and node.is_full and not pipeline.awaits_writes:
         return Route.REFUSE_GROWTH
@@ -127,13 +131,14 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
     return Route.PROPOSE if kind in _WRITES else Route.READ
 
 
-def looks(spec: CommandSpec, pipeline: PipelineState, *, leads: bool) -> bool:
+def looks(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> bool:
     """Whether a request is served directly from the local, possibly stale, store."""
     session = pipeline.session
     return (
         spec.kind in _READS
-        and (session.stale_reads or (session.readonly and not leads))
+        and (session.stale_reads or (session.readonly and not node.leads))
         and not pipeline.has_watched
+        and not node.is_witness
     )
 
 

@@ -5,7 +5,7 @@ arrives. Each node publishes its own view, to its own subscribers only. TLS clie
 addresses where this node knows them.
 
 As in Redis, `+switch-master` is followed by a `+slave` for each other member: node-redis listens
-only to the latter.
+only to the latter. Witnesses are never mentioned.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class SentinelEvents:
             )
             self._publish(b"+switch-master", fields, tls)
             for member in replica.configuration.members:
-                if member.id != leader.id:
+                if member.id != leader.id and not member.is_witness:
                     self._publish(b"+slave", self._described(member, tls), tls)
 
     def peer_up(self, node: NodeId) -> None:
@@ -66,7 +66,7 @@ class SentinelEvents:
 
     def _publish_member(self, channel: bytes, node: NodeId) -> None:
         member = self._replica.configuration.member(node)
-        if member is not None:
+        if member is not None and not member.is_witness:
             for tls in (False, True):
                 self._publish(channel, self._described(member, tls), tls)
 

@@ -188,6 +188,7 @@ class FakeReplica:
         self.indexed: list[tuple[list[Command], Completion]] = []
         self.awaited: list[tuple[Term, Index, Completion]] = []
         self.stale_ms: int | None = 0
+        self.executed: int = 0
         self.password_warning = ""
 
     # --------------------------------------------------------- called by the server
@@ -228,6 +229,7 @@ class FakeReplica:
         self._script_host = host
 
     def _execute(self, command):
+        self.executed += 1
         self.shared.scripting.host = self._script_host
         return self.shared.store.execute(command)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, cast
 
 import hiredis
@@ -23,7 +24,7 @@ from raftkv.config.schema import (
 )
 from raftkv.server.listener import ClientListener
 from raftkv.server.net.connection import ClientConnection
-from raftkv.types import Configuration, NodeId
+from raftkv.types import Configuration, MemberRole, NodeId
 from tests.support.server.fake_replica import (
     FakeClock,
     FakeNetwork,
@@ -161,6 +162,7 @@ class Node:
         shared: SharedStore | None = None,
         routes: dict[NodeId, Callable[..., None]] | None = None,
         count: int = 3,
+        roles: dict[str, MemberRole] | None = None,
         leader: str | None = "n1",
         host: str = "127.0.0.1",
         on_follower: str = "redirect",
@@ -171,6 +173,7 @@ class Node:
         durability: DurabilityConfig | None = None,
     ) -> None:
         everyone = members([7001 + position for position in range(count)], host)
+        everyone = tuple(replace(one, role=(roles or {}).get(one.id, one.role)) for one in everyone)
         configuration = Configuration("c" * 32, everyone)
         member = configuration.member(node_id)
         assert member is not None

@@ -470,6 +470,8 @@ class TestRaft:
             b"peer": b"127.0.0.1:7101",
             b"voter": 1,
             b"leader": 1,
+            b"role": b"voter",
+            b"admitted": 0,
         }
         assert second[b"connected"] == 1
         assert b"match_index" in second
@@ -513,7 +515,7 @@ class TestRaft:
         [
             (
                 "RAFT MEMBER x n4",
-                "ERR member change must be ADD, PROMOTE, DEMOTE, REMOVE or MOVE, got 'x'",
+                "ERR member change must be ADD, PROMOTE, DEMOTE, REMOVE, MOVE or CONFIG, got 'x'",
             ),
             ("RAFT MEMBER ADD n4", "ERR wrong number of arguments for 'raft|member' command"),
             ("RAFT MEMBER REMOVE", "ERR wrong number of arguments for 'raft|member' command"),

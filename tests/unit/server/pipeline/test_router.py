@@ -26,6 +26,7 @@ class FakeNode:
     leader: Member | None = None
     is_full: bool = False
     can_read_by_index: bool = False
+    is_witness: bool = False
     draining: bool = False
 
     def leader_address(self, *, tls: bool) -> str:
