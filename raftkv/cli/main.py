@@ -41,7 +41,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
         "Cluster",
         "Show the role, term, log and lag of each node.",
     ),
-    "member": ("commands.cluster:member", "Cluster", "List and change the members."),
+    "member": ("commands.member:member", "Cluster", "List and change the members."),
     "transfer": ("commands.cluster:transfer", "Cluster", "Transfer leadership to another node."),
     "gateway": (
         "commands.gateway:gateway",

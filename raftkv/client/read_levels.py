@@ -106,10 +106,11 @@ class ReadOptions:
         self._turns = itertools.count()
 
     def addresses(self, route: Route, now_s: float) -> Sequence[str]:
-        """Return the nodes to try: the leader for lease reads, otherwise all, round-robin."""
+        """Return the nodes to try: the leader for lease reads, else those with data, in turn."""
         if self.level == "lease" or route.pinned:
             return (route.choose(now_s),)
-        addresses, down = route.addresses, route.down(now_s)
+        with_data = [address for address in route.addresses if address not in route.witnesses]
+        addresses, down = with_data or list(route.addresses), route.down(now_s)
         first = next(self._turns) % len(addresses)
         return sorted(addresses[first:] + addresses[:first], key=down.__contains__)
 

@@ -33,7 +33,7 @@ from raftkv.client.sessions import (
     is_expired,
     note_replies,
 )
-from raftkv.client.topology import Route
+from raftkv.client.topology import Roles, Route
 from raftkv.errors import (
     CommandError,
     ConnectFailedError,
@@ -170,9 +170,11 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
         return str(selected[0])
     if isinstance(hello, RequestError) and "max number of clients" in str(hello):
         return str(hello)
-    members = _members_of(slots, reported_by=address)
+    members, roles = _members_of(slots, reported_by=address)
     if members:
         route.learn(members, leader=members[0], all_members=True)
+        is_witness = isinstance(hello, dict) and hello.get(b"role") == b"witness"
+        route.learn_roles(roles, address, is_witness=is_witness)
     return None
 
 
@@ -188,9 +190,11 @@ def accept_leader_check(
     route: Route, address: str, exchanged: ExchangeResult, now_s: float
 ) -> ExchangeResult:
     """Learn the leader from the result of `with_leader_check`, and return the other replies."""
-    members = _members_of(exchanged.replies[0], reported_by=address) if exchanged.replies else []
+    slots = exchanged.replies[0] if exchanged.replies else None
+    members, roles = _members_of(slots, reported_by=address)
     if members:
         route.learn(members, all_members=True)
+        route.learn_roles(roles, address)
         route.prefer(members[0], now_s)
     return exchanged._replace(replies=exchanged.replies[1:])
 
@@ -200,16 +204,23 @@ def refused_login(refusal: str) -> CommandError | None:
     return CommandError(refusal) if refusal.startswith("WRONGPASS") else None
 
 
-def _members_of(slots: object, *, reported_by: str) -> list[str]:
-    """Return the addresses in a reply to CLUSTER SLOTS, the leader first."""
+def _members_of(slots: object, *, reported_by: str) -> tuple[list[str], Roles]:
+    """Return the addresses in a reply to CLUSTER SLOTS, the leader first, and the roles."""
     members: list[str] = []
+    observers, witnesses = set(), 0
     for ranged in slots if isinstance(slots, list) else ():
         for node in ranged[2:] if isinstance(ranged, list) else ():
             if isinstance(node, list) and len(node) >= 2 and isinstance(node[1], int):
                 host = node[0].decode("utf-8", "replace") if isinstance(node[0], bytes) else ""
                 host = host or split_address(reported_by)[0]
                 members.append(f"{host}:{node[1]}" if ":" not in host else f"[{host}]:{node[1]}")
-    return members
+                metadata = node[3] if len(node) > 3 and isinstance(node[3], dict) else {}
+                if metadata.get(b"role") == b"observer":
+                    observers.add(members[-1])
+                count = metadata.get(b"witnesses")
+                if isinstance(count, bytes) and count.isdigit():
+                    witnesses = int(count[:2])
+    return members, Roles(frozenset(observers), witnesses)
 
 
 def may_reuse(exchange: Exchange, exchanged: ExchangeResult, *, keep_state: bool) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -41,8 +42,20 @@ class NodeStatus:
 
     @property
     def is_leader(self) -> bool:
-        """Whether the node reports itself as leader."""
-        return self.role == "leader"
+        """Whether the node reports itself as leader. A witness, which hands over, never counts."""
+        return self.role == "leader" and not self.is_witness
+
+    @property
+    def member_role(self) -> str:
+        """`voter`, `learner`, `observer` or `witness`; empty if the node did not reply."""
+        # Nodes of 0.2.0 report only the Raft role.
+        older = "learner" if self.role == "learner" else self.role and "voter"
+        return str(self.fields.get("member_role") or older)
+
+    @property
+    def is_witness(self) -> bool:
+        """Whether the node is a witness, which holds no data."""
+        return self.member_role == "witness"
 
 
 def status_from_reply(address: str, reply: object) -> NodeStatus:
@@ -63,6 +76,18 @@ def status_from_reply(address: str, reply: object) -> NodeStatus:
         )
     except (ProtocolError, TypeError, ValueError) as error:
         return NodeStatus(address=address, error=f"invalid status reply: {error}")
+
+
+def unqueried(addresses: Iterable[str], statuses: Mapping[str, NodeStatus]) -> list[str]:
+    """Return those of `addresses`, and of the witnesses that nodes reported, with no status yet."""
+    listed = (str(status.fields.get("witness_addrs") or "") for status in statuses.values())
+    witnesses = filter(None, ",".join(listed).split(","))
+    return [one for one in dict.fromkeys((*addresses, *witnesses)) if one not in statuses]
+
+
+def shown_role(status: NodeStatus) -> str:
+    """Return the Raft role, or `observer` or `witness` for such a member."""
+    return status.member_role if status.member_role in ("observer", "witness") else status.role
 
 
 def merge_statuses(statuses: list[NodeStatus]) -> list[NodeStatus]:

@@ -6,7 +6,7 @@ No I/O. The retry rules are in client.retry_policy.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.client.protocol import Login, split_address
@@ -24,6 +24,13 @@ SHUN_S: Final = 60.0
 class _Failure(NamedTuple):
     at_s: float
     reason: str
+
+
+class Roles(NamedTuple):
+    """The addresses of the observers, and the number of witnesses."""
+
+    observers: frozenset[str] = frozenset()
+    witnesses: int = 0
 
 
 class Route:
@@ -44,7 +51,9 @@ class Route:
         addresses: Configured and discovered nodes, in the order they are tried.
         leader: Address of the presumed leader, or None.
         pinned: Only one address is used, and redirects are not followed.
-        members: Cluster members, as last reported by a node.
+        members: Cluster members with data, as last reported by a node.
+        roles: What that node reported about the members' votes.
+        witnesses: Addresses at which a witness answered; they are tried last.
         named: Target of the last redirect, whether or not it is reachable.
     """
 
@@ -63,6 +72,8 @@ class Route:
         self.leader: str | None = None
         self.pinned = False
         self.members: tuple[str, ...] = ()
+        self.roles = Roles()
+        self.witnesses: frozenset[str] = frozenset()
         self.named: str | None = None
         # For the current series of requests that reached no leader: when the first was sent, and
         # when the last failed.
@@ -96,7 +107,7 @@ class Route:
         """Return the node to try next: the leader, or a node not known to be down."""
         if self.leader:
             return self.leader
-        down = self.down(now_s)
+        down = {*self.down(now_s), *self.witnesses}
         count = len(self.addresses)
         turns = [(self._position + step) % count for step in range(count)]
         self._position = next((one for one in turns if self.addresses[one] not in down), turns[0])
@@ -142,6 +153,13 @@ class Route:
         self.addresses = tuple(merged)[:ADDRESSES_MAX]
         if leader and self.leader is None and leader != self._suspect:
             self.leader = leader
+
+    def learn_roles(self, roles: Roles, address: str, *, is_witness: bool | None = None) -> None:
+        """Record the roles that the node at `address` reported and, if known, its own."""
+        route = self._parent or self
+        route.roles = roles
+        if is_witness is not None:
+            route.witnesses = route.witnesses - {address} | ({address} if is_witness else set())
 
     def begin_leader_check(self, address: str, now_s: float) -> bool:
         """Return whether the next request to `address` should also ask for the leader.
@@ -193,7 +211,12 @@ class Route:
         if self._unanswered_s is None or now_s - self._unanswered_s[0] < self._patience_s:
             return False
         down = self.down(now_s)
-        return 2 * sum(member in down for member in self.members) >= len(self.members) > 0
+        return bool(self.members) and self._is_majority_down(self.members, down)
+
+    def _is_majority_down(self, members: Sequence[str], down: Container[str]) -> bool:
+        """Whether the others cannot form a quorum, even if every witness is up."""
+        voters = [member for member in members if member not in self.roles.observers]
+        return 2 * sum(voter in down for voter in voters) >= len(voters) + self.roles.witnesses
 
     def troubles(self, now_s: float) -> str:
         """Describe which nodes are down and what still works; return "" if all are up."""
@@ -210,7 +233,7 @@ class Route:
         text = f"{len(down)} of {len(known)} nodes are down ({text})"
         if self.named in down:
             text = f"the leader {self.named} does not answer; {text}"
-        elif 2 * len(down) < len(known):
+        elif not self._is_majority_down(known, down):
             return text
         up = [address for address in known if address not in down]
         return f"{text}; stale reads may still be served by {', '.join(up)}"

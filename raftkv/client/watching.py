@@ -160,8 +160,11 @@ class WatchState(Generic[V]):
         self._reached_s = now_s
 
     def choose(self) -> str:
-        """Return the next node to connect to; any node can serve a watch."""
-        addresses = self._route.addresses
+        """Return the next node to connect to; any node with data can serve a watch."""
+        route = self._route
+        addresses = [
+            one for one in route.addresses if one not in route.witnesses
+        ] or route.addresses
         if self._address in addresses:
             position = addresses.index(self._address) + 1
         else:

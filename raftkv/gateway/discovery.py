@@ -216,7 +216,8 @@ class Discovery:
                 "reaches the gateway can read and write everything",
                 node.address,
             )
-        if report.redirects and not (node.report and node.report.redirects):
+        is_witness = report.status is not None and report.status.is_witness
+        if report.redirects and not is_witness and not (node.report and node.report.redirects):
             _log.warning(
                 "%s redirects instead of proxying, so its clients get MOVED errors whenever it is "
                 'not the leader: set writes.on_follower = "proxy" on every node',

@@ -68,9 +68,9 @@ def choose_node(reports: Sequence[Report], *, leaderless_s: float) -> Report | N
     if leaderless_s < ELECTION_S and any(one.status for one in reports):
         return None
     # A follower may reach a leader that the gateway cannot. Even a node without a leader serves
-    # stale reads, and tells the client what is wrong.
+    # stale reads, and tells the client what is wrong. A witness serves neither reads nor watches.
     return min(
-        reports,
+        (one for one in reports if not (one.status and one.status.is_witness)),
         key=lambda one: (one.is_leaderless, -one.status.term if one.status else 0),
         default=None,
     )

@@ -1,8 +1,6 @@
-"""Cluster commands: status, member, transfer, info and ping.
+"""Cluster commands: status, transfer, info and ping.
 
-`status` queries all nodes concurrently, so a hung node does not hide the others. A membership
-change that is not possible yet (a learner is catching up, or another change is in progress) is
-retried until the deadline.
+`status` queries all nodes concurrently, so a hung node does not hide the others.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Cell
-from raftkv.client.status import NodeStatus, lag_entries, members_from_reply, merge_statuses
+from raftkv.client.status import NodeStatus, lag_entries, merge_statuses, shown_role, unqueried
 from raftkv.errors import RaftKvError
 
 STATUS_COLUMNS = ("node", "role", "term", "commit", "applied", "lag", "address")
@@ -34,7 +32,7 @@ def query_all(client: Client[bytes]) -> list[NodeStatus]:
     statuses: dict[str, NodeStatus] = {}
     with ThreadPoolExecutor(max_workers=_THREADS_MAX) as threads:
         # Connecting to a node may reveal more members.
-        while missing := [address for address in client.addresses if address not in statuses]:
+        while missing := unqueried(client.addresses, statuses):
             statuses.update(zip(missing, threads.map(client.node_status, missing), strict=True))
     return merge_statuses(_named(client, list(statuses.values())))
 
@@ -46,7 +44,7 @@ def _named(client: Client[bytes], statuses: list[NodeStatus]) -> list[NodeStatus
         return statuses
     names: dict[str, str] = {}
     with contextlib.suppress(RaftKvError):
-        members = members_from_reply(client.node(answered).execute("RAFT", "MEMBERS"))
+        members = client.node(answered).members()
         names = {str(one.get("client")): str(one.get("id")) for one in members}
     return [
         replace(one, node_id=names.get(one.address, "")) if one.error else one for one in statuses
@@ -63,7 +61,7 @@ def status_rows(statuses: list[NodeStatus]) -> list[list[Cell]]:
             )
             continue
         lag = lag_entries(status, statuses)
-        role: Cell = (status.role, terminal.ROLE_COLOURS.get(status.role, ""))
+        role: Cell = (shown_role(status), terminal.ROLE_COLOURS.get(shown_role(status), ""))
         rows.append([
             status.node_id, role, str(status.term), str(status.commit_index),
             str(status.applied_index), "-" if lag is None else str(lag), status.address,
@@ -78,6 +76,7 @@ def status_json(statuses: list[NodeStatus]) -> list[dict[str, Any]]:
             "node": None if status.error else status.node_id or None,
             "address": status.address,
             "role": status.role or None,
+            "member_role": status.member_role or None,
             "term": status.term,
             "commit": status.commit_index,
             "applied": status.applied_index,
@@ -101,6 +100,8 @@ def summary(statuses: list[NodeStatus]) -> tuple[str, str]:
     if not up:
         return ("no node answers", "red")
     if not leaders:
+        if elected := next((one for one in up if one.role == "leader"), None):
+            return (f"the witness {elected.node_id} is handing over leadership; {count}", "yellow")
         waiting_for = [str(status.fields.get("waiting_for") or "").split(",") for status in up]
         awaited = {name for names in waiting_for for name in names} - {""}
         founding = f"; the first election waits for {', '.join(sorted(awaited))}" if awaited else ""
@@ -180,83 +181,6 @@ def status_panel(statuses: list[NodeStatus]) -> Any:
     return Group(table, Text(text, style=colour), *notes)
 
 
-@click.group()
-def member() -> None:
-    """List and change the members of the cluster."""
-
-
-@member.command("list")
-@target_options
-def list_members(target: Target) -> None:
-    """List the members with their addresses."""
-    with target.open() as client:
-        members = members_from_reply(client.execute("RAFT", "MEMBERS"))
-    if target.json:
-        terminal.echo_json(members)
-        return
-    columns = list(dict.fromkeys(name for one in members for name in one if name != "disk_id"))
-    rows = [[_member_cell(name, one.get(name)) for name in columns] for one in members]
-    terminal.echo_table([name.replace("_", " ") for name in columns], rows)
-
-
-def _change(target: Target, kind: str, node: str, *addresses: str, done: str) -> None:
-    """Request one membership change and print the result."""
-    with target.open() as client:
-        client.execute("RAFT", "MEMBER", kind, node, *addresses)
-    if target.json:
-        terminal.echo_json({"member": node, "change": kind, "done": True})
-    else:
-        click.echo(done)
-
-
-@member.command("add")
-@click.argument("node")
-@click.argument("client")
-@click.argument("peer")
-@target_options
-def add_member(node: str, client: str, peer: str, target: Target) -> None:
-    """Add NODE as a learner, which receives data but does not vote.
-
-    CLIENT and PEER are its HOST:PORT addresses for clients and for other nodes.
-    """
-    done = f"{node} is a learner now; let it vote with `raftkv member promote {node}`"
-    _change(target, "add", node, client, peer, done=done)
-
-
-@member.command("promote")
-@click.argument("node")
-@target_options
-def promote_member(node: str, target: Target) -> None:
-    """Make the learner NODE a voter once it has caught up; waits until --deadline."""
-    _change(target, "promote", node, done=f"{node} votes now")
-
-
-@member.command("demote")
-@click.argument("node")
-@target_options
-def demote_member(node: str, target: Target) -> None:
-    """Turn the voter NODE into a learner."""
-    _change(target, "demote", node, done=f"{node} is a learner now")
-
-
-@member.command("remove")
-@click.argument("node")
-@target_options
-def remove_member(node: str, target: Target) -> None:
-    """Remove NODE from the cluster; that node's process exits with code 7."""
-    _change(target, "remove", node, done=f"{node} is no longer a member")
-
-
-@member.command("move")
-@click.argument("node")
-@click.argument("client")
-@click.argument("peer")
-@target_options
-def move_member(node: str, client: str, peer: str, target: Target) -> None:
-    """Change the addresses of NODE to CLIENT and PEER (each HOST:PORT)."""
-    _change(target, "move", node, client, peer, done=f"{node} has new addresses")
-
-
 @click.command()
 @click.argument("node", required=False)
 @target_options
@@ -269,13 +193,6 @@ def transfer(node: str | None, target: Target) -> None:
         terminal.echo_json({"leader": name})
     else:
         click.echo(f"{name} leads now")
-
-
-def _member_cell(name: str, value: Any) -> Cell:
-    """Format one member field for the table; flags become yes or no."""
-    if name in ("voter", "leader", "connected") and value is not None:
-        return ("yes", "green") if int(value) else "no"
-    return "-" if value in (None, "") else str(value)
 
 
 @click.command()

@@ -43,7 +43,7 @@ from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.revision_commands import build_history
 from raftkv.client.session_keepalive import BACKGROUND_REQUEST_S_MAX, close_request
 from raftkv.client.sessions import Outcome, Sessions
-from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply
+from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply, unqueried
 from raftkv.client.topology import Route
 from raftkv.client.transactions import QueueCommands, Transaction, transact
 from raftkv.client.watching import WatchState
@@ -431,7 +431,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         """Return a `NodeStatus` for every node."""
         statuses: dict[str, NodeStatus] = {}
         # Connecting to a node may reveal more members.
-        while missing := [address for address in self.addresses if address not in statuses]:
+        while missing := unqueried(self.addresses, statuses):
             answers = await for_each(self.node_status, missing)
             statuses.update(zip(missing, answers, strict=True))
         return merge_statuses(list(statuses.values()))

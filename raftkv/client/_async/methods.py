@@ -15,6 +15,7 @@ from raftkv.client import (
     collection_commands,
     commands,
     lease_commands,
+    member_commands,
     message_commands,
     revision_commands,
 )
@@ -313,3 +314,10 @@ class AsyncMethods(Generic[V]):
     lease_list = _method(lease_commands.build_lease_list)
     lease_attach = _method(lease_commands.build_lease_attach)
     lease_detach = _method(lease_commands.build_lease_detach)
+    members = _method(member_commands.build_members)
+    member_add = _method(member_commands.build_member_add)
+    member_config = _method(member_commands.build_member_config)
+    member_promote = _method(member_commands.build_member_promote)
+    member_demote = _method(member_commands.build_member_demote)
+    member_remove = _method(member_commands.build_member_remove)
+    member_move = _method(member_commands.build_member_move)

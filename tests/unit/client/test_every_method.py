@@ -243,6 +243,8 @@ OBJECTS: dict[str, tuple[Callable[[Any], Any], Any]] = {
     "Client.node": (lambda w: w.client.node(w.client.addresses[0]).get("e"), b"v"),
     "Client.status": (lambda w: [one.error for one in w.client.status()], [""]),
     "Client.node_status": (lambda w: w.client.node_status(w.client.addresses[0]).role, "leader"),
+    "Client.members": (lambda w: [one["role"] for one in w.client.members()], ["voter"]),
+    "Client.member_config": (lambda w: w.client.member_config("n2", "a:1", "a:2"), str),
     "Client.transaction": (transfer, [2, b"2"]),
     "Client.outcome": (outcome, False),
     "Client.pipeline": (lambda w: keep(w, pipeline=w.client.pipeline()), type),
@@ -316,6 +318,8 @@ OBJECTS: dict[str, tuple[Callable[[Any], Any], Any]] = {
 MADE = {"Lease.granted"}
 # Tested in test_event_loops.py.
 ALIASES = {"Client.aclose"}
+# These need a cluster; tested in tests/integration/faults/test_roles.py.
+CHANGES = {f"Client.member_{name}" for name in ("add", "promote", "demote", "remove", "move")}
 
 
 @pytest.fixture(scope="module")
@@ -398,7 +402,7 @@ def public_methods(kind: str) -> set[str]:
 @pytest.mark.parametrize("prefix", ["", "Async"])
 def test_no_method_is_left_out(prefix: str) -> None:
     commands = {one.name for one in COMMANDS}
-    listed = set(OBJECTS) | MADE | ALIASES
+    listed = set(OBJECTS) | MADE | ALIASES | CHANGES
     listed |= {f"{kind}.{name}" for kind in ("Client", "Pipeline") for name in commands}
     kinds = {name.split(".")[0] for name in listed}
     assert {f"Async{kind}" for kind in kinds} == {one for one in raftkv.__all__ if "Async" in one}

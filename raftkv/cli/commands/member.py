@@ -1,0 +1,290 @@
+"""`raftkv member`: list and change the members, and set up a node that joins.
+
+A change that is not possible yet (a learner is catching up, or another change is in progress) is
+retried until the deadline. `add` obtains and writes the config before it changes the cluster, so
+a config that is invalid or cannot be written adds no member.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from raftkv import Client
+from raftkv.cli import terminal
+from raftkv.cli.commands.node import refuse
+from raftkv.cli.options import Target, target_options
+from raftkv.cli.terminal import Cell
+from raftkv.client.status import status_from_reply
+from raftkv.errors import (
+    CommandError,
+    ConfigError,
+    DefiniteError,
+    NoLeaderError,
+    RaftKvError,
+    RequestError,
+)
+
+_STANDARD_OUTPUT = "-"
+_POLL_S = 0.1
+_HIDDEN = ("disk_id", "admitted")
+_ADDED = {
+    "learner": "{node} is a learner now; let it vote with `raftkv member promote {node}`",
+    "observer": "{node} is an observer now",
+    "witness": "{node} is a witness now; it votes once it has caught up",
+}
+_OVERRIDES = click.option(
+    "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
+    help="Change one setting in the node's config; may be repeated.",
+)  # fmt: skip
+
+
+@click.group()
+def member() -> None:
+    """List and change the members of the cluster."""
+
+
+@member.command("list")
+@target_options
+def list_members(target: Target) -> None:
+    """List the members with their addresses and roles."""
+    with target.open() as client:
+        members = client.members()
+    if target.json:
+        terminal.echo_json(members)
+        return
+    columns = list(dict.fromkeys(name for one in members for name in one if name not in _HIDDEN))
+    # Last, so that the other columns stay where scripts expect them.
+    columns.sort(key=lambda name: name == "role")
+    rows = [[_member_cell(name, one.get(name)) for name in columns] for one in members]
+    terminal.echo_table([name.replace("_", " ") for name in columns], rows)
+
+
+def _member_cell(name: str, value: Any) -> Cell:
+    """Format one member field for the table; flags become yes or no."""
+    if name in ("voter", "leader", "connected") and value is not None:
+        return ("yes", "green") if int(value) else "no"
+    return "-" if value in (None, "") else str(value)
+
+
+@member.command("add")
+@click.argument("node")
+@click.argument("client")
+@click.argument("peer")
+@click.option("--role", type=click.Choice(list(_ADDED)), default="learner", show_default=True,
+              help="An observer never votes; a witness votes but holds no data.")  # fmt: skip
+@click.option("--write-config", "path", metavar="FILE",
+              help="Write the node's config to a new FILE; - prints it.")  # fmt: skip
+@_OVERRIDES
+@click.option("--wait", is_flag=True, help="Wait until the node runs and has caught up.")
+@click.option("--promote", is_flag=True, help="Wait, then make the learner a voter.")
+@click.option("--timeout", type=click.FloatRange(min=0.001), default=3600.0, metavar="SECONDS",
+              show_default=True, help="Stop waiting after this time.")  # fmt: skip
+@target_options
+def add_member(
+    node: str, client: str, peer: str, role: str, path: str | None, overrides: tuple[str, ...],
+    wait: bool, promote: bool, timeout: float, target: Target,
+) -> None:  # fmt: skip
+    """Add NODE, by default as a learner, which receives data but does not vote.
+
+    CLIENT and PEER are its HOST:PORT addresses for clients and for other nodes. Its config has the
+    leader's settings and contains no secret; the output says which files to copy.
+    """
+    if promote and role != "learner":
+        raise click.UsageError(f"--promote is for a learner, not for --role {role}")
+    if overrides and path is None:
+        raise click.UsageError("--set needs --write-config")
+    result: dict[str, Any] = {"member": node, "change": "add", "done": True}
+
+    def say(text: str) -> None:
+        click.echo(text, err=target.json or path == _STANDARD_OUTPUT)
+
+    with target.open() as cluster:
+        text, steps = "", list[str]()
+        if path is not None:
+            text, steps = _checked(cluster.member_config(node, client, peer, role=role), overrides)
+        with _new_file(path, text):
+            cluster.member_add(node, client, peer, role=role)
+        if not target.json:
+            say(f"{node} is a learner now" if promote else _ADDED[role].format(node=node))
+        if path is not None:
+            result |= _show_config(node, text, steps, path, target, say)
+        elif terminal.is_terminal() and not target.json:
+            click.echo(f"`raftkv member config {node}` prints its config file", err=True)
+        if wait or promote:
+            say(f"Waiting for {node} to start and catch up ...")
+            _finish_joining(cluster, node, promote=promote, timeout_s=timeout)
+            result |= {"caught_up": True, "promoted": promote}
+            say(f"{node} votes now" if promote else f"{node} has caught up")
+    if target.json:
+        terminal.echo_json(result)
+
+
+@member.command("config")
+@click.argument("node")
+@click.option("--write-config", "path", metavar="FILE", default=_STANDARD_OUTPUT,
+              help="Write it to a new FILE instead.")  # fmt: skip
+@_OVERRIDES
+@target_options
+def member_config(node: str, path: str, overrides: tuple[str, ...], target: Target) -> None:
+    """Print a config file for the member NODE, with the leader's settings."""
+    with target.open() as cluster:
+        text, steps = _checked(cluster.member_config(node), overrides)
+    with _new_file(path, text):
+        shown = _show_config(
+            node, text, steps, path, target, lambda line: click.echo(line, err=True)
+        )
+    if target.json:
+        terminal.echo_json({"member": node, **shown})
+
+
+def _checked(text: str, overrides: Sequence[str]) -> tuple[str, list[str]]:
+    """Return a config with the overrides applied, and the files it needs; exit if it is invalid."""
+    from raftkv.config.loader import parse_config
+    from raftkv.config.writer import render_config
+    from raftkv.deploy.joining import files_to_provide
+
+    try:
+        config = parse_config(text, source="the new config", overrides=overrides).config
+    except ConfigError as error:
+        refuse(ConfigError([*error.problems, "correct it with --set SECTION.KEY=VALUE"]))
+    return render_config(config), files_to_provide(config)
+
+
+@contextlib.contextmanager
+def _new_file(path: str | None, text: str) -> Iterator[None]:
+    """Write a config file, and delete it again if the block fails definitely."""
+    if path is None or path == _STANDARD_OUTPUT:
+        yield
+        return
+    try:
+        with open(path, "x", encoding="utf-8") as file:
+            file.write(text)
+    except OSError as error:
+        refuse(ConfigError([f"{path}: cannot be created: {error.strerror or error}"]))
+    try:
+        yield
+    except DefiniteError:
+        Path(path).unlink()
+        raise
+
+
+def _show_config(
+    node: str, text: str, steps: list[str], path: str, target: Target, say: Callable[[str], None]
+) -> dict[str, Any]:
+    """Print the config if requested, and how to start the node; return the fields for JSON."""
+    is_printed = path == _STANDARD_OUTPUT
+    start = f"raftkv start --config {'FILE' if is_printed else path}"
+    if not target.json:
+        if is_printed:
+            click.echo(text, nl=False)
+        else:
+            say(f"Wrote {path}")
+        say(f"On the machine of {node}:")
+        for step in (*steps, start):
+            say(f"  {step}")
+    return {"config": text, "steps": [*steps, start]}
+
+
+def _finish_joining(cluster: Client[bytes], node: str, *, promote: bool, timeout_s: float) -> None:
+    """Wait until the node counts as a member and has the leader's log; then promote it if asked.
+
+    Only the leader is asked, because the new node may be unreachable from here.
+
+    Raises:
+        RaftKvError: The time is up, or the node was removed meanwhile.
+    """
+    end_s = time.monotonic() + timeout_s
+    goal_index = 0
+    while True:
+        try:
+            last_index, seen = _as_the_leader_sees(cluster, node)
+            if seen.get("connected") and seen.get("admitted", 1):
+                # Fixed once, because under load every follower lags a little.
+                goal_index = goal_index or last_index
+                behind = goal_index - seen.get("match_index", 0)
+                reason = f"it has {behind} entries to go" if behind > 0 else ""
+                if seen.get("role") == "witness" and not seen["voter"]:
+                    reason = reason or "it does not vote yet"
+            else:
+                reason = "it has not connected to the leader"
+            if not reason and promote:
+                cluster.member_promote(node)
+        except CommandError:
+            raise
+        except RequestError as error:
+            reason = str(error)
+        if not reason:
+            return
+        if time.monotonic() >= end_s:
+            advice = f"; promote it later with `raftkv member promote {node}`" if promote else ""
+            raise RaftKvError(
+                f"{node} was added, but is not ready after {timeout_s:g} s: {reason}{advice}"
+            )
+        time.sleep(_POLL_S)
+
+
+def _as_the_leader_sees(cluster: Client[bytes], node: str) -> tuple[int, dict[str, Any]]:
+    """Return the leader's last log index, and its `RAFT MEMBERS` entry for a node."""
+    address = status_from_reply("", cluster.execute("RAFT", "STATUS")).leader_address
+    status = cluster.node_status(address) if address else None
+    if status is None or not status.is_leader:
+        raise NoLeaderError("no leader answers")
+    for seen in cluster.node(address).members():
+        if seen["id"] == node:
+            return status.last_index, seen
+    raise CommandError(f"ERR {node} is no longer a member")
+
+
+def _change(
+    target: Target, kind: str, node: str, change: Callable[[Client[bytes]], None], *, done: str
+) -> None:
+    """Request one membership change and print the result."""
+    with target.open() as client:
+        change(client)
+    if target.json:
+        terminal.echo_json({"member": node, "change": kind, "done": True})
+    else:
+        click.echo(done)
+
+
+@member.command("promote")
+@click.argument("node")
+@target_options
+def promote_member(node: str, target: Target) -> None:
+    """Make the learner NODE a voter once it has caught up; waits until --deadline."""
+    _change(target, "promote", node, lambda it: it.member_promote(node), done=f"{node} votes now")
+
+
+@member.command("demote")
+@click.argument("node")
+@target_options
+def demote_member(node: str, target: Target) -> None:
+    """Turn the voter NODE into a learner."""
+    done = f"{node} is a learner now"
+    _change(target, "demote", node, lambda it: it.member_demote(node), done=done)
+
+
+@member.command("remove")
+@click.argument("node")
+@target_options
+def remove_member(node: str, target: Target) -> None:
+    """Remove NODE from the cluster; that node's process exits with code 7."""
+    done = f"{node} is no longer a member"
+    _change(target, "remove", node, lambda it: it.member_remove(node), done=done)
+
+
+@member.command("move")
+@click.argument("node")
+@click.argument("client")
+@click.argument("peer")
+@target_options
+def move_member(node: str, client: str, peer: str, target: Target) -> None:
+    """Change the addresses of NODE to CLIENT and PEER (each HOST:PORT)."""
+    done = f"{node} has new addresses"
+    _change(target, "move", node, lambda it: it.member_move(node, client, peer), done=done)
