@@ -485,7 +485,8 @@ class Node:
         self.mesh.set_members(configuration.members)
         before, self._members = self._members, self.replica.configuration
         for event, member in member_events(before, self._members):
-            self._observer.event(event, member=member)
+            known = self._members.member(member) or before.member(member)
+            self._observer.event(event, member=member, role=known and known.role.value)
 
     def _replica_stopped(self, stopped: Stopped) -> None:
         self._stopped = stopped

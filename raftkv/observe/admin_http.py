@@ -86,7 +86,13 @@ def status_document(status: Status) -> dict[str, object]:
     """Return a status as plain JSON types, with derived fields added."""
     document: dict[str, object] = dataclasses.asdict(status)
     leader = status.leader
-    document["leader_client"] = leader.client if leader is not None else None
+    document["leader_client"] = None if leader is None or leader.is_witness else leader.client
+    members = status.configuration.members
+    document["configuration"] = {
+        "cluster_id": status.configuration.cluster_id,
+        "members": [dataclasses.asdict(member) | {"voter": member.voter} for member in members],
+    }
+    document["member_role"] = status.member_role
     document["quorum"] = status.quorum
     document["apply_lag_entries"] = status.lag_entries
     return document
@@ -247,6 +253,7 @@ class AdminServer:
             "warnings": list(status.warnings),
             "node": status.node_id,
             "role": status.role.value,
+            "member_role": status.member_role.value,
             "leader": status.leader_id,
         }
         return _json(document, http_status=503 if reasons else 200)

@@ -25,7 +25,7 @@ from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
 from raftkv.observe.latencies import BOUNDS_MS, Timings
-from raftkv.types import Role, Status
+from raftkv.types import MemberRole, Role, Status
 
 # Histogram name -> help text.
 HISTOGRAMS: Final[Mapping[str, str]] = {
@@ -114,6 +114,10 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
     "raftkv_snapshot_index": ("Index of the newest snapshot", lambda status: status.snapshot_index),
     "raftkv_term": ("Current term", lambda status: status.term),
     "raftkv_voters": ("Number of voting members", lambda status: len(status.configuration.voters)),
+    "raftkv_witnesses": (
+        "Number of witnesses, which vote but hold no data",
+        lambda status: len(status.configuration.witnesses),
+    ),
 }
 
 # Name -> (help text, labels). One sample per peer, role, event or node.
@@ -125,6 +129,7 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     ),
     "raftkv_events_total": ("Number of log events, by name", ("event",)),
     "raftkv_info": ("Always 1; the labels identify the node", ("node", "cluster", "version")),
+    "raftkv_member_role": ("1 for this member's role in the cluster, 0 for the others", ("role",)),
     "raftkv_peer_connected": ("1 while a link to the peer is up", ("peer",)),
     "raftkv_peer_lag_entries": ("Entries the peer has not acknowledged (leader only)", ("peer",)),
     "raftkv_peer_match_index": ("Last index the peer acknowledged (leader only)", ("peer",)),
@@ -210,6 +215,10 @@ class _NodeCollector(Collector):
         missing = _labelled("raftkv_disk_missing_bytes")
         missing.add_metric([status.data_dir], float(status.disk_missing_bytes))
         yield missing
+        member_role = _labelled("raftkv_member_role")
+        for kind in MemberRole:
+            member_role.add_metric([kind.value], float(kind is status.member_role))
+        yield member_role
         role = _labelled("raftkv_role")
         for each in Role:
             role.add_metric([each.value], float(each is status.role))

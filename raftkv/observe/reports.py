@@ -39,6 +39,7 @@ class MemberReport(msgspec.Struct, frozen=True):
     id: str
     client: str = ""
     voter: bool = True
+    role: str = ""
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,7 +160,9 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         election_timeout_ms=extras.election_timeout_ms,
         peers=peers,
         members=[
-            MemberReport(id=member.id, client=member.client, voter=member.voter)
+            MemberReport(
+                id=member.id, client=member.client, voter=member.voter, role=member.role.value
+            )
             for member in status.configuration.members
         ],
         numbers=dict(extras.numbers),

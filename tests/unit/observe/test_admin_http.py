@@ -104,6 +104,7 @@ def test_readyz_follows_the_node() -> None:
             "warnings": [],
             "node": "n1",
             "role": "leader",
+            "member_role": "voter",
             "leader": "n1",
         }
         admin.status = status(role=Role.CANDIDATE, leader_id=None)

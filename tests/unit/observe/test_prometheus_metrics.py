@@ -72,6 +72,7 @@ def test_numbers_of_a_status() -> None:
         "raftkv_snapshot_index": 10,
         "raftkv_term": 4,
         "raftkv_voters": 2,
+        "raftkv_witnesses": 0,
     }
     assert expected.keys() == STATUS_METRICS.keys()
     for name, value in expected.items():

@@ -1,6 +1,6 @@
 import { describe, expect, it } from "vitest";
 
-import { lagOf, leaderOf, leadsSince, take } from "./cluster";
+import { dataReporterOf, lagOf, leaderOf, leadsSince, memberRoleOf, take } from "./cluster";
 import { cluster, event, message, node } from "./samples";
 
 describe("messages", () => {
@@ -59,5 +59,26 @@ describe("what follows from them", () => {
 
   it("calls no data the same that differ", () => {
     expect(cluster({ n2: { state_hash: "cd" } }).agreement?.nodes).toEqual(["n1", "n3"]);
+  });
+});
+
+describe("roles", () => {
+  const members = ["witness", "voter", "observer"].map((role, place) => ({
+    id: `n${place + 1}`,
+    client: "",
+    voter: role !== "observer",
+    role,
+  }));
+
+  it("take the size of the data from a node that holds it, even while the witness leads", () => {
+    const led = cluster({ n1: { members, role: "leader", keys: 0 }, n2: { members }, n3: { members } });
+    expect(leaderOf(led)?.id).toBe("n1");
+    expect(dataReporterOf(led)?.id).toBe("n2");
+  });
+
+  it("follow from the vote if an older node reports none", () => {
+    const older = { members: members.map(({ id, client, voter }) => ({ id, client, voter })) };
+    const seen = cluster({ n1: older, n2: older, n3: older });
+    expect(["n2", "n3"].map((id) => memberRoleOf(seen, id))).toEqual(["voter", "learner"]);
   });
 });

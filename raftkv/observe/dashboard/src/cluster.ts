@@ -18,6 +18,8 @@ export interface MemberReport {
   id: string;
   client: string;
   voter: boolean;
+  /** Missing or empty if the reporting node is of a release without roles. */
+  role?: string;
 }
 
 export interface Node {
@@ -177,6 +179,26 @@ export function membersOf(cluster: Cluster): MemberReport[] {
   const reporters = cluster.nodes.filter(isAlive);
   reporters.sort((a, b) => b.term - a.term || b.commit_index - a.commit_index);
   return reporters[0]?.members ?? [];
+}
+
+/** Return a member's role: voter, learner, observer or witness. */
+export function memberRoleOf(cluster: Cluster, id: string): string {
+  const member = membersOf(cluster).find((one) => one.id === id);
+  return member?.role || (member?.voter === false ? "learner" : "voter");
+}
+
+/** Return a voter's Raft role, and the member's role for any other node. */
+export function shownRoleOf(cluster: Cluster, node: Node): string {
+  const role = memberRoleOf(cluster, node.id);
+  return role === "voter" ? node.role : role;
+}
+
+/** Return the most up-to-date responding node that holds data, preferably the leader. */
+export function dataReporterOf(cluster: Cluster): Node | undefined {
+  const leader = leaderOf(cluster);
+  return cluster.nodes
+    .filter((node) => isAlive(node) && memberRoleOf(cluster, node.id) !== "witness")
+    .sort((a, b) => Number(b === leader) - Number(a === leader) || b.applied_index - a.applied_index)[0];
 }
 
 /** Return the responding node that reports itself as leader in the highest term. */

@@ -159,8 +159,11 @@ function describe(group: ClusterEvent[], event: ClusterEvent): Description {
     case "waiting_to_be_added":
       return ["member", `${node} is waiting to be added to the cluster`];
     case "member_added":
+      if (fields.role === "observer") return ["member", `${fields.member} was added as an observer`];
+      if (fields.role === "witness") return ["member", `${fields.member} was added as a witness`];
       return ["member", `${fields.member} was added as a learner, which does not vote yet`];
     case "member_promoted":
+      if (fields.role === "witness") return ["member", `The witness ${fields.member} has caught up and votes`];
       return ["member", `${fields.member} was promoted to voter`];
     case "member_demoted":
       return ["member", `${fields.member} was demoted to learner`];

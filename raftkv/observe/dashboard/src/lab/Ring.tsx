@@ -2,7 +2,7 @@
 
 import { Fragment, useRef, useState } from "react";
 
-import { type Cluster, type Node, isAlive, leaderOf } from "../cluster";
+import { type Cluster, type Node, isAlive, leaderOf, memberRoleOf } from "../cluster";
 import { count } from "../format";
 import { sideOf } from "./health";
 import {
@@ -152,7 +152,7 @@ function Member(props: { cluster: Cluster; node: Node; spot: Spot; lab: Lab; act
   const side = sideOf(cluster, lab);
   const isCutOff = state === "running" && side.length > 0 && !side.includes(node.id);
   const isLeader = state === "running" && !isCutOff && leader?.id === node.id;
-  const role = isCutOff ? "cut off" : roleOf(state, isLeader);
+  const role = isCutOff ? "cut off" : roleOf(state, isLeader, memberRoleOf(cluster, node.id));
   const notes = notesOf(lab, node, leader);
   const kill = () =>
     act?.({ wish: "fault", kind: "kill", node: node.id, broken: !isHeld(lab, "kill", node.id) });
@@ -192,7 +192,8 @@ function Member(props: { cluster: Cluster; node: Node; spot: Spot; lab: Lab; act
   );
 }
 
-function roleOf(state: string, isLeader: boolean): string {
+function roleOf(state: string, isLeader: boolean, memberRole: string): string {
+  if (state === "running" && memberRole !== "voter") return memberRole;
   if (state === "running") return isLeader ? "leader" : "follower";
   return state === "down" ? "killed" : state;
 }

@@ -1,6 +1,6 @@
 // Health of the lab's cluster: whether writes succeed, and which nodes are missing. Pure.
 
-import { type Cluster, leaderOf } from "../cluster";
+import { type Cluster, leaderOf, memberRoleOf } from "../cluster";
 import { count, list } from "../format";
 import type { Health, Level } from "../health";
 import { type Lab, linkBetween, hasFault } from "./state";
@@ -78,9 +78,11 @@ export function sideOf(cluster: Cluster, lab: Lab): string[] {
   const leader = leaderOf(cluster)?.id;
   const isLinked = (one: string, other: string) =>
     one === other || ["whole", "slow"].includes(linkBetween(lab, one, other));
+  const votes = (id: string) => memberRoleOf(cluster, id) !== "observer";
+  const voters = cluster.nodes.filter((node) => votes(node.id)).length;
   const sides = working
     .sort((one, other) => Number(other === leader) - Number(one === leader))
     .map((one) => working.filter((other) => isLinked(one, other)))
-    .filter((side) => side.length > cluster.nodes.length / 2);
+    .filter((side) => side.filter(votes).length > voters / 2);
   return sides[0] ?? [];
 }

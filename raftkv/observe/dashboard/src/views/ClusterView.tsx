@@ -4,12 +4,14 @@ import {
   type Cluster,
   type Node,
   isAlive,
+  dataReporterOf,
   hasNeverReported,
   lagOf,
   leaderNameOf,
   leaderOf,
   leadsSince,
   lostAt,
+  memberRoleOf,
   membersOf,
 } from "../cluster";
 import { bytes, clock, count, duration, list, plural } from "../format";
@@ -28,6 +30,7 @@ function Facts({ cluster }: { cluster: Cluster }) {
   const name = leaderNameOf(cluster);
   const since = leader === null ? null : leadsSince(cluster, leader);
   const reporter = leader ?? cluster.nodes.find((node) => node.id === cluster.via);
+  const holder = dataReporterOf(cluster);
   const { agreement } = cluster;
   return (
     <dl className="facts">
@@ -37,8 +40,8 @@ function Facts({ cluster }: { cluster: Cluster }) {
       <Fact name="Term" value={reporter ? count(reporter.term) : "unknown"}>
         increases with each election
       </Fact>
-      <Fact name="Data" value={reporter ? bytes(reporter.dataset_bytes) : "unknown"}>
-        {reporter && `in ${plural(reporter.keys, "key")}`}
+      <Fact name="Data" value={holder ? bytes(holder.dataset_bytes) : "unknown"}>
+        {holder && `in ${plural(holder.keys, "key")}`}
       </Fact>
       <Fact name="Data matches on" value={agreement ? list(agreement.nodes) : "not compared yet"}>
         {agreement && `checked at entry ${count(agreement.index)}`}
@@ -71,7 +74,6 @@ const COLUMNS: [string, string][] = [
 ];
 
 function Nodes({ cluster }: { cluster: Cluster }) {
-  const voters = new Map(membersOf(cluster).map((member) => [member.id, member.voter]));
   return (
     <div className="scroll">
       <table className="nodes">
@@ -87,12 +89,7 @@ function Nodes({ cluster }: { cluster: Cluster }) {
         </thead>
         <tbody>
           {cluster.nodes.map((node) => (
-            <NodeRow
-              key={node.id}
-              cluster={cluster}
-              node={node}
-              isVoter={voters.get(node.id) ?? true}
-            />
+            <NodeRow key={node.id} cluster={cluster} node={node} />
           ))}
         </tbody>
       </table>
@@ -100,7 +97,7 @@ function Nodes({ cluster }: { cluster: Cluster }) {
   );
 }
 
-function NodeRow({ cluster, node, isVoter }: { cluster: Cluster; node: Node; isVoter: boolean }) {
+function NodeRow({ cluster, node }: { cluster: Cluster; node: Node }) {
   const alive = isAlive(node);
   const lag = lagOf(cluster, node);
   const address = membersOf(cluster).find((member) => member.id === node.id)?.client;
@@ -128,7 +125,7 @@ function NodeRow({ cluster, node, isVoter }: { cluster: Cluster; node: Node; isV
         <small>{address}</small>
       </th>
       <td data-name="State">
-        <State cluster={cluster} node={node} isVoter={isVoter} />
+        <State cluster={cluster} node={node} />
       </td>
       {cells.map((cell, position) => (
         <td key={position} data-name={COLUMNS[position + 2]?.[0]} className="number">
@@ -139,7 +136,7 @@ function NodeRow({ cluster, node, isVoter }: { cluster: Cluster; node: Node; isV
   );
 }
 
-function State({ cluster, node, isVoter }: { cluster: Cluster; node: Node; isVoter: boolean }) {
+function State({ cluster, node }: { cluster: Cluster; node: Node }) {
   const lost = lostAt(cluster, node);
   const heard = lost ? `since ${clock(lost, cluster.at_ms)}` : "";
   if (node.reach === "down") return <Badge kind="down" text="unreachable" more={heard} />;
@@ -150,7 +147,11 @@ function State({ cluster, node, isVoter }: { cluster: Cluster; node: Node; isVot
   if (node.reach === "silent") return <Badge kind="down" text="not responding" more={heard} />;
   if (node.draining) return <Badge kind="idle" text="stopping" more="" />;
   if (!node.admitted) return <Badge kind="idle" text="joining" more="" />;
-  if (!isVoter) return <Badge kind="follower" text="learner" more="does not vote" />;
+  const role = memberRoleOf(cluster, node.id);
+  if (role === "witness") {
+    return <Badge kind="follower" text={role} more={node.role === "leader" ? "hands over" : "holds no data"} />;
+  }
+  if (role !== "voter") return <Badge kind="follower" text={role} more="does not vote" />;
   return <Badge kind={node.role} text={node.role} more="" />;
 }
 

@@ -2,7 +2,7 @@
 
 import { useSyncExternalStore } from "react";
 
-import { type Cluster, type Node, isAlive, lagOf } from "../cluster";
+import { type Cluster, type Node, isAlive, shownRoleOf, lagOf } from "../cluster";
 import { count, plural } from "../format";
 import { type Entry, type Stage, type Tails, tailsOf } from "../logTails";
 
@@ -65,7 +65,7 @@ export function ReplicationView({ cluster }: { cluster: Cluster }) {
                 <tr key={node.id}>
                   <th scope="row">
                     {node.id}
-                    <small>{isAlive(node) ? node.role : ""}</small>
+                    <small>{isAlive(node) ? shownRoleOf(cluster, node) : ""}</small>
                   </th>
                   <Tail cluster={cluster} node={node} tails={shown} />
                 </tr>

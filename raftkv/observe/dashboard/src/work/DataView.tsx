@@ -1,7 +1,7 @@
 // The Data view: the key tree, the selected key and a console.
 
 import type { Cluster } from "../cluster";
-import { leaderNameOf, leaderOf } from "../cluster";
+import { dataReporterOf, leaderNameOf } from "../cluster";
 import type { Credentials } from "../login";
 import { useRouteItem } from "../route";
 import type { Channel } from "./channel";
@@ -23,7 +23,7 @@ export function DataView(props: Props) {
   const { cluster, channel, address, credentials, database, enter } = props;
   const place = useRouteItem();
   const chosen = place === null ? null : fromAddress(place);
-  const reporter = leaderOf(cluster) ?? cluster.nodes.find((node) => node.id === cluster.via);
+  const reporter = dataReporterOf(cluster);
   return (
     <div className="data" data-chosen={chosen !== null}>
       <KeyTree

@@ -2,7 +2,7 @@
 
 import { useState } from "react";
 
-import { type Cluster, type Node, isAlive, leaderOf, membersOf } from "../cluster";
+import { type Cluster, type Node, isAlive, leaderOf, memberRoleOf, membersOf } from "../cluster";
 import { survival } from "../health";
 import type { Credentials } from "../login";
 import { ActionButton } from "./ActionButton";
@@ -19,6 +19,12 @@ interface Props {
   barred: DenialReason;
   plan(plan: Plan): void;
 }
+
+const JOINS_AS: Record<string, string> = {
+  learner: "It joins as a learner, and does not vote until you promote it.",
+  observer: "It joins as an observer, which holds the data and never votes.",
+  witness: "It joins as a witness, which holds no data and votes once it has caught up.",
+};
 
 export function Members({ cluster, address, credentials, barred, plan }: Props) {
   const leader = leaderOf(cluster);
@@ -84,7 +90,8 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
           {members.map(({ id, client, voter }) => {
             const node = byId.get(id);
             const works = node !== undefined && isAlive(node);
-            const role = id === leader?.id ? "leader" : voter ? "follower" : "learner";
+            const kind = memberRoleOf(cluster, id);
+            const role = kind !== "voter" ? kind : id === leader?.id ? "leader" : "follower";
             return (
               <tr key={id}>
                 <th scope="row">
@@ -96,7 +103,7 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
                   </span>
                 </td>
                 <td className="tools">
-                  {voter && works && leader !== null && id !== leader.id && (
+                  {kind === "voter" && works && leader !== null && id !== leader.id && (
                     <ActionButton
                       barred={barred("transfer")}
                       label={`Make leader: ${id}`}
@@ -105,7 +112,7 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
                       Make leader
                     </ActionButton>
                   )}
-                  {!voter && works && (
+                  {kind === "learner" && works && (
                     <ActionButton
                       barred={barred("member")}
                       label={`Promote: ${id}`}
@@ -143,13 +150,14 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
       )}
       <AddMemberForm
         barred={barred("member")}
-        add={(id, client, peer) =>
+        add={(id, client, peer, role) =>
           plan({
             title: `Add ${id} to the cluster?`,
-            meaning: `It joins as a learner, and does not vote until you promote it. It must be running, with all members in its config file.`,
+            meaning: `${JOINS_AS[role]} The command "raftkv member config ${id}" then prints its config file.`,
             action: `Add ${id}`,
-            done: `${id} was added. Promote it once it has caught up.`,
-            run: () => sendTo(leader, "RAFT", "MEMBER", "ADD", id, client, peer),
+            done: `${id} was added.${role === "learner" ? " Promote it once it has caught up." : ""}`,
+            run: () =>
+              sendTo(leader, "RAFT", "MEMBER", "ADD", id, client, peer, ...(role === "learner" ? [] : [role])),
           })
         }
       />
@@ -157,11 +165,15 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
   );
 }
 
-function AddMemberForm(props: { barred: string; add(id: string, client: string, peer: string): void }) {
+function AddMemberForm(props: {
+  barred: string;
+  add(id: string, client: string, peer: string, role: string): void;
+}) {
   const [isOpen, setOpen] = useState(false);
   const [id, setId] = useState("");
   const [client, setClient] = useState("");
   const [peer, setPeer] = useState("");
+  const [role, setRole] = useState("learner");
   const fields: [string, string, string, (text: string) => void][] = [
     ["Node id", "n4", id, setId],
     ["Client address", "host4:7001", client, setClient],
@@ -181,7 +193,7 @@ function AddMemberForm(props: { barred: string; add(id: string, client: string, 
       className="addition"
       onSubmit={(event) => {
         event.preventDefault();
-        if (id && client && peer) props.add(id, client, peer);
+        if (id && client && peer) props.add(id, client, peer, role);
       }}
     >
       {fields.map(([name, example, value, set], place) => (
@@ -198,6 +210,14 @@ function AddMemberForm(props: { barred: string; add(id: string, client: string, 
           />
         </label>
       ))}
+      <label>
+        Role
+        <select value={role} onChange={(event) => setRole(event.target.value)}>
+          {Object.keys(JOINS_AS).map((name) => (
+            <option key={name}>{name}</option>
+          ))}
+        </select>
+      </label>
       <button type="submit" className="main">
         Add
       </button>
