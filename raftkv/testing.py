@@ -24,9 +24,9 @@ from urllib.parse import quote
 from raftkv import Client
 from raftkv.client.protocol import parse_login
 from raftkv.config.loader import load_config
-from raftkv.deploy.cluster_files import PASSWORD_NAME, check_shared
+from raftkv.deploy.cluster_files import PASSWORD_NAME, RoleCounts, check_shared
 from raftkv.deploy.processes import node_environment
-from raftkv.errors import RaftKvError, RequestError
+from raftkv.errors import ConfigError, RaftKvError, RequestError
 from raftkv.file_writing import create_file
 from raftkv.gateway.server import Gateway
 from raftkv.lab.cluster import LabCluster, LabNode
@@ -36,6 +36,7 @@ __all__ = ["LocalCluster", "LocalClusterError"]
 T = TypeVar("T")
 
 _SIZES = (1, 3, 5)
+_OBSERVERS_MAX = 4
 # Followers proxy writes, so clients need no cluster support, and nodes use little disk. Request
 # limits keep their defaults.
 _SETTINGS = (
@@ -69,13 +70,15 @@ class LocalCluster:
     Nodes are named `n1`, `n2`, ... Control a cluster from one thread at a time.
 
     Args:
-        nodes: Number of nodes: 1, 3 or 5.
+        nodes: Number of nodes: 1, 3 or 5, plus the observers.
+        observers: How many of the nodes are observers, up to 4. They come after the voters.
+        witnesses: How many of the nodes are witnesses. They come last.
         settings: `section.key=value` overrides for every node.
         password: Password of the user `default`; `url` includes it.
         timeout_s: How long a method may wait before it raises `LocalClusterError`.
 
     Raises:
-        ValueError: `nodes` or `password` is invalid.
+        ValueError: A number of nodes or `password` is invalid.
         ConfigError: On entry, if a setting is invalid.
     """
 
@@ -83,12 +86,22 @@ class LocalCluster:
         self,
         nodes: int = 3,
         *,
+        observers: int = 0,
+        witnesses: int = 0,
         settings: Sequence[str] = (),
         password: str | None = None,
         timeout_s: float = 60.0,
     ) -> None:
-        if nodes not in _SIZES:
-            raise ValueError(f"nodes must be 1, 3 or 5, got {nodes!r}")
+        if not 0 <= observers <= _OBSERVERS_MAX:
+            raise ValueError(f"observers must be 0 to {_OBSERVERS_MAX}, got {observers!r}")
+        if nodes not in [size + observers for size in _SIZES]:
+            plus = f" plus {observers} observers" if observers else ""
+            raise ValueError(f"nodes must be 1, 3 or 5{plus}, got {nodes!r}")
+        self._roles = RoleCounts(observers, witnesses)
+        try:
+            self._roles.for_nodes(nodes)
+        except ConfigError as error:
+            raise ValueError(error.problems[0]) from None
         if password is not None and not (
             password.isprintable() and password.strip() == password != ""
         ):
@@ -245,7 +258,7 @@ class LocalCluster:
     async def _claim_ports(self) -> LabCluster:
         """Return a cluster whose proxies already listen, so no other process can take its ports."""
         for _ in range(_PORT_ATTEMPTS):
-            lab = LabCluster(self._count, settings=self._settings)
+            lab = LabCluster(self._count, roles=self._roles, settings=self._settings)
             try:
                 await lab.links.start()
             except OSError as error:
@@ -328,17 +341,17 @@ class LocalCluster:
 
     def _has_majority(self) -> bool:
         lab = self._lab
-        return any(len(self._reached_by(node)) >= lab.majority for node in lab.nodes)
+        return any(lab.is_quorum(self._reached_by(node)) for node in lab.voters)
 
     def _find_leader(self) -> LabNode | None:
         lab = self._lab
         if not self._has_majority():
             raise LocalClusterError(
-                f"there is no leader: {lab.majority} of {self._count} nodes "
+                f"there is no leader: {lab.majority} of {len(lab.voters)} nodes "
                 "must run and reach each other"
             )
         leader = lab.leader
-        return leader if leader and len(self._followers_of(leader)) >= lab.majority else None
+        return leader if leader and lab.is_quorum(self._followers_of(leader)) else None
 
     def _settle(self) -> None:
         """Wait until every running node answers, and those in a majority have caught up."""

@@ -26,11 +26,13 @@ from pathlib import Path
 from typing import Self
 
 from raftkv import AsyncClient
-from raftkv.client.status import NodeStatus
+from raftkv.client.status import NodeStatus, shown_role
 from raftkv.config.schema import ListenConfig
 from raftkv.deploy.cluster_files import (
+    ALL_VOTERS,
     LOCAL_HOST,
     PEER_SECRET_NAME,
+    RoleCounts,
     ensure_peer_secret,
     render_node_config,
 )
@@ -46,7 +48,7 @@ from raftkv.errors import RaftKvError
 from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE
 from raftkv.lab.nodes import ManagedNode, Process
 from raftkv.lab.proxies import ProxiedLinks, ProxyAddresses
-from raftkv.types import Member, NodeId
+from raftkv.types import Member, MemberRole, NodeId
 
 _PREFIX = "raftkv-lab-"
 _OWNER_FILE = "lab.pid"
@@ -80,6 +82,7 @@ class LabNode(ManagedNode):
 
     Attributes:
         client: Client address; link faults do not affect it.
+        member_role: Whether it is a voter, an observer or a witness.
         status: Latest status; None while the node does not respond.
     """
 
@@ -91,6 +94,7 @@ class LabNode(ManagedNode):
         self.client, self.peer, self.admin, self.dialed = (
             f"{LOCAL_HOST}:{base_port + row * _PORT_ROW + number - 1}" for row in range(4)
         )
+        self.member_role = MemberRole.VOTER
         self.status: NodeStatus | None = None
         self._settings = [arg for one in settings for arg in ("--set", one)]
         # True if the process has not started yet, or the lab stopped it.
@@ -111,12 +115,12 @@ class LabNode(ManagedNode):
 
     @property
     def role(self) -> str:
-        """The Raft role, or `down`, `paused` or `starting`."""
+        """The Raft role, or `observer`, `witness`, `down`, `paused` or `starting`."""
         if not self.is_running:
             return "down"
         if self.is_paused:
             return "paused"
-        return self.status.role if self.status is not None else "starting"
+        return shown_role(self.status) if self.status is not None else "starting"
 
     def _launch(self, arguments: Sequence[str]) -> Process:
         environment = {
@@ -165,6 +169,7 @@ class LabCluster:
 
     Args:
         count: Number of nodes.
+        roles: How many of them are observers and witnesses.
         base_port: First port of the block; None picks a free block.
         settings: `section.key=value` overrides for every node.
 
@@ -177,8 +182,14 @@ class LabCluster:
     """
 
     def __init__(
-        self, count: int, *, base_port: int | None = None, settings: Sequence[str] = ()
+        self,
+        count: int,
+        *,
+        roles: RoleCounts = ALL_VOTERS,
+        base_port: int | None = None,
+        settings: Sequence[str] = (),
     ) -> None:
+        member_roles = roles.for_nodes(count)
         base_port = _free_ports(count) if base_port is None else base_port
         self.page_port = base_port + _PAGE_PORT_OFFSET
         self.keep = False
@@ -189,6 +200,8 @@ class LabCluster:
         self.nodes = [
             LabNode(self.directory, number, base_port, settings) for number in range(1, count + 1)
         ]
+        for node, role in zip(self.nodes, member_roles, strict=True):
+            node.member_role = role
         self.links = ProxiedLinks(
             {node.id: ProxyAddresses(node.dialed, node.peer) for node in self.nodes}
         )
@@ -200,7 +213,8 @@ class LabCluster:
     def _write_files(self) -> None:
         ensure_peer_secret(self.directory / "data" / PEER_SECRET_NAME)
         members = tuple(
-            Member(id=NodeId(node.id), client=node.client, peer=node.dialed) for node in self.nodes
+            Member(id=NodeId(node.id), client=node.client, peer=node.dialed, role=node.member_role)
+            for node in self.nodes
         )
         for node in self.nodes:
             text = render_node_config(
@@ -248,9 +262,23 @@ class LabCluster:
         return [node.client for node in self.nodes]
 
     @property
+    def voters(self) -> list[LabNode]:
+        """The nodes that count towards a quorum: all but the observers."""
+        return [node for node in self.nodes if node.member_role is not MemberRole.OBSERVER]
+
+    @property
+    def data_nodes(self) -> list[LabNode]:
+        """The nodes that hold the data: all but the witnesses."""
+        return [node for node in self.nodes if node.member_role is not MemberRole.WITNESS]
+
+    @property
     def majority(self) -> int:
         """Quorum size."""
-        return len(self.nodes) // 2 + 1
+        return len(self.voters) // 2 + 1
+
+    def is_quorum(self, nodes: Sequence[LabNode]) -> bool:
+        """Whether these nodes include a majority of the voters."""
+        return sum(voter in nodes for voter in self.voters) >= self.majority
 
     @property
     def leader(self) -> LabNode | None:
@@ -268,8 +296,8 @@ class LabCluster:
         return max((node.status.term for node in self.nodes if node.status is not None), default=0)
 
     def followers(self) -> list[LabNode]:
-        """Return all nodes except the leader."""
-        return [node for node in self.nodes if node is not self.leader]
+        """Return all voters except the leader."""
+        return [node for node in self.voters if node is not self.leader]
 
     @property
     def failure(self) -> str:
@@ -294,9 +322,9 @@ class LabCluster:
         )
 
     async def fetch_statuses(self) -> list[NodeStatus]:
-        """Fetch the status of every node, with a timeout of one second."""
+        """Fetch the status of every node that holds data, with a timeout of one second."""
         client = self._client.within(1.0)
-        return await asyncio.gather(*[client.node_status(node.client) for node in self.nodes])
+        return await asyncio.gather(*[client.node_status(one.client) for one in self.data_nodes])
 
     # -------------------------------------------------------------------- polling
 

@@ -61,7 +61,7 @@ def explain_availability(
     """Explain whether the cluster can still accept writes.
 
     Args:
-        names: Ids of all nodes.
+        names: Ids of all voters.
         leader: The current or last leader; may be empty.
         is_working: Whether a node is running and not frozen.
         is_linked: Whether two nodes can reach each other.

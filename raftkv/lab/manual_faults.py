@@ -226,7 +226,7 @@ class ManualFaults:
         links = cluster.links
         cut = {frozenset(one) for one in links.directions if links.is_cut(one)}
         return explain_availability(
-            [node.id for node in cluster.nodes],
+            [node.id for node in cluster.voters],
             cluster.leader.id if cluster.leader is not None else "",
             working.__contains__,
             lambda one, other: frozenset((one, other)) not in cut,

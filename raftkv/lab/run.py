@@ -23,6 +23,7 @@ from raftkv.lab.cluster import LabCluster, LabNode
 from raftkv.lab.explanations import explain_election
 from raftkv.lab.load import LabLoad, now_us
 from raftkv.lab.scenarios import Scenario
+from raftkv.types import MemberRole
 
 # Recovery normally takes a second or two; the margin is for busy machines.
 _RECOVERY_S_MAX = 60.0
@@ -177,7 +178,10 @@ class LabRun:
 
     async def begin(self, clients: int) -> None:
         """Wait for the first leader, then start the clients."""
-        names = ", ".join(node.id for node in self.cluster.nodes)
+        names = ", ".join(
+            node.id if node.member_role is MemberRole.VOTER else f"{node.id} ({node.member_role})"
+            for node in self.cluster.nodes
+        )
         self._narrator.report_event("files", f"data and logs are in {self.cluster.directory}")
         self._narrator.report_event(
             "start", f"started {names}; their peer links go through the lab's proxies"
@@ -196,13 +200,13 @@ class LabRun:
         await self.wait_until_healthy()
 
     def _report_leader(self, node: LabNode, term: int) -> None:
-        count = f"{self.cluster.majority} of {len(self.cluster.nodes)}"
+        count = f"{self.cluster.majority} of {len(self.cluster.voters)}"
         self._narrator.report_event(
             "leader", f"{node.id} is elected in term {term} with at least {count} votes"
         )
         before, self._elected = self._elected, node
         if before is not None:
-            statuses = {one.id: one.status for one in self.cluster.nodes}
+            statuses = {one.id: one.status for one in self.cluster.voters}
             is_cut_off = before is not node and self.cluster.links.is_cut_off(before.id)
             self._narrator.explain(
                 explain_election(node.id, statuses, before.id if is_cut_off else None)
@@ -277,7 +281,7 @@ class LabRun:
         )
         await self.load.stop()
         agreed = await self._compare_states()
-        nodes = {node.id: node.client for node in self.cluster.nodes}
+        nodes = {node.id: node.client for node in self.cluster.data_nodes}
         return [*await self.load.run_checks(nodes), agreed]
 
     async def _compare_states(self) -> Check:

@@ -134,7 +134,7 @@ async def partition(lab: ScenarioContext) -> None:
     )
     lab.explain(
         f"{leader.id} still accepts writes, but acknowledges one only when {cluster.majority} of "
-        f"{len(cluster.nodes)} nodes have it on disk. It steps down when no majority responds. "
+        f"{len(cluster.voters)} voters have it on disk. It steps down when no majority responds. "
         f"{join_names(majority)} {'is' if len(majority) == 1 else 'are'} a majority and will elect "
         "a new leader."
     )
@@ -188,7 +188,7 @@ async def kill_majority(lab: ScenarioContext) -> None:
         f"{join_names([node.id for node in victims])} are killed, including the leader"
     )
     lab.explain(
-        "The remaining minority has the data, but cannot know what the others have committed. "
+        "The remaining minority cannot know what the others have committed. "
         "It therefore acknowledges no writes and serves no linearizable reads."
     )
     with faults.killed(victims):
@@ -230,7 +230,7 @@ async def wipe_follower(lab: ScenarioContext) -> None:
            "leadership is transferred; writes barely pause")  # fmt: skip
 async def rolling_restart(lab: ScenarioContext) -> None:
     """Restart every node in turn, the leader last."""
-    nodes = [*lab.cluster.followers(), lab.leader()]
+    nodes = sorted(lab.cluster.nodes, key=lambda node: node is lab.leader())
     lab.announce_fault(
         f"{join_names([node.id for node in nodes])} are stopped and started, one by one"
     )

@@ -20,7 +20,9 @@ from click.core import ParameterSource
 
 from raftkv.cli import terminal
 from raftkv.cli.commands.lab_view import JsonView, LinesView, LiveView, View
-from raftkv.errors import RaftKvError
+from raftkv.cli.commands.node import OBSERVERS, WITNESSES, refuse
+from raftkv.deploy.cluster_files import RoleCounts
+from raftkv.errors import ConfigError, RaftKvError
 from raftkv.lab.checker import Check
 from raftkv.lab.cluster import SMALL_LOG, LabCluster, NoPortsError, sweep_abandoned
 from raftkv.lab.load import LabLoad
@@ -38,8 +40,10 @@ _EPILOG = "\b\nScenarios:\n" + "\n".join(
 
 @click.command(epilog=_EPILOG)
 @click.argument("scenarios", nargs=-1, type=click.Choice(list(SCENARIOS)), metavar="[SCENARIO]...")
-@click.option("--nodes", type=click.Choice(["3", "5"]), default="3", show_default=True,
-              help="Number of nodes.")  # fmt: skip
+@click.option("--nodes", type=click.Choice(["3", "4", "5", "6", "7"]), default="3",
+              show_default=True, help="Number of nodes: 3 or 5, plus the observers.")  # fmt: skip
+@OBSERVERS
+@WITNESSES
 @click.option("--clients", type=click.IntRange(1, 32), default=4, show_default=True, metavar="N",
               help="Number of clients that write and read continuously.")  # fmt: skip
 @click.option("--hold", "hold_s", type=click.FloatRange(0.5, 60.0), default=3.0,
@@ -65,7 +69,8 @@ _EPILOG = "\b\nScenarios:\n" + "\n".join(
 def lab(
     context: click.Context, scenarios: tuple[str, ...], nodes: str, clients: int, hold_s: float,
     duration_s: float | None, seed: int | None, base_port: int | None, keep: bool,
-    json_output: bool, web: bool, saved: Path | None,
+    json_output: bool, web: bool, saved: Path | None, observers: int | None,
+    witnesses: int | None,
 ) -> None:  # fmt: skip
     """Inject faults into a temporary cluster on this machine and watch it recover.
 
@@ -93,6 +98,13 @@ def lab(
         context.get_parameter_source, ("hold_s", "duration_s")
     ):
         raise click.UsageError("--web cannot be combined with --hold or --duration")
+    roles = RoleCounts(observers or 0, witnesses or 0)
+    if (voters := int(nodes) - roles.observers) not in (3, 5):
+        raise click.UsageError(f"--nodes minus --observers must be 3 or 5, got {voters}")
+    try:
+        roles.for_nodes(int(nodes))
+    except ConfigError as error:
+        refuse(error)
     seed = random.SystemRandom().getrandbits(32) if seed is None else seed
     source = random.Random(seed)
     chosen = [SCENARIOS[name] for name in scenarios or SCENARIOS]
@@ -103,7 +115,9 @@ def lab(
         terminal.echo_error(f"cleaned up after a lab that was killed: {directory}")
     view.report_event("start", f"raftkv lab --seed {seed}: {nodes} nodes, {clients} clients")
     try:
-        cluster = LabCluster(int(nodes), base_port=base_port, settings=SMALL_LOG if web else ())
+        cluster = LabCluster(
+            int(nodes), roles=roles, base_port=base_port, settings=SMALL_LOG if web else ()
+        )
         cluster.keep = keep
         think_s = _WEB_THINK_S if web else _THINK_S
         load = LabLoad(cluster.clients, clients=clients, source=source, think_s=think_s)

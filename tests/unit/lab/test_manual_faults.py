@@ -27,7 +27,7 @@ class Told:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Any:
     nodes = [FaultyNode(tmp_path, f"n{number}") for number in (1, 2, 3)]
-    return SimpleNamespace(nodes=nodes, links=FakeLinks(), leader=nodes[0])
+    return SimpleNamespace(nodes=nodes, voters=nodes, links=FakeLinks(), leader=nodes[0])
 
 
 @pytest.fixture

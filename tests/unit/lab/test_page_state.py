@@ -34,7 +34,9 @@ class Watched:
 
     def __init__(self, directory: Path) -> None:
         self.nodes: Any = [FaultyNode(directory, f"n{number}") for number in (1, 2, 3)]
-        cluster: Any = SimpleNamespace(nodes=self.nodes, links=SlowLinks(), leader=self.nodes[0])
+        cluster: Any = SimpleNamespace(
+            nodes=self.nodes, voters=self.nodes, links=SlowLinks(), leader=self.nodes[0]
+        )
         self.reports = Reports(self.nodes)
         narration = Narration(JsonView())
         self.manual_faults = ManualFaults(cluster, narration, lambda: None)
