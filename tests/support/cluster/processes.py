@@ -21,7 +21,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar
 
-from raftkv.deploy.cluster_files import write_cluster
+from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts, write_cluster
 from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.lab.nodes import ManagedNode, Process
 from tests.support.cluster.fork_server import is_in_use, nursery_of
@@ -60,6 +60,7 @@ class ClusterNode(ManagedNode):
     Attributes:
         client: `host:port` for the Redis protocol; likewise `peer` and `admin`.
         module: The module to run; tests replace it to plant a bug.
+        nursery: Number of the fork server that starts it.
         environment: Extra environment variables for this node.
     """
 
@@ -71,6 +72,7 @@ class ClusterNode(ManagedNode):
         )
         self.overrides: tuple[str, ...] = ()
         self.module = "raftkv"
+        self.nursery = number
         self.environment: dict[str, str] = {}
         self._log_start = 0
 
@@ -87,7 +89,7 @@ class ClusterNode(ManagedNode):
 
     def _launch(self, arguments: Sequence[str]) -> Process:
         if is_in_use() and self.module == "raftkv" and not self.environment:
-            return nursery_of(int(self.id.removeprefix("n"))).start(
+            return nursery_of(self.nursery).start(
                 arguments, directory=self.directory, log=self.log, environment=node_environment()
             )
         with self.log.open("ab") as log:
@@ -204,20 +206,21 @@ class Cluster:
     Args:
         directory: An empty directory for configs, data and logs.
         size: Number of nodes, 1..5; more if `base_port` is given.
+        roles: How many of them are observers and witnesses.
         overrides: `section.key=value` for every node.
         base_port: Start of three rows of free ports, `PEER_PORT_STEP` apart; None to find one.
     """
 
     def __init__(
         self, directory: Path, *, size: int = 3, overrides: Sequence[str] = (),
-        base_port: int | None = None,
+        base_port: int | None = None, roles: RoleCounts = ALL_VOTERS,
     ) -> None:  # fmt: skip
         self.directory = directory
         self.overrides = tuple(overrides)
         self.base_port, self._claim = (
             claim_ports() if base_port is None else (base_port, socket.socket())
         )
-        files = write_cluster(directory, nodes=size, base_port=self.base_port,
+        files = write_cluster(directory, nodes=size, roles=roles, base_port=self.base_port,
                               working_directory=directory)  # fmt: skip
         self.peer_secret = files.peer_secret
         self.nodes = [
@@ -294,7 +297,7 @@ class Cluster:
         statuses = {node: node.status() for node in self.running}
         known = [status for status in statuses.values() if status is not None]
         for node, status in statuses.items():
-            if status is None or status["role"] != "leader":
+            if status is None or status["role"] != "leader" or _is_witness(status):
                 continue
             followed = [
                 other
@@ -356,16 +359,18 @@ class Cluster:
                 status["applied_index"],
                 status["last_index"],
                 status["state_hash_index"],
-                status["state_hash"],
                 status["admitted"],
             )
             for status in statuses
             if status is not None
         }
-        if len(facts) != 1 or not all(status and _is_synced(status) for status in statuses):
+        holders = [status for status in statuses if status and not _is_witness(status)]
+        if len(facts) != 1 or len({status["state_hash"] for status in holders}) != 1:
+            return None
+        if not all(status and _is_synced(status) for status in statuses):
             return None
         ((applied, last, *_, admitted),) = facts
-        return statuses[0] if applied == last and admitted == 1 else None
+        return holders[0] if applied == last and admitted == 1 else None
 
     def wait_until_converged(self, limit_s: float = WAIT_S) -> dict[str, Any]:
         """Wait until all nodes are admitted and have applied the whole log with equal hashes.
@@ -401,7 +406,7 @@ class Cluster:
         seen: dict[int, tuple[str, str]] = {}
         for node in self.running:
             status = node.status()
-            if status is None:
+            if status is None or _is_witness(status):
                 continue
             index, state = status["state_hash_index"], status["state_hash"]
             other_id, other_state = seen.setdefault(index, (node.id, state))
@@ -420,6 +425,10 @@ class Cluster:
         """Return the last lines of every log."""
         tails = [f"--- {node.id} ({node.log})\n{node.log_tail()}" for node in self.nodes]
         return "\n".join([self._positions(), *tails])
+
+
+def _is_witness(status: dict[str, Any]) -> bool:
+    return status.get("member_role") == "witness"
 
 
 def _is_synced(status: dict[str, Any]) -> bool:
