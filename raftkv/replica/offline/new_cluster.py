@@ -41,8 +41,9 @@ from raftkv.types import Configuration, Member, SnapshotMeta, Term, WriteSequenc
 REVISIONS_PER_MS = 1000
 # Leaves decades of revisions below 2**53, the last integer that a double holds exactly.
 FIRST_REVISION_MAX = 2**53 - 2**50
-# The least jump if the clock is behind the store's revision, as after a restore with a wrong clock.
-_BLIND_JUMP_MS = 24 * 3600 * 1000
+# A clock that is behind the store's revision is advanced in steps of 30 days, so that two restores
+# of one backup keep their order.
+_CLOCK_STEP = 30 * 24 * 3600 * 1000 * REVISIONS_PER_MS
 # A token also determines the disk ids. A directory that is made from it again, in place of a lost
 # disk, would count as the disk whose votes and acknowledgements it has forgotten.
 TOKEN_LIFETIME_MS = 24 * 3600 * 1000
@@ -139,10 +140,10 @@ def first_revision(store: KvStore, time_ms: int) -> int:
     Raises:
         RaftKvError: The time is too far in the future.
     """
-    revision = max(time_ms, store.log_time_ms) * REVISIONS_PER_MS
+    revision = time_ms * REVISIONS_PER_MS
     issued = max(store.revision, store.last_session_id)
     if revision <= issued:
-        revision = issued + _BLIND_JUMP_MS * REVISIONS_PER_MS
+        revision += ((issued - revision) // _CLOCK_STEP + 2) * _CLOCK_STEP
     if revision > FIRST_REVISION_MAX:
         raise RaftKvError(
             f"a new cluster must start at a revision of at most {FIRST_REVISION_MAX}, but the time "
@@ -252,7 +253,7 @@ def _fingerprint(store: KvStore, members: Sequence[Member], options: bytes) -> b
 
 
 def _described(members: Sequence[Member]) -> list[tuple[object, ...]]:
-    return sorted((one.id, one.client, one.peer, one.voter) for one in members)
+    return sorted((one.id, one.client, one.peer, one.role.value) for one in members)
 
 
 def _digest(size: int, *parts: object) -> bytes:

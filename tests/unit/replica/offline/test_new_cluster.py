@@ -93,10 +93,15 @@ def test_each_restore_is_above_all_earlier_ones_whichever_backup_it_starts_from(
 
 
 def test_a_clock_that_is_behind_still_gives_a_jump():
-    assert begun(old_store(), wall_ms=0).store.revision == NOW_MS * 1000
     ahead = begun(old_store(), wall_ms=2 * NOW_MS).store
-    before = ahead.revision
-    assert begun(ahead).store.revision > before + 10**10
+    first, second = (begun(reload(ahead), NOW_MS + ms).store.revision for ms in (0, 60_000))
+    assert first > ahead.revision + 10**12
+    assert second == first + 60_000_000
+
+
+def test_restores_keep_their_order_if_log_time_is_ahead_of_the_clock():
+    first, second = (begun(old_store(), NOW_MS - ms).store.revision for ms in (9000, 8000))
+    assert second == first + 1_000_000
 
 
 def test_a_clock_in_the_far_future_is_refused():
