@@ -31,6 +31,7 @@ from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import Clock, Disk, Observer
 from raftkv.storage.damage import damaged
 from raftkv.storage.identity import Identity, load_identity, save_identity
+from raftkv.storage.replacement import check_finished
 from raftkv.storage.snapshots import SnapshotStore, snapshot_name
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import DIRECTORY
@@ -105,6 +106,7 @@ def recover(
         DiskFullError, DiskFailedError: The disk cannot be used.
         EntryFailedError: A committed entry cannot be applied.
     """
+    check_finished(disk)
     check_not_diverged(disk)
     identity = _identity(config, disk, random, observer)
     snapshots = SnapshotStore(

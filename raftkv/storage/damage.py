@@ -7,6 +7,8 @@ therefore safe if, and only if, a majority of the other nodes is healthy.
 
 from __future__ import annotations
 
+import shlex
+
 from raftkv.errors import DamagedDataError
 from raftkv.seams import Disk
 
@@ -17,7 +19,8 @@ def repair_advice(directory: str) -> str:
         "This node must not run with this data. If a majority of the other nodes is healthy, "
         f"move {directory} away and start the node again; the cluster will restore its data. Do "
         "this for one node at a time. Otherwise change nothing: this directory may hold the only "
-        "copy of some writes. " + _export_advice(directory)
+        "copy of some writes. If the majority cannot be brought back, "
+        f"`raftkv recover {shlex.quote(directory)}` shows what can be saved."
     )
 
 
@@ -26,15 +29,11 @@ def contradiction_advice(directory: str) -> str:
     return (
         "A node has lost writes that it had acknowledged, perhaps because its data directory was "
         "restored from an old copy. This node has changed nothing, and may hold the only copy of "
-        f"those writes. Delete nothing yet. {_export_advice(directory)} Compare the export with "
-        "the cluster, import what is missing, and only then move the directory away and "
-        "start this node again."
+        "those writes. Delete nothing yet. Copy the directory, and save its keys with "
+        f"`raftkv export --data-dir {directory} FILE`. Compare the export with the cluster, import "
+        "what is missing, and only then move the directory away and start this node again. To "
+        "start a new cluster from this node's data instead, see `raftkv recover --help`."
     )
-
-
-def _export_advice(directory: str) -> str:
-    export = f"raftkv export --data-dir {directory} FILE"
-    return f"Copy the directory, and save its keys with `{export}`."
 
 
 def upgrade_advice() -> str:
@@ -65,3 +64,8 @@ def too_new(disk: Disk, name: str, *, version: int, supported: int) -> DamagedDa
         f"format version {version}; this raftkv reads up to {supported}",
         upgrade_advice(),
     )
+
+
+def is_too_new(error: DamagedDataError) -> bool:
+    """Whether `too_new` built this error, so that the file is not damaged."""
+    return error.advice == upgrade_advice()

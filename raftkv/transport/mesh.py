@@ -93,6 +93,10 @@ RENEWAL_S = 1.0
 REFUSAL_REPEAT_S = 60.0
 # Maximum refusals remembered for that, since an unauthenticated peer can claim any id.
 LOGGED_REFUSALS_MAX = 1000
+_OLD_NODE = (
+    "after `raftkv recover` or `restore`, a node of the old cluster must be stopped; it can join "
+    "the new one only with an empty data directory"
+)
 
 
 class TlsContexts:
@@ -532,6 +536,7 @@ class PeerMesh:
                 reason=link.close_reason,
                 by_peer=refusal.by_peer,
                 proven=refusal.proven,
+                **({"advice": _OLD_NODE} if refusal.reason is RefusalReason.OTHER_CLUSTER else {}),
             )
         if link.node_id:
             self._on_refused(link.node_id, refusal)

@@ -245,7 +245,7 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
         problem = error.problems[0].replace("security.data_key_file:", "--data-key-file:")
         raise click.UsageError(problem) from error
     if found.damage:
-        warning = f"the log is damaged, so the newest writes are missing: {found.damage}"
+        warning = f"the directory is damaged, so the newest writes may be missing: {found.damage}"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
     yield cast("Clients", cache(partial(StoreClient, found.store)))
 

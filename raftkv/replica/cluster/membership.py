@@ -163,7 +163,8 @@ class Membership:
                 f"{who} refuse it as not a member. {_ADVICE}"
             )
         return IdentityRefusedError(
-            f"{who} belong to another cluster than this node's data directory"
+            f"{who} belong to another cluster than this node's data directory. If the cluster was "
+            f"recovered or restored, this node is from before that. {_ADVICE}"
         )
 
     def check_role(self) -> None:

@@ -16,7 +16,7 @@ from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.replica.offline.data_dir_reader import read_log
+from raftkv.replica.offline.data_dir_reader import read_entry
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import DataKeys
@@ -38,9 +38,8 @@ def lost_commands(directory: str, keys: DataKeys, entry: EntryId) -> list[Comman
     Raises:
         RaftKvError: The entry must not be skipped, or the directory cannot be read.
     """
-    index, term = entry
-    snapshot_index, log = read_log(directory, keys)
-    record = next((one[0] for one in log.entries if (one[1], one[2]) == (index, term)), None)
+    index = entry[0]
+    snapshot_index, record = read_entry(directory, keys, entry)
     commands = None if record is None else commands_of(index, record)
     if index <= snapshot_index and not _had_no_effect(directory, commands):
         raise RaftKvError(

@@ -96,7 +96,7 @@ def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
         saved = run_raftkv("export", "-", "--data-dir", str(node.data_dir), directory=tmp_path)
         assert saved.returncode == 0
         assert saved.stdout.count("key:") == 40
-        assert "the log is damaged, so the newest writes are missing" in saved.stderr
+        assert "is damaged, so the newest writes may be missing" in saved.stderr
         assert segment.read_bytes() == data
 
 
