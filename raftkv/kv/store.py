@@ -135,7 +135,7 @@ class KvStore:
         store.state_hash = meta.state_hash
         return store
 
-    def begin_again(self, revision: int) -> None:
+    def begin_again(self, revision: int, version_min: int) -> None:
         """Become the first state of a new cluster, whose revisions and session ids follow this one.
 
         The change takes one log index. Sessions, incomplete commands and the history are dropped.
@@ -146,8 +146,7 @@ class KvStore:
         keyspace.system.sessions = Sessions()
         keyspace.system.sessions.last_id = revision
         keyspace.system.chunks = {}
-        # The snapshots of version 1 cannot hold the last session id.
-        keyspace.raise_cluster_version(cluster_version.VERSION_2)
+        keyspace.raise_cluster_version(version_min)
         self.skip(self.applied_index + 1)
 
     # ------------------------------------------------------------ status

@@ -27,9 +27,11 @@ import msgspec
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import SnapshotRecord
 from raftkv.errors import RaftKvError
+from raftkv.kv.catalog.cluster_version import VERSION_2, VERSION_4
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.snapshots.snapshotter import snapshot_meta
+from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import Disk
 from raftkv.storage.identity import IDENTITY_NAME, Identity, save_identity
 from raftkv.storage.snapshots import DIRECTORY as SNAPSHOTS
@@ -164,12 +166,14 @@ def begin_cluster(store: KvStore, members: Sequence[Member], token: Token) -> Ne
     """Turn `store`, in place, into the first state of a new cluster.
 
     Keys keep their revisions and deadlines, and leases their remaining time. Sessions, incomplete
-    commands and the history are dropped.
+    commands and the history are dropped. The cluster version rises only as far as is necessary.
 
     Raises:
         RaftKvError: See `first_revision`.
     """
-    store.begin_again(first_revision(store, token.time_ms))
+    has_roles = Configuration("", tuple(members)).has_version_4_roles
+    # The snapshots of version 1 cannot hold the last session id.
+    store.begin_again(first_revision(store, token.time_ms), VERSION_4 if has_roles else VERSION_2)
     cluster_id = new_cluster_id(store, members, token)
     with_disks = tuple(
         replace(member, disk_id=_digest(16, cluster_id, member.id).hex())
@@ -208,8 +212,11 @@ def write_node(
         disk_id=member.disk_id,
         admitted=True,
         wal_created=True,
+        witness=member.is_witness,
     )
     save_identity(disk, identity)
+    if member.is_witness:
+        cluster = cluster._replace(store=WitnessStore.of(cluster.store))
     meta = _write_snapshot(disk, cluster, limits)
     _write_wal(disk, identity, meta, limits)
 

@@ -22,7 +22,7 @@ from raftkv.replica.offline.new_cluster import (
 )
 from raftkv.replica.recovery import recover
 from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
-from raftkv.types import Member
+from raftkv.types import Member, MemberRole
 from tests.support.kv.commands import command, grant, leased_set
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
 from tests.support.replica.fakes import FakeClock, FakeObserver
@@ -48,11 +48,11 @@ def begun(store, wall_ms=NOW_MS + 1000, seed=1):
     return begin_cluster(store, MEMBERS, token)
 
 
-def start(disk, node_id="n1"):
+def start(disk, node_id="n1", members=MEMBERS):
     config = Config(
         node=NodeConfig(id=node_id, data_dir=node_id),
         listen=ListenConfig(client="", peer="", admin=""),
-        members=tuple(MEMBERS),
+        members=tuple(members),
         limits=LIMITS,
     )
     return recover(
@@ -198,3 +198,13 @@ def test_a_used_directory_and_an_unknown_node_are_refused():
     start(disk)
     with pytest.raises(RaftKvError, match="must be empty"):
         write_node(disk, cluster, "n1", limits=LIMITS)
+
+
+def test_a_witness_gets_no_keys_and_the_cluster_starts_at_the_version_that_has_roles():
+    members = [*MEMBERS[:2], replace(MEMBERS[2], role=MemberRole.WITNESS)]
+    store, disk = old_store(), CrashingDisk()
+    token = new_token(store, members, wall_ms=NOW_MS, random=random.Random(1))
+    write_node(disk, begin_cluster(store, members, token), "n3", limits=LIMITS)
+    node = start(disk.crash(), "n3", members)
+    assert (node.snapshots.newest().keys, store.key_count) == (0, 2)
+    assert node.store.cluster_version == store.cluster_version == 4
