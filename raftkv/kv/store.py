@@ -57,6 +57,7 @@ from raftkv.kv.state.history import HARD_BOUND_FACTOR, History
 from raftkv.kv.state.hot_loops import get_run, set_run
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.node_local import KeyspaceStats
+from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.sessions import Sessions
 from raftkv.kv.state.settings import Settings
 
@@ -180,6 +181,11 @@ class KvStore:
     def users(self) -> Users:
         """The ACL users; an immutable value that is replaced on each change."""
         return self._keyspace.system.users
+
+    @property
+    def scripts(self) -> ScriptCache:
+        """The scripts and function libraries; an immutable value."""
+        return self._keyspace.system.scripts
 
     @property
     def settings(self) -> Settings:
@@ -612,6 +618,15 @@ class KvStore:
         """Count the commands of the next batch that stay within `revision`; see `tentative`."""
         keys_max = EXPIRE_SLICE_KEYS + len(batch.commands)
         return tentative.commands_up_to(self._keyspace, self._handlers, batch, keys_max, revision)
+
+    def steps_of(self, batch: Batch, key: bytes) -> list[tentative.Step]:
+        """Return what each command of the next batch would do; see `tentative`."""
+        keys_max = EXPIRE_SLICE_KEYS + len(batch.commands)
+        return tentative.steps_of(self._keyspace, self._handlers, batch, keys_max, key)
+
+    def find(self, key: bytes) -> Entry | None:
+        """Return the entry of a live key."""
+        return self._keyspace.find(key)
 
     def settle_deadlines(self, time_ms: int, delay_ms: int = 0) -> None:
         """Remove what has expired by `time_ms`, and postpone the other deadlines by `delay_ms`.

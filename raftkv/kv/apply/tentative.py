@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
 from raftkv.kv.apply import chunked_commands
@@ -19,6 +19,7 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.savepoints import Savepoint
@@ -94,5 +95,46 @@ def commands_up_to(
             if keyspace.revision > revision or (key_count and keyspace.key_count() < key_count):
                 return position
         return len(batch.commands)
+    finally:
+        savepoint.roll_back()
+
+
+class Step(NamedTuple):
+    """The state after one step of a batch.
+
+    Attributes:
+        has_flushed: Whether the step flushed any keys.
+        entry: That of the observed key; None if it does not exist.
+    """
+
+    revision: int
+    has_flushed: bool
+    entry: Entry | None
+
+
+def steps_of(
+    keyspace: Keyspace,
+    handlers: Mapping[int, Handler],
+    batch: Batch,
+    keys_max: int,
+    key: bytes,
+) -> list[Step]:
+    """Return the state after a batch has removed expired keys, and after each of its commands.
+
+    `key` is the key to observe; the other arguments are those of `commands_up_to`.
+    """
+    savepoint = Savepoint(keyspace, (batch.log_time_ms, batch.lease_time_ms, batch.seed))
+    try:
+        expire_due(keyspace, keys_max)
+        steps = [Step(keyspace.revision, False, keyspace.find(key))]
+        for command in batch.commands:
+            savepoint.end_command()
+            flush_count = keyspace.local.flush_count
+            if command and command[0] not in _IRREVERSIBLE:
+                execute(keyspace, handlers, command, lambda _command, _error: None)
+            has_changed = keyspace.revision > steps[-1].revision
+            has_flushed = has_changed and keyspace.local.flush_count > flush_count
+            steps.append(Step(keyspace.revision, has_flushed, keyspace.find(key)))
+        return steps
     finally:
         savepoint.roll_back()

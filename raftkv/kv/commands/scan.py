@@ -324,10 +324,12 @@ def parse_flush(arguments: list[bytes], _limits: Limits) -> Command:
 
 def flush(keyspace: Keyspace, command: Command) -> object:
     """Execute FLUSHALL or FLUSHDB. Operands: optionally the database (default: all databases)."""
+    revision = keyspace.revision
     if len(command) > 1:
         flush_database(keyspace, command[1])
     elif keyspace.flush():
         keyspace.revision += 1
+    keyspace.local.flush_count += keyspace.revision > revision
     return OK
 
 

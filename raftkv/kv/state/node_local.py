@@ -32,6 +32,7 @@ class NodeLocal:
         expired_count: Keys removed by expiry.
         awaited: Keys that clients of this node are blocked on; the server updates the container.
         ready: Awaited keys that received or lost a collection since the last `take_ready`.
+        flush_count: Flushes that removed keys, including those that were rolled back.
         was_flushed: Whether any key may have been removed since then, without being in `ready`.
         estimate_present_ms: Returns this node's estimate of the current log time, or 0.
         present_ms: That estimate, during a read outside the log; otherwise 0.
@@ -48,6 +49,7 @@ class NodeLocal:
         "estimate_present_ms",
         "events",
         "expired_count",
+        "flush_count",
         "forward_markers",
         "hits",
         "misses",
@@ -61,6 +63,7 @@ class NodeLocal:
         self.awaited: Collection[bytes] = ()
         self.ready: dict[bytes, None] = {}
         self.was_flushed = False
+        self.flush_count = 0
         self.estimate_present_ms: Callable[[], int] = lambda: 0
         self.present_ms = 0
         self.denied: list[tuple[bytes, Refusal]] = []

@@ -69,7 +69,7 @@ BATCH_DERIVED = {"copied_bytes", "random_state", "run_script", "usage"}
 LOCAL_DERIVED = {
     *("expired_count", "hits", "misses"),  # what happened on this node
     *("awaited", "denied", "events", "ready"),  # for the server of this process
-    *("estimate_present_ms", "present_ms", "was_flushed"),  # likewise
+    *("estimate_present_ms", "present_ms", "was_flushed", "flush_count"),  # likewise
     *("at_checkpoint", "forward_markers"),  # of the last batch
 }
 
