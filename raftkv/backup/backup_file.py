@@ -14,7 +14,7 @@ from typing import BinaryIO, cast
 
 import msgspec
 
-from raftkv.backup.records import BackupError, FileKind, RecordReader, RecordWriter
+from raftkv.backup.records import BackupError, FileKind, NodeFailedError, RecordReader, RecordWriter
 from raftkv.errors import ProtocolError
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
@@ -109,7 +109,7 @@ def write_backup(
     """Write a backup of the snapshot file whose bytes `next_block` returns in order.
 
     Raises:
-        BackupError: The snapshot is not intact. The file is left incomplete.
+        NodeFailedError: The snapshot is not intact. The file is left incomplete.
     """
     writer = RecordWriter(stream, FileKind.BACKUP, keys)
     held = msgspec.msgpack.encode(origin)
@@ -119,7 +119,7 @@ def write_backup(
         writer.write(held)
         held = next_block()
         if not held:
-            raise BackupError(f"the snapshot of {origin.node} is shorter than announced")
+            raise NodeFailedError(f"the snapshot of {origin.node} is shorter than announced")
         return held
 
     try:
@@ -127,7 +127,7 @@ def write_backup(
         for _ in snapshot.pieces():
             pass
     except SnapshotFormatError as error:
-        raise BackupError(f"the snapshot of {origin.node} is damaged at {error}") from error
+        raise NodeFailedError(f"the snapshot of {origin.node} is damaged at {error}") from error
     except UnknownVersionError as error:
         raise BackupError(f"the snapshot of {origin.node} has the later {error}") from error
     writer.write(held)

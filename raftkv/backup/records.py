@@ -41,6 +41,10 @@ class BackupError(RaftKvError):
     """A backup cannot be made or opened, for a reason other than damage."""
 
 
+class NodeFailedError(BackupError):
+    """A node cannot serve a backup now; another one may."""
+
+
 class FileKind(enum.IntEnum):
     """What the records of a file contain."""
 

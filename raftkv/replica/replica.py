@@ -72,6 +72,7 @@ from raftkv.replica.runtime.guarded_worker import GuardedWorker
 from raftkv.replica.runtime.stalls import Stalls, decode_busy
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
+from raftkv.replica.snapshots.backups import Backups
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.tracing import Tracer
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
@@ -257,6 +258,19 @@ class Replica(ReadLevels):
         self._incremental = IncrementalWork()
 
     def _init_snapshots(self, recovered: Recovered, background: Worker) -> None:
+        self.backups = Backups(
+            core=self._core,
+            wal=self._wal,
+            snapshots=recovered.snapshots,
+            background=background,
+            observer=self._observer,
+            reply_bytes_max=self._config.limits.output_buffer_bytes_max,
+            store=lambda: self.store,
+            identity=lambda: self._admission.identity,
+            present_ms=self._time_keeper.present_ms,
+            catch_up=lambda completion: self.take_token(completion, ask=True),
+            take_snapshot=self.take_snapshot,
+        )
         self._snapshots = SnapshotManager(
             config=self._config,
             recovered=recovered,
@@ -268,6 +282,7 @@ class Replica(ReadLevels):
             space=self._space,
             step_now=self._step_now,
             discard=self._incremental.retire,
+            backups_pinned=self.backups.pinned_index,
             wake=self._wake,
             fail=self.fail,
         )
@@ -664,6 +679,7 @@ class Replica(ReadLevels):
         leads = core.has_own_noop
         self._snapshots.send(ready.snapshot_peers, store, now_ms)
         self._snapshots.snapshotter.turn(store, now_ms)
+        self.backups.turn(now_ms, needs_space=self._space.missing_bytes > 0)
         self._durability.mark_if_quiet(now_ms)
         self._time_keeper.turn(now_ms)
         self._leader_transfer.turn(now_ms)
@@ -759,6 +775,7 @@ class Replica(ReadLevels):
         self._membership.close(SHUTTING_DOWN)
         self._follower_reads.close(SHUTTING_DOWN)
         self._snapshots.stop_sending()
+        self.backups.close()
         self._wal.close()
 
     def fail(self, error: BaseException) -> None:

@@ -22,7 +22,7 @@ from raftkv.replica.snapshots.keyless import KeylessSnapshots
 from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import Clock, Network, Observer, Worker
-from raftkv.types import NodeId, SnapshotMeta
+from raftkv.types import Index, NodeId, SnapshotMeta
 
 
 class SnapshotManager:
@@ -41,6 +41,7 @@ class SnapshotManager:
         space: DiskSpaceGuard,
         step_now: Callable[[Inbound], bool],
         discard: Callable[[KvStore], None],
+        backups_pinned: Callable[[], Index | None],
         wake: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
@@ -57,6 +58,7 @@ class SnapshotManager:
             space: Reports a full disk, which makes a snapshot due.
             step_now: Calls `Replica.turn` with this input first; returns False if it has stopped.
             discard: Frees a loaded store that the engine rejected.
+            backups_pinned: Returns the index after which a backup client needs the log.
             wake: Schedules a replica iteration.
             fail: Stops the node.
         """
@@ -65,6 +67,7 @@ class SnapshotManager:
         self._corruption_check = corruption_check
         self._step_now = step_now
         self._discard = discard
+        self._backups_pinned = backups_pinned
         self._loaded: tuple[SnapshotMeta, KvStore] | None = None
         sender = partial(
             transfer.SnapshotSender,
@@ -85,7 +88,7 @@ class SnapshotManager:
             background=background,
             observer=observer,
             limits=config.limits,
-            pinned=self.sender.pinned_index,
+            pinned=self._pinned_index,
             deliver=self._on_taken,
             fail=fail,
             corruption_check=corruption_check,
@@ -149,6 +152,10 @@ class SnapshotManager:
         self._corruption_check.forget()
         self.checkpoints.forget()
         self.snapshotter.note_installed(meta)
+
+    def _pinned_index(self) -> Index | None:
+        indexes = (self.sender.pinned_index(), self._backups_pinned())
+        return min((index for index in indexes if index is not None), default=None)
 
     def _on_taken(self, taken: SnapshotTaken) -> None:
         if self._step_now(taken):

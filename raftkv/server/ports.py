@@ -104,6 +104,22 @@ class Store(Protocol):
         ...
 
 
+class Backups(Protocol):
+    """Serves this node's snapshots and log to `reader`; see `replica.snapshots.backups`."""
+
+    def begin(self, reader: str, slot: Completion, /, *, keeps_log: bool = False) -> None:
+        """Take a snapshot of everything committed, and complete with its description."""
+        ...
+
+    def read(self, reader: str, index: int, offset: int, slot: Completion, /) -> None:
+        """Complete with a block of the snapshot file at `index`."""
+        ...
+
+    def read_log(self, reader: str, first: int, slot: Completion, /) -> None:
+        """Complete with applied entries from index `first` on."""
+        ...
+
+
 class ReplicaControl(Protocol):
     """The part of the replica that commands may use: status, local reads and administration."""
 
@@ -130,6 +146,11 @@ class ReplicaControl(Protocol):
     @property
     def configuration(self) -> Configuration:
         """The current membership."""
+        ...
+
+    @property
+    def backups(self) -> Backups:
+        """The node's side of RAFT BACKUP."""
         ...
 
     def read_stale(self, command: Command) -> object:

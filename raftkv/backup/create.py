@@ -1,0 +1,88 @@
+"""Takes one backup from the first node that can serve it."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import BinaryIO, Final, TypeVar
+
+from raftkv.backup.backup_file import BackupHeader, write_backup
+from raftkv.backup.new_file import new_file
+from raftkv.backup.nodes import Nodes
+from raftkv.backup.records import BackupError, NodeFailedError
+from raftkv.file_writing import link_target
+from raftkv.seams import DataKeys
+
+RETRY_S: Final = 0.5
+
+T = TypeVar("T")
+
+
+def create_file(
+    nodes: Nodes, name: str, keys: DataKeys, *, replace: bool, deadline_s: float
+) -> BackupHeader:
+    """Write a backup that gets its name only when it is complete, verified and durable.
+
+    Args:
+        nodes: The cluster.
+        name: Path of the file.
+        keys: The newest key, if any, encrypts it.
+        replace: Whether the file may exist.
+        deadline_s: How long to keep trying after a node has failed.
+
+    Raises:
+        BackupError: No backup was written, and an existing file is unchanged.
+    """
+    path = link_target(name)
+    exists = BackupError(f"{name} exists; choose another name, or give --force to replace it")
+    if path.exists() and not path.is_file():
+        raise BackupError(f"{name} is not a regular file; use - to write to standard output")
+    if os.path.lexists(name) and not replace:
+        raise exists
+    try:
+        return _on_any_node(nodes, lambda: _write(nodes, path, keys, replace=replace), deadline_s)
+    except FileExistsError:
+        raise exists from None
+    except OSError as error:
+        raise BackupError(f"cannot write {name}: {error.strerror}") from error
+
+
+def create_stream(
+    nodes: Nodes, stream: BinaryIO, keys: DataKeys, *, deadline_s: float
+) -> BackupHeader:
+    """Write a backup to a pipe. It cannot start over on another node once it has begun.
+
+    Raises:
+        BackupError: What was written, if anything, is incomplete, and no reader accepts it.
+    """
+    offer = _on_any_node(nodes, nodes.begin, deadline_s)
+    try:
+        header = write_backup(stream, offer.origin, nodes.blocks_of(offer), keys)
+        stream.flush()
+    except (NodeFailedError, OSError) as error:
+        raise BackupError(f"the backup is incomplete: {error}") from error
+    return header
+
+
+def _write(nodes: Nodes, path: Path, keys: DataKeys, *, replace: bool) -> BackupHeader:
+    with new_file(path, replace=replace) as file:
+        offer = nodes.begin()
+        return write_backup(file, offer.origin, nodes.blocks_of(offer), keys)
+
+
+def _on_any_node(nodes: Nodes, attempt: Callable[[], T], deadline_s: float) -> T:
+    """Try the nodes in turn: each at least once, and again until the deadline."""
+    end_s = time.monotonic() + deadline_s
+    failures: dict[str, str] = {}
+    while True:
+        try:
+            return attempt()
+        except NodeFailedError as error:
+            failures[nodes.addresses[0]] = str(error)
+        if failures.keys() >= set(nodes.addresses):
+            if time.monotonic() + RETRY_S > end_s:
+                raise BackupError(f"no node can serve a backup: {'; '.join(failures.values())}")
+            time.sleep(RETRY_S)
+        nodes.rotate()

@@ -1,0 +1,38 @@
+"""Connects the backup client to the replicas of a simulated cluster, without sockets."""
+
+from __future__ import annotations
+
+from raftkv.backup.nodes import Nodes
+from raftkv.kv.catalog.opcodes import ErrorReply
+from tests.support.sim.cluster import Cluster
+from tests.support.sim.node import SimSlot
+
+
+class SimulatedNodes(Nodes):
+    """Its addresses are node names; a request runs the simulation until it is answered."""
+
+    def __init__(self, cluster: Cluster, *names: str) -> None:
+        super().__init__(names or list(cluster.nodes))
+        self._cluster = cluster
+
+    def _ask(self, verb, *arguments):
+        name = self.addresses[0]
+        node = self._cluster.nodes[name]
+        if not node.alive:
+            raise self._failed("down")
+        outcomes = []
+        slot = SimSlot(lambda results, failure: outcomes.append(failure or results[0]))
+        backups = node.replica.backups
+        if verb == "BEGIN":
+            backups.begin("reader", slot, keeps_log=bool(arguments))
+        else:
+            {"READ": backups.read, "LOG": backups.read_log}[verb]("reader", *arguments, slot)
+        self._cluster.run_until(lambda: bool(outcomes))
+        (outcome,) = outcomes
+        if isinstance(outcome, ErrorReply):
+            raise self._failed(outcome.message)
+        if isinstance(outcome, list):
+            return [b"node", name.encode(), b"version", b"0.3.0", *outcome]
+        if isinstance(outcome, bytes):
+            return outcome
+        raise self._failed(outcome.reason)
