@@ -33,10 +33,10 @@ class WitnessOverrides(TransferOverrides):
     # ------------------------------------------------------------------ leader
 
     def lead_witnesses(self) -> None:
-        """Advance the data quorum index, and announce it once per heartbeat period."""
-        self._raise_data_quorum_index(self.held_by_data_quorum())
+        """Advance and announce the data quorum index, once per heartbeat period."""
         if self.now_ms >= self._announce_due_ms:
             self._announce_due_ms = self.now_ms + self.settings.heartbeat_ms
+            self._raise_data_quorum_index(self.held_by_data_quorum())
             # Data nodes get it too: the next leader may be unable to compute it.
             message = DataQuorum(term=self.term, index=self.data_quorum_index)
             for node_id, state in self.peers.items():

@@ -39,6 +39,8 @@ from raftkv.types import Configuration, Index, SnapshotMeta, WriteSequence
 
 # Bytes of entries read at a time while they are applied.
 APPLY_BYTES = 1 << 20
+# Limit: unacknowledged bytes that an elected witness sends to a peer; its memory must stay small.
+WITNESS_INFLIGHT_BYTES_MAX = 2 << 20
 
 
 class RandomSource(Protocol):
@@ -132,6 +134,9 @@ def recover(
         save_identity(disk, identity)
     log = _join(disk, wal, log, newest)
     log, applied_bytes = _apply_evicted(disk, wal, log, store, identity)
+    settings = engine_settings(config)
+    if identity.witness:
+        settings = replace(settings, inflight_bytes_max=WITNESS_INFLIGHT_BYTES_MAX)
     core = core_class(
         node_id=config.node.id,
         disk_id=identity.disk_id,
@@ -141,7 +146,7 @@ def recover(
         recovered=log,
         snapshot=newest,
         admitted=identity.admitted,
-        settings=engine_settings(config),
+        settings=settings,
         random=random,
         new_cluster_id=f"{random.getrandbits(128):032x}",
         now_ms=clock.now_ms(),

@@ -252,7 +252,10 @@ class Snapshotter:
 
     def _frees_log_space(self, store: KvStore, now_ms: int) -> bool:
         """Whether a snapshot is due because it would free WAL segments."""
-        if self._wal.has_old_segments and store.applied_index > self.snapshot_index:
+        droppable = store.applied_index
+        if self._core.is_witness:
+            droppable = min(droppable, self._core.data_quorum_index)
+        if self._wal.has_old_segments and droppable > self.snapshot_index:
             return now_ms >= self._free_space_ms and not self._owes_reserve
         if not self._has_one_snapshot:
             self._prune()
