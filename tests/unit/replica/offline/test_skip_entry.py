@@ -10,6 +10,10 @@ from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.offline import skip_entry
 from raftkv.replica.offline.skip_entry import commands_of
+from raftkv.storage.disk import RealDisk
+from raftkv.storage.encryption_keys import NO_KEYS
+from raftkv.storage.identity import Identity, save_identity
+from tests.support.engine.harness import recovered
 from tests.support.kv.commands import command, multi
 from tests.support.planted import assert_catches
 
@@ -38,6 +42,20 @@ def test_the_commands_inside_others_are_named_with_their_keys_and_without_values
     assert lines[-1] == "These ACL changes are lost; repeat them: ACL_SETUSER 'app'"
     assert "secret" not in "".join(lines)
     assert len(lines) == 6
+
+
+@pytest.mark.parametrize("witness", [True, False])
+def test_only_a_witness_skips_an_entry_before_its_snapshot(tmp_path, monkeypatch, witness):
+    identity = Identity(cluster_id="c", node_id="n1", disk_id="d", witness=witness)
+    save_identity(RealDisk(str(tmp_path)), identity)
+    write, user = command("SET", "k", "v"), (int(Opcode.ACL_SETUSER), b"app", b"on")
+    log = recovered([(record(write), 1), (record(user), 1)], base=(5, 1))
+    monkeypatch.setattr(skip_entry, "read_log", lambda directory, keys: (7, log))
+    if witness:
+        assert skip_entry.lost_commands(str(tmp_path), NO_KEYS, (6, 1)) == [write]
+    for index in (5, 7) if witness else (5, 6, 7):
+        with pytest.raises(RaftKvError, match=f"has applied entry {index}"):
+            skip_entry.lost_commands(str(tmp_path), NO_KEYS, (index, 1))
 
 
 def test_an_entry_that_raises_the_version_is_not_skipped():

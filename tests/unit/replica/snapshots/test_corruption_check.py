@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 
 import msgspec
 import pytest
@@ -122,6 +123,19 @@ def test_one_that_differs_from_a_quorum_leaves_a_report_and_stops(node: Node) ->
     assert report["others"] == {"b": OTHER.hex(), "c": OTHER.hex()}
     with pytest.raises(DamagedDataError):
         check_not_diverged(node.disk)
+
+
+@pytest.mark.parametrize(("theirs", "verdict"), [(MINE, Verdict.AGREED), (OTHER, Verdict.DIFFERS)])
+def test_two_data_voters_decide_without_the_witness(node, theirs, verdict):
+    mixed = Configuration(
+        "", (*THREE.members[:2], replace(THREE.members[2], role=MemberRole.WITNESS))
+    )
+    node.corruption_check.note_snapshot_hash(5, MINE)
+    for peer in (C, B):
+        assert node.corruption_check.verdict(5, mixed) is not Verdict.AGREED
+        node.hears(peer, image_index=5, image_hash=theirs)
+        node.corruption_check.turn(1, 5, mixed)
+    assert node.corruption_check.verdict(5, mixed) is verdict
 
 
 def test_beside_encrypted_data_the_report_has_no_digest_of_it(node: Node) -> None:
