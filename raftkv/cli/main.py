@@ -33,6 +33,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
         "Nodes",
         "Manage the keys for encryption at rest.",
     ),
+    "recover": ("commands.recover:recover", "Nodes", "Start again after losing a majority."),
     "wal": ("commands.wal:wal", "Nodes", "Skip a log entry that stops every node."),
     "acl": ("commands.acl:acl", "Nodes", "Restore access when no user can log in."),
     "config": ("commands.node:config", "Nodes", "Check or show the settings of a node."),

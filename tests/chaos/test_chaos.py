@@ -15,6 +15,7 @@ from tests.chaos import (
     exactly_once,
     kill_storm,
     locks,
+    lost_majority,
     scripted,
     snapshot_catchup,
     upgrade,
@@ -44,6 +45,12 @@ def test_kill_storm_of_five_nodes_that_take_snapshots(
     code = kill_storm.main(
         f"--dir {tmp_path} --duration 8 --rounds 3 --nodes 5 --small-log --clients 4".split()
     )
+    assert_ok(code, capsys.readouterr().out)
+
+
+@pytest.mark.long
+def test_lost_majority(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    code = lost_majority.main(f"--dir {tmp_path} --rounds 2".split())
     assert_ok(code, capsys.readouterr().out)
 
 

@@ -114,9 +114,22 @@ def summary(statuses: list[NodeStatus]) -> tuple[str, str]:
     return (line, "green" if len(up) == len(statuses) else "yellow")
 
 
-def warnings(statuses: list[NodeStatus]) -> list[str]:
-    """Return the warnings that the nodes report, one per line."""
+def _lost_disks(statuses: list[NodeStatus]) -> list[str]:
+    """Explain why there is no leader if some nodes have data and others have lost theirs."""
+    empty = [one.node_id for one in statuses if not one.error and not one.last_index]
+    if not empty or any(one.leader_id for one in statuses):
+        return []
+    if not any(one.commit_index for one in statuses):
+        return []
     return [
+        f"{', '.join(empty)}: an empty data directory does not count towards a majority. If a "
+        "majority of the disks is lost, stop all nodes and see `raftkv recover --help`"
+    ]
+
+
+def warnings(statuses: list[NodeStatus]) -> list[str]:
+    """Return the warnings that the nodes report, and any about lost disks, one per line."""
+    return _lost_disks(statuses) + [
         f"{status.node_id}: {status.fields[name]}"
         for status in statuses
         for name in _WARNINGS

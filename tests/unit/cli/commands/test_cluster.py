@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -69,6 +70,16 @@ def test_the_warnings_of_a_node_are_shown_one_a_line() -> None:
     fields = {"disk_warning": "", "clock_warning": "a wrong clock", "address_warning": "moved"}
     shown = admin.warnings([NodeStatus(address="a:1", node_id="n1", fields=fields)])
     assert shown == ["n1: a wrong clock", "n1: moved"]
+
+
+def test_lost_disks_without_a_leader_point_to_recover() -> None:
+    empty = [NodeStatus(address=name, node_id=name) for name in ("n1", "n2")]
+    survivor = NodeStatus(address="n3", node_id="n3", commit_index=9, last_index=9)
+    (shown,) = admin.warnings([*empty, survivor])
+    assert shown.startswith("n1, n2: an empty data directory")
+    assert "raftkv recover" in shown
+    assert admin.warnings(empty) == []
+    assert admin.warnings([*empty, replace(survivor, leader_id="n3")]) == []
 
 
 def test_member_list(run: Run, cluster: FakeCluster) -> None:

@@ -1,0 +1,84 @@
+"""`raftkv recover` with real nodes: old nodes, a witness, and directories of the last release."""
+
+import json
+
+import pytest
+
+from tests.chaos.upgrade import EARLIER, check_out, has_commit
+from tests.support.cluster.processes import Cluster, run_raftkv
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+PROXY = ("writes.on_follower=proxy",)
+
+
+def call(cluster, node, *words):
+    """Repeat a request until the reply is not an error."""
+
+    def answered():
+        reply = node.call(*words)
+        return [] if isinstance(reply, Exception) else [reply]
+
+    return cluster.wait_until(answered, f"{node.id} answers {words[0]}")[0]
+
+
+def recover(cluster, *nodes):
+    """Recover from these nodes' directories, and return the plan."""
+    words = ["recover", "--json", *(str(node.data_dir) for node in nodes)]
+    plan = json.loads(run_raftkv(*words, directory=cluster.directory).stdout)["plan"]
+    done = run_raftkv(*words, "--token", plan["token"], directory=cluster.directory)
+    assert done.returncode == 0, done.stderr
+    return plan
+
+
+@pytest.mark.parametrize("release", ["", EARLIER[0]])
+def test_the_survivor_serves_and_an_old_node_is_told_why_it_cannot_join(tmp_path, release):
+    if release and not has_commit(release):
+        pytest.skip(f"this clone does not have {release}")
+    (tmp_path / "cluster").mkdir()
+    with Cluster(tmp_path / "cluster", overrides=PROXY) as cluster:
+        survivor, old = cluster.nodes[:2]
+        source = {"PYTHONPATH": str(check_out(release, tmp_path / "old"))} if release else {}
+        for node in cluster.nodes:
+            node.environment = source
+        cluster.start()
+        call(cluster, survivor, "SET", "in the snapshot", "1")
+        cluster.wait_until_converged()
+        call(cluster, survivor, "RAFT", "SNAPSHOT")
+        call(cluster, survivor, "SET", "in the log", "2")
+        before = cluster.wait_until_converged()
+        for node in cluster.nodes:
+            node.kill()
+            node.environment = {}
+        recover(cluster, survivor)
+        survivor.start()
+        assert call(cluster, survivor, "MGET", "in the snapshot", "in the log") == [b"1", b"2"]
+        old.start()
+        cluster.wait_until(
+            lambda: "a node of the old cluster must be stopped" in old.log_since_start(), "advice"
+        )
+        call(cluster, survivor, "SET", "later", "3")
+        assert int(survivor.info("raft")["raft_revision"]) > 10**15
+        assert cluster.wait_until(old.status, "a status")["revision"] <= before["revision"]
+
+
+def test_a_witness_supplies_the_writes_that_the_surviving_data_node_missed(tmp_path):
+    with Cluster(tmp_path, overrides=PROXY) as cluster:
+        lost, behind, witness = cluster.nodes
+        for node in cluster.nodes:
+            line = f'peer = "{witness.peer}"\n'
+            head, _, tail = node.config.read_text().rpartition(line)
+            node.config.write_text(f'{head}{line}role = "witness"\n{tail}')
+        cluster.start()
+        call(cluster, lost, "SET", "seen by all", "1")
+        cluster.wait_until_caught_up(behind)
+        behind.kill()
+        keys = [f"key{number}" for number in range(30)]
+        for key in keys:
+            call(cluster, lost, "SET", key, key)
+        lost.kill()
+        witness.kill()
+        plan = recover(cluster, behind, witness)
+        assert plan["added_entries"] >= len(keys)
+        behind.start()
+        assert call(cluster, behind, "MGET", *keys) == [key.encode() for key in keys]
