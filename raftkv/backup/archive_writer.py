@@ -116,7 +116,10 @@ class ArchiveWriter:
         assert span is not None
         if block is not None:
             if block.entries[0][1] != span.last_index + 1:
-                raise AssertionError(f"the entries do not follow entry {span.last_index}")
+                raise AssertionError(
+                    f"cannot archive entry {block.entries[0][1]}: the archive ends at entry "
+                    f"{span.last_index}"
+                )
             self._write(self.manifest.cluster_id, block)
             _, index, term = block.entries[-1]
             span = replace(span, last_index=index, last_term=term)

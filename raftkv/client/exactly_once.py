@@ -338,7 +338,9 @@ def write_of(error: RequestError) -> tuple[int, int]:
         ValueError: The error did not come from a numbered write.
     """
     if error.session is None or error.number is None:
-        raise ValueError("the error must be an indefinite error of an exactly-once write")
+        raise ValueError(
+            "cannot look up the outcome: the error did not come from an exactly-once write"
+        )
     return error.session, error.number
 
 

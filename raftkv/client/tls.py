@@ -88,9 +88,9 @@ def server_name(address: str) -> str:
 def explained(error: ssl.SSLError) -> ConnectionError:
     """Convert an SSL error to a `ConnectionError` with a readable message."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return ConnectionError(f"its certificate is not trusted: {error.verify_message}")
+        return ConnectionError(f"the server's certificate is not trusted: {error.verify_message}")
     if error.reason == _NO_TLS:
-        return ConnectionError("it does not speak TLS on this port")
+        return ConnectionError("the server does not use TLS on this port")
     return ConnectionError(f"TLS failed: {_reason(error)}")
 
 

@@ -41,13 +41,15 @@ def decode_configuration(payload: bytes | memoryview) -> Configuration:
     try:
         version, cluster_id, rows = _DECODER.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not a configuration: {error}") from None
+        raise ProtocolError(f"cannot decode the cluster configuration: {error}") from None
     if version not in (_VERSION_WITHOUT_ROLES, FORMAT_VERSION):
-        raise ProtocolError(f"configuration of unknown version {version}")
+        raise ProtocolError(f"the cluster configuration has unknown format version {version}")
     members = []
     for name, client, peer, disk_id, code in rows:
         if code not in ROLE_CODES or (type(code) is bool) != (version == _VERSION_WITHOUT_ROLES):
-            raise ProtocolError(f"not a configuration: {name} has the unknown role {code}")
+            raise ProtocolError(
+                f"invalid cluster configuration: member {name} has unknown role {code!r}"
+            )
         role, joining = ROLE_CODES[code]
         members.append(
             Member(

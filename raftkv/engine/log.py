@@ -246,7 +246,9 @@ class RaftLog:
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append one entry. PySyncObj dictates the name and the argument order."""
         if idx != self._entries[-1][1] + 1:
-            raise AssertionError(f"entry {idx} does not follow {self._entries[-1][1]}")
+            raise AssertionError(
+                f"cannot append entry {idx}: the log ends at entry {self._entries[-1][1]}"
+            )
         self._entries.append((command, idx, term))
         self._sequences.append(self._last_sequence + 1)
         self._records.append(EntryRecord(Index(idx), Term(term), command))
@@ -255,7 +257,7 @@ class RaftLog:
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - library's name
         """Truncate the log from the given list position on. Called by PySyncObj."""
         if entryFrom <= 0:
-            raise AssertionError("the base of the log cannot be truncated")
+            raise AssertionError("cannot truncate the log at or before its last compacted entry")
         if entryFrom >= len(self._entries):
             return
         self._records.append(TruncateRecord(Index(self._entries[entryFrom][1])))
@@ -272,7 +274,9 @@ class RaftLog:
         if hard_state == self._hard_state:
             return
         if hard_state.term < self._hard_state.term:
-            raise AssertionError(f"term would go back from {self._hard_state.term} to {term}")
+            raise AssertionError(
+                f"cannot lower the current term from {self._hard_state.term} to {term}"
+            )
         self._hard_state = hard_state
         self._hard_state_sequence = self._last_sequence + 1
         self._records.append(HardStateRecord(*hard_state))

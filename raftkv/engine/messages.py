@@ -257,13 +257,15 @@ def decode(body: bytes | memoryview) -> Message:
     try:
         message = _DECODER.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not a Raft message: {error}") from None
+        raise ProtocolError(f"cannot decode a Raft message: {error}") from None
     if message.term < 0:
         raise ProtocolError("Raft message has a negative term")
     if type(message) is Append:
         if message.prev_index < 0 or message.prev_term < 0 or message.commit < 0:
-            raise ProtocolError("Append has a negative position")
+            raise ProtocolError("Append message has a negative index or term")
         for term, command in message.entries:
             if not command or command[0] not in KINDS or not 0 < term <= message.term:
-                raise ProtocolError("Append has an entry with an unknown kind or term")
+                raise ProtocolError(
+                    "Append message has an entry with an unknown kind or an invalid term"
+                )
     return message

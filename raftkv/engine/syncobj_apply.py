@@ -141,4 +141,4 @@ class ApplyOverrides(ConfChangeOverrides):
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> NoReturn:  # noqa: N802
         """Never called; overridden because PySyncObj's version would unpickle the command."""
-        raise SafetyViolationError("the library tried to apply a command itself")
+        raise SafetyViolationError("PySyncObj tried to apply a command, which only raftkv may do")

@@ -99,7 +99,7 @@ class _StepEnvironment:
 
     def random(self) -> float:
         if self.source is None:
-            raise RuntimeError("library code ran outside RaftCore.step")
+            raise RuntimeError("PySyncObj code was called outside RaftCore.step")
         return self.source.random()
 
     def monotonic(self) -> float:
@@ -110,7 +110,9 @@ class _PickleRefused:
     """Replaces the library's `pickle` module; every attribute access raises."""
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise RuntimeError(f"pickle.{name} is refused: no code runs from the network or the disk")
+        raise RuntimeError(
+            f"pickle.{name} is disabled, because unpickling network or disk data could run code"
+        )
 
 
 STEP_ENV = _StepEnvironment()
@@ -125,7 +127,7 @@ def _verify_release() -> None:
 
 
 def _refuse(*_: object, **__: object) -> NoReturn:
-    raise RuntimeError("pickle is refused: no code runs from the network or the disk")
+    raise RuntimeError("pickle is disabled, because unpickling network or disk data could run code")
 
 
 def _patch_library() -> None:

@@ -84,7 +84,7 @@ class ReplicationOverrides(ReadOverrides):
     def _follow(self, node_id: NodeId, term: int) -> None:
         """Accept the sender as leader: update this node's role, leader and election timer."""
         if self.is_leader:
-            raise SafetyViolationError(f"{node_id} also leads term {term}")
+            raise SafetyViolationError(f"two leaders in term {term}: this node and {node_id}")
         if self.role == FOLLOWER and term == self.term and self.leader_id == node_id:
             # Only the timer changes.
             self.postpone_election()
@@ -198,7 +198,8 @@ class ReplicationOverrides(ReadOverrides):
         if message.success:
             if message.index > self.log.last_index:
                 raise SafetyViolationError(
-                    f"{node_id} acknowledges {message.index}, not in our log"
+                    f"{node_id} acknowledged entry {message.index}, which is past the end of the "
+                    "leader's log"
                 )
             self.match_indexes[state.node] = max(match, message.index)
             self.next_indexes[state.node] = max(self.next_indexes[state.node], message.index + 1)
@@ -214,7 +215,9 @@ class ReplicationOverrides(ReadOverrides):
 
     def _note_round(self, state: PeerState, round_: int) -> None:
         if round_ > self.round:
-            raise SafetyViolationError(f"reply to round {round_}, which was never begun")
+            raise SafetyViolationError(
+                f"a follower replied to heartbeat round {round_}, which this leader has not started"
+            )
         state.confirmed_round = max(state.confirmed_round, round_)
         self._SyncObj__lastResponseTime[state.node] = self.now_ms / 1000
 
@@ -308,7 +311,9 @@ class ReplicationOverrides(ReadOverrides):
     def _append_from(self, next_index: int, entries: list[LogEntry]) -> Append:
         previous_term = self.log.term_at(next_index - 1)
         if previous_term is None:
-            raise SafetyViolationError(f"no entry {next_index - 1} to send after")
+            raise SafetyViolationError(
+                f"cannot send entries from {next_index}: the previous entry is not in the log"
+            )
         return Append(
             term=self.term,
             round=self.round,

@@ -51,12 +51,12 @@ class SnapshotOverrides(ApplyOverrides):
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> NoReturn:  # noqa: N802, N803
         """Never called; overridden because PySyncObj's version would unpickle a dump file."""
-        raise SafetyViolationError("the library tried to load a dump file")
+        raise SafetyViolationError("PySyncObj tried to load a snapshot, which only raftkv may do")
 
     def _SyncObj__tryLogCompaction(self) -> NoReturn:  # noqa: N802
         """Never called; the replica, not PySyncObj, decides when to take a snapshot."""
-        raise SafetyViolationError("the library tried to compact the log")
+        raise SafetyViolationError("PySyncObj tried to compact the log, which only raftkv may do")
 
     def _onTick(self, timeToWait: float = 0.0) -> NoReturn:  # noqa: N802, N803
         """Never called; `RaftCore.step` replaces PySyncObj's tick."""
-        raise SafetyViolationError("the library tried to tick by itself")
+        raise SafetyViolationError("PySyncObj tried to run its own event loop")

@@ -145,7 +145,9 @@ class _InertTransport(Transport):  # type: ignore[misc]
 
     def send(self, node: PeerNode, message: dict[str, Any]) -> bool:
         if self.engine is None or message["type"] != "response_vote":
-            raise SafetyViolationError(f"unexpected library message {message['type']}")
+            raise SafetyViolationError(
+                f"PySyncObj sent a message of unexpected type {message['type']!r}"
+            )
         self.engine.send_vote_reply(NodeId(node.id), message["term"], granted=True, pre=False)
         return True
 
@@ -157,7 +159,7 @@ class _InertPoller:
         """Do nothing: the replica performs all I/O."""
 
     def subscribe(self, *_: object) -> NoReturn:
-        raise SafetyViolationError("the library opened a socket")
+        raise SafetyViolationError("PySyncObj tried to open a socket, which only raftkv may do")
 
     unsubscribe = subscribe
 
@@ -337,8 +339,8 @@ class EngineState(SyncObj):  # type: ignore[misc]
     def members_changed(self) -> None:
         """Invalidate the cached set of nodes that count towards a quorum.
 
-        Called on rare events only: a configuration is appended or committed, an admission changes,
-        a link comes up or goes down, or a vote arrives.
+        Call this whenever that set may have changed: a membership change is appended or committed,
+        a node gains or loses the right to vote, a peer connects or disconnects, or a vote arrives.
         """
         self.cached_quorum_view = None
         self.members_version += 1

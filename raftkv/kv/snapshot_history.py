@@ -70,7 +70,9 @@ class HistoryLoader:
             change = (revision, kind, key)
             if self._unfinished is not None:
                 if (change, type_code - CONTINUED) != self._unfinished[:2]:
-                    raise ProtocolError("incomplete collection in snapshot history")
+                    raise ProtocolError(
+                        "corrupt snapshot: a collection in the history lacks its last elements"
+                    )
                 self._extend(_PART.decode(content))
             elif type_code == TYPE_NOTHING:
                 _NOTHING.decode(content)
@@ -91,7 +93,10 @@ class HistoryLoader:
         change, type_code, size, (value, *rest) = self._unfinished
         value = value.extended(part)
         if not part or value.size > size:
-            raise ProtocolError(f"collection in snapshot history must have {size} elements")
+            raise ProtocolError(
+                "corrupt snapshot: a collection in the history does not match its declared size "
+                f"of {size} elements"
+            )
         if value.size == size:
             self._unfinished = None
             self._add(change, _entry(value, rest))
@@ -130,12 +135,15 @@ class HistoryLoader:
             self._seal()
         chunks, sizes = self._chunks[::-1], self._sizes[::-1]
         if self._unfinished is not None or sum(map(len, chunks)) != meta.change_count:
-            raise ProtocolError(f"snapshot history must have {meta.change_count} complete changes")
+            raise ProtocolError(
+                "corrupt snapshot: the history ends in the middle of a change, or does not have "
+                f"the {meta.change_count} changes that the header declares"
+            )
         first, last = (chunks[0][0][0], chunks[-1][-1][0]) if chunks else (revision + 1, revision)
         if not meta.compacted < first or last > revision or meta.compacted > revision:
             raise ProtocolError("revisions in snapshot history do not match the header")
         if min(meta.revisions_kept, meta.bytes_kept, meta.byte_count) < 0:
-            raise ProtocolError("invalid history bounds in snapshot")
+            raise ProtocolError("corrupt snapshot: the history has a negative size or limit")
         history = History.restored(meta.compacted, revision, chunks, sizes)
         history.bound(meta.revisions_kept, meta.bytes_kept)
         if history.byte_count != meta.byte_count:

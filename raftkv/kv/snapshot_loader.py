@@ -164,7 +164,7 @@ class SnapshotLoader:
     def _take(self, kind: int, body: memoryview) -> None:
         """Decode and load one complete piece (length-prefixed block) of the snapshot."""
         if self._ended or (kind == PIECE_META) != (self.meta is None):
-            raise ProtocolError("snapshot pieces are out of order")
+            raise ProtocolError("corrupt snapshot: its header or end marker is out of place")
         try:
             if kind == PIECE_META:
                 self._take_meta(_META.decode(body))
@@ -195,12 +195,15 @@ class SnapshotLoader:
                 (entry_count,) = _END.decode(body)
                 self._expect_whole()
                 if entry_count != self._keyspace.entry_count():
-                    raise ProtocolError(f"snapshot must have {entry_count} keys")
+                    raise ProtocolError(
+                        f"corrupt snapshot: it declares {entry_count} keys, but contains "
+                        f"{self._keyspace.entry_count()}"
+                    )
                 self._ended = True
             else:
-                raise ProtocolError(f"unknown or misplaced piece kind {kind} in snapshot")
+                raise ProtocolError(f"corrupt snapshot: unknown or misplaced piece kind {kind}")
         except (msgspec.DecodeError, UnicodeDecodeError, TypeError, ValueError) as error:
-            raise ProtocolError(f"cannot decode snapshot piece: {error}") from error
+            raise ProtocolError(f"corrupt snapshot: cannot decode a piece: {error}") from error
 
     def _take_meta(self, meta: StateHeader) -> None:
         if not FORMAT_WITHOUT_HISTORY <= meta.format <= FORMAT_VERSION:
@@ -210,7 +213,10 @@ class SnapshotLoader:
                 f"dataset size is missing or unexpected in snapshot format {meta.format}"
             )
         if len(meta.state_hash) != STATE_HASH_BYTES:
-            raise ProtocolError(f"state hash in snapshot must have {STATE_HASH_BYTES} bytes")
+            raise ProtocolError(
+                f"corrupt snapshot: the state hash has {len(meta.state_hash)} bytes, expected "
+                f"{STATE_HASH_BYTES}"
+            )
         if (meta.history is None) != (meta.format == FORMAT_WITHOUT_HISTORY):
             raise ProtocolError(
                 f"history is missing or unexpected in snapshot format {meta.format}"
@@ -262,16 +268,20 @@ class SnapshotLoader:
 
     def _expect_whole(self) -> None:
         if self._unfinished is not None:
-            raise ProtocolError("incomplete collection in snapshot")
+            raise ProtocolError("corrupt snapshot: a collection lacks its last elements")
 
     def _continue_collection(self, number: int, content: dict[bytes, list[Any]]) -> None:
         """Load further elements of a collection that began in an earlier block of the snapshot."""
         for key, part in content.items():
             if self._unfinished is None:
-                raise ProtocolError("snapshot has an extra part of a complete collection")
+                raise ProtocolError(
+                    "corrupt snapshot: a collection continues after its last element"
+                )
             expected_number, _, expected_key, _, (value, *_) = self._unfinished
             if (number, key) != (expected_number, expected_key):
-                raise ProtocolError("parts of one collection have different keys in snapshot")
+                raise ProtocolError(
+                    "corrupt snapshot: a collection continues under a different key"
+                )
             self._add_part(value, part)
 
     def _add_part(self, value: Collection, part: list[Any]) -> None:
@@ -280,7 +290,10 @@ class SnapshotLoader:
         number, type_code, key, size, (_, *rest) = self._unfinished
         value = value.extended(part)
         if not part or value.size > size:
-            raise ProtocolError(f"collection in snapshot must have {size} elements")
+            raise ProtocolError(
+                f"corrupt snapshot: a collection does not match its declared size of {size} "
+                "elements"
+            )
         if value.size == size:
             self._unfinished = None
             value, deadline_ms = value.with_deadline(rest[0])
@@ -353,5 +366,7 @@ class SnapshotLoader:
         if not self._keyspace.bucket(number).keys().isdisjoint(entries):
             raise ProtocolError(f"duplicate key in bucket {number} of snapshot")
         if not {number}.issuperset(map(bucket_of, entries)):
-            raise ProtocolError(f"snapshot has a key in the wrong bucket, {number}")
+            raise ProtocolError(
+                f"corrupt snapshot: a key is in the wrong bucket of the hash table, bucket {number}"
+            )
         self._keyspace.load_entries(number, entries)

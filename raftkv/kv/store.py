@@ -400,7 +400,9 @@ class KvStore:
 
     def _check_next(self, index: int) -> None:
         if index != self.applied_index + 1:
-            raise AssertionError(f"index {index} does not follow {self.applied_index}")
+            raise AssertionError(
+                f"cannot apply entry {index}: the last applied entry is {self.applied_index}"
+            )
         if self._failed:
             raise AssertionError("the store failed within a batch and cannot go on")
 
@@ -592,7 +594,7 @@ class KvStore:
             A generator whose return value is the result, which may be an `ErrorReply`.
         """
         if command[0] not in SLICED_OPCODES:
-            raise AssertionError(f"opcode {command[0]} has no sliced form")
+            raise AssertionError(f"opcode {command[0]} cannot be executed incrementally")
         steps = self._sliced(command)
         # The first step freezes the keys: before the second, they may be written or flushed, or
         # this store may be retired.

@@ -73,5 +73,5 @@ def _end_of(data: bytes, position: int) -> int:
 
 def _number(text: bytes) -> int:
     if not text.removeprefix(b"-").isdigit():
-        raise ProtocolError("RESP length must be an integer")
+        raise ProtocolError("a RESP length is not an integer")
     return int(text)

@@ -261,7 +261,7 @@ def _encode_rare_into(value: object, protocol: int, parts: list[bytes]) -> None:
     elif isinstance(message := getattr(value, "message", None), str):
         parts.append(encode_error(message))
     else:
-        raise TypeError(f"no encoding for {type(value).__name__}")
+        raise TypeError(f"cannot encode a value of type {type(value).__name__} as RESP")
 
 
 def _encode_list_into(value: Sequence[object], resp3: bool, parts: list[bytes]) -> None:

@@ -26,13 +26,15 @@ _BOOT_BYTES_MAX = 64
 
 
 class ClockAnchor(NamedTuple):
-    """Simultaneous readings of three clocks.
+    """Saved clock readings, from which a restarted node works out how long it was down.
+
+    All three times were read at the same moment.
 
     Attributes:
-        log_time_ms: This node's estimate of log time.
-        boot_ms: Time since boot.
+        log_time_ms: This node's estimate of the cluster's clock, which timestamps log entries.
+        boot_ms: Time since the machine booted.
         wall_ms: Wall clock time.
-        boot: Id of the machine's current boot; empty if the system has none.
+        boot: The operating system's boot id, to detect a reboot; empty if there is none.
     """
 
     log_time_ms: int

@@ -206,7 +206,7 @@ class RealDisk:
         if not name:
             return self._directory
         if name.startswith("/") or ".." in name.split("/"):
-            raise ValueError(f"name leaves the data directory: {name!r}")
+            raise ValueError(f"file name {name!r} points outside the data directory")
         return os.path.join(self._directory, name)
 
     def lock(self) -> None:

@@ -103,7 +103,9 @@ class Cipher:
                 encrypted[:NONCE_BYTES], encrypted[NONCE_BYTES:], associated_data
             )
         except (InvalidTag, ValueError) as error:
-            raise ValueError(f"key {key_id(self.label)} cannot decrypt it") from error
+            raise ValueError(
+                f"the data cannot be decrypted with key {key_id(self.label)}"
+            ) from error
 
 
 class DataKeys:

@@ -185,7 +185,9 @@ def encode_chunk(ordinal: int, pieces: list[bytes]) -> bytes:
         parts.append(piece)
     unpacked = b"".join(parts)
     if len(unpacked) > CHUNK_BYTES_MAX:
-        raise ValueError(f"a chunk of {len(unpacked)} bytes exceeds {CHUNK_BYTES_MAX}")
+        raise ValueError(
+            f"a snapshot chunk of {len(unpacked)} bytes exceeds the maximum of {CHUNK_BYTES_MAX}"
+        )
     packed = deflate.compress(unpacked, _COMPRESSION_LEVEL)
     head = _CHUNK.pack(ordinal, len(unpacked))
     return b"".join((encode_frame_header(KIND_CHUNK, (head, packed)), head, packed))

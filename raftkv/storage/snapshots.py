@@ -373,7 +373,9 @@ class SnapshotWriter:
             ValueError: `meta` describes another snapshot.
         """
         if dataclasses.replace(meta, image_hash=self._meta.image_hash) != self._meta:
-            raise ValueError("the snapshot was started for another state")
+            raise ValueError(
+                "the metadata differs from the metadata that this snapshot was started with"
+            )
         if self._pending:
             self._put_chunk()
         footer = Footer(
@@ -493,7 +495,9 @@ class SnapshotReceiver:
             DiskFailedError: The node must stop.
         """
         if self.offset != self.size:
-            raise ProtocolError(f"snapshot ends at {self.offset} of {self.size} bytes")
+            raise ProtocolError(
+                f"the snapshot is incomplete: received {self.offset} of {self.size} bytes"
+            )
         try:
             sync_disposable(self._file)
         except DiskFullError:

@@ -145,7 +145,9 @@ class Wal:
             ValueError: `segment_bytes` is too small.
         """
         if segment_bytes < SEGMENT_BYTES_MIN:
-            raise ValueError(f"segment_bytes is {segment_bytes}, below {SEGMENT_BYTES_MIN}")
+            raise ValueError(
+                f"segment_bytes must be at least {SEGMENT_BYTES_MIN}, got {segment_bytes}"
+            )
         recovery = Recovery(
             disk,
             cluster_id=cluster_id,
@@ -535,7 +537,7 @@ class Wal:
             ValueError: `job` is not the job in flight.
         """
         if job is not self._job:
-            raise ValueError("this sync job is not the one in flight")
+            raise ValueError("cannot finish a WAL sync that is not in progress")
         self._job = None
         self._synced_sequence = job.sequence
         self._synced = job.end

@@ -125,7 +125,9 @@ class _Replay:
             self.memory_bytes -= memory_bytes(self.entries[position:])
             del self.entries[position:]
         elif evicted.last_index > evicted.base_index:
-            raise ValueError(f"truncation at {first}, but {evicted.last_index} is committed")
+            raise ValueError(
+                f"cannot truncate the log at entry {first}: entry {evicted.last_index} is committed"
+            )
         else:
             self._restart_at(first - 1, 0)
             self.baseless = True

@@ -75,12 +75,14 @@ class LogState:
             raise ValueError(f"term must not decrease: got {record.term} after {term}")
         # Raft, figure 2: at most one vote per term. Election safety depends on it.
         if record.term == term and vote is not None and record.vote not in (None, vote):
-            raise ValueError(f"a second vote in term {term}")
+            raise ValueError(f"the WAL records a second vote in term {term}, for a different node")
         self.hard_state = HardState(Term(record.term), record.vote)
 
     def _apply_truncation(self, first: int) -> None:
         if not 1 <= first <= self.last_index + 1:
-            raise ValueError(f"truncation at {first} of a log that ends at {self.last_index}")
+            raise ValueError(
+                f"cannot truncate the log at entry {first}: it ends at entry {self.last_index}"
+            )
         while self._term_starts and self._term_starts[-1][0] >= first:
             self._term_starts.pop()
         self.last_index = Index(first - 1)

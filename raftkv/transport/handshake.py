@@ -531,9 +531,9 @@ def _text_at(payload: bytes, position: int) -> tuple[str, int]:
         ValueError: The string is truncated or not printable.
     """
     if position >= len(payload):
-        raise ValueError("missing string")
+        raise ValueError("the handshake message ends before a required string")
     end = position + 1 + payload[position]
     text = payload[position + 1 : end].decode()
     if end > len(payload) or not text.isprintable():
-        raise ValueError("truncated or non-printable string")
+        raise ValueError("the handshake message has a truncated or non-printable string")
     return text, end

@@ -306,7 +306,9 @@ class SocketListener:
                     self._loop.remove_reader(connection)
         finally:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-        raise ConnectionResetError("closed before its first message was complete")
+        raise ConnectionResetError(
+            "the connection was closed before its first message was complete"
+        )
 
     def _note_failure(self, address: Any, error: BaseException) -> None:
         """Count a failed handshake, and log each reason at most once a minute."""

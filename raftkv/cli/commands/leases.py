@@ -120,7 +120,7 @@ def lock(
         held = client.lock(name, ttl_s=ttl_s)
         try:
             if not held.acquire(wait_s=wait_s):
-                raise LockTimeoutError(f"{name} is held by others")
+                raise LockTimeoutError(f"lock {name!r} is held by another client")
             stop.at_once = False
             try:
                 code = _run(words, held, stop)

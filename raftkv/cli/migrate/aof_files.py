@@ -76,7 +76,10 @@ def listed_files(manifest: Path) -> list[Path]:
     listed = files[_BASE] + files[_INCREMENTAL]
     is_valid = len(files[_BASE]) <= 1 and 0 < len(listed) == len(set(listed))
     if not is_valid or len(data) > _MANIFEST_BYTES_MAX:
-        raise RaftKvError(f"{manifest} must list a log: at most one base file, and no file twice")
+        raise RaftKvError(
+            f"{manifest} is not a valid manifest: it is too large, or lists no files, several base "
+            "files or one file twice"
+        )
     return listed
 
 

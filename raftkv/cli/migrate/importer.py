@@ -209,7 +209,9 @@ class Importer:
                 self._send_keys(batch, end)
                 batch, count, size = [], 0, 0
         if batch and batch[-1][0].more:
-            raise RaftKvError(f"{last}: the file ends within a key")
+            raise RaftKvError(
+                f"{last}: the file ends before the last part of a key that spans several lines"
+            )
         self._send_keys(batch, last)
 
     def _parts(self, lines: Iterable[Line]) -> Iterator[tuple[Part, Line]]:
@@ -226,9 +228,15 @@ class Importer:
                 # A key that was replaced during the export starts over at part 0.
                 restarts = expected is not None and part.number == 0 and location == expected[0]
                 if not restarts and (location, part.kind, part.number) != expected:
-                    raise RaftKvError(f"{line.begin}: not the next part of a key")
+                    raise RaftKvError(
+                        f"{line.begin}: the parts of a key that spans several lines are missing or "
+                        "out of order"
+                    )
             if part.more and part.kind == "string":
-                raise RaftKvError(f"{line.begin}: a string must have exactly one part")
+                raise RaftKvError(
+                    f"{line.begin}: a string value is split over several lines; only collections "
+                    "can be"
+                )
             expected = (location, part.kind, part.number + 1) if part.more else None
             yield part, line
 

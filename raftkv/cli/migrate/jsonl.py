@@ -168,7 +168,7 @@ def part_of(line: bytes) -> Part:
             read.db or 0,
         )
     except (msgspec.MsgspecError, UnicodeDecodeError, ValueError) as error:
-        raise RaftKvError(f"not a key: {error}") from None
+        raise RaftKvError(f"invalid key record: {error}") from None
 
 
 def _bytes_of(text: object) -> bytes:
@@ -178,7 +178,7 @@ def _bytes_of(text: object) -> bytes:
         try:
             return base64.b64decode(text.base64, validate=True)
         except binascii.Error as error:
-            raise ValueError(f"base64: {error}") from None
+            raise ValueError(f"invalid base64: {error}") from None
     raise ValueError("a string was expected")
 
 
@@ -346,19 +346,23 @@ def read_command(stream: BinaryIO) -> tuple[Command, int] | None:
         # Some editors omit the final line ending.
         is_last = len(arg) == length and end == b"\r\n"
         if len(arg) < length or (arg[length:] != end and not is_last):
-            raise RaftKvError("not a command: the file ends, or a length is wrong")
+            raise RaftKvError(
+                "invalid command: an argument is truncated or does not match its declared length"
+            )
         args.append(arg[:length])
         size += len(header) + len(arg)
     if not args:
-        raise RaftKvError("not a command: the array is empty")
+        raise RaftKvError("invalid command: the RESP array is empty")
     return tuple(args), size
 
 
 def _length(header: bytes, mark: bytes) -> int:
     digits = header[1:].strip()
     if header[:1] != mark or header[-1:] != b"\n" or not digits.isdigit():
-        raise RaftKvError(f"not a command: {mark.decode()} and a length were expected")
+        raise RaftKvError(f"invalid command: expected {mark.decode()} followed by a length")
     length = int(digits)
     if length > LINE_BYTES_MAX:
-        raise RaftKvError(f"not a command: length {length} is too large")
+        raise RaftKvError(
+            f"invalid command: length {length} exceeds the maximum of {LINE_BYTES_MAX}"
+        )
     return length

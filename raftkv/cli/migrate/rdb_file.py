@@ -82,7 +82,7 @@ class _FileReader(Reader):
                 pieces.append(data)
                 left -= len(data)
             if left:
-                raise ProtocolError("the file ends too early")
+                raise ProtocolError("the RDB file is truncated")
             data = b"".join(pieces)
         self.position += size
         self._taken.append(data)

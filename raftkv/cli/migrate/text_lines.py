@@ -70,7 +70,10 @@ class TextLines:
         self._encoding, self._mark = encoding_of(head)
 
     def read_from(self, place: LinePosition) -> Iterator[Line]:
-        """Yield the lines from the current stream position, which must be `place`.
+        """Yield the remaining non-blank lines of the stream.
+
+        Args:
+            place: The byte offset and line number at which the stream is already positioned.
 
         Raises:
             RaftKvError: A line is not valid in the file's encoding.

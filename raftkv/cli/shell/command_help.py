@@ -19,7 +19,12 @@ class CommandHelp:
     """Names (upper case), syntax and summaries of all known commands."""
 
     def __init__(self, summaries: Mapping[str, str] | None = None) -> None:
-        """Combine this version's catalog with the server's `summaries`."""
+        """Build the help from the built-in command table.
+
+        Args:
+            summaries: One-line descriptions by command name, from the server's COMMAND DOCS. They
+                add to the built-in descriptions and override them.
+        """
         self._rows = {row.name: row for row in ROWS}
         self._summaries = {row.name: row.summary for row in ROWS} | dict(summaries or {})
 

@@ -73,7 +73,9 @@ class _Holder:
 
     async def _take(self, value: bytes, wait_s: float | None) -> bool:
         if self.is_held:
-            raise RuntimeError("already held")
+            raise RuntimeError(
+                f"cannot acquire {_shown(self._keys[0])}: this object already holds it"
+            )
         if self._claim is not None:
             await self._release_claim()  # The previous claim was lost.
         if self._shared is not None:
@@ -139,7 +141,9 @@ class _Holder:
         """Release the key; return False if it was already lost."""
         claim, lease = self._claim, self._lease
         if claim is None or lease is None:
-            raise RuntimeError("not held")
+            raise RuntimeError(
+                f"cannot release {_shown(self._keys[0])}: this object does not hold it"
+            )
         was_held = self.is_held
         try:
             self._claim = self._lease = None
@@ -223,7 +227,7 @@ class _Guard(_Holder):
 
     async def __aenter__(self) -> Self:
         if not await self.acquire():
-            raise LockTimeoutError(f"{_shown(self._keys[0])} is held by others")
+            raise LockTimeoutError(f"{_shown(self._keys[0])} is held by another client")
         return self
 
     async def __aexit__(

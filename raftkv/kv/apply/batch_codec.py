@@ -106,7 +106,7 @@ def decode_batch(payload: bytes | memoryview, commands: Sequence[Command] | None
         except msgspec.ValidationError:
             commands = list(map(_checked, _ANY_DECODER.decode(body)))
     except (struct.error, msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not a batch of commands: {error}") from error
+        raise ProtocolError(f"cannot decode a batch of commands: {error}") from error
     return Batch(log_time_ms, lease_time_ms, seed, commands, keeps_history)
 
 

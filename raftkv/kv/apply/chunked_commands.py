@@ -56,7 +56,9 @@ class ChunkAssembler:
         if self._long is not None:
             arg = args.pop(0)
             if len(arg) + (0 if args else missing) != self._long.missing:
-                raise TypeError("the chunk does not continue the previous one")
+                raise TypeError(
+                    "a command chunk's length does not match what the previous chunk announced"
+                )
             self._long.add(arg)
             if self._long.missing:
                 return

@@ -93,7 +93,9 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     if handler is None:
         raise _opcode_error(inner[0])
     if not 0 < lowest <= number:
-        raise TypeError("write number must not be below the lowest unfinished one")
+        raise TypeError(
+            "a logged ONCE has a lowest unfinished number below 1 or above its write number"
+        )
     sessions = keyspace.system.sessions
     session = _renewed(keyspace, command[1])
     sessions.free_below(session, lowest)
@@ -172,7 +174,7 @@ def outcome(keyspace: Keyspace, command: Command) -> object:
     """
     number = command[2]
     if number < 1:
-        raise TypeError("write number must be a positive integer")
+        raise TypeError("a logged OUTCOME has a write number below 1")
     sessions = keyspace.system.sessions
     session = _renewed(keyspace, command[1])
     kept = _answer_of(session, number)
@@ -249,7 +251,7 @@ def open_session(keyspace: Keyspace, command: Command) -> object:
     """
     ttl_ms, owner = command[1], command[2] if len(command) > 2 else None
     if type(ttl_ms) is not int or ttl_ms < 1:
-        raise TypeError("session TTL must be positive")
+        raise TypeError("a logged session TTL is not a positive integer")
     session = keyspace.system.sessions.open(ttl_ms, keyspace.lease_time_ms, owner)
     if session is None:
         raise CommandError(TOO_MANY_SESSIONS)

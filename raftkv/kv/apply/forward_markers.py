@@ -36,7 +36,7 @@ def mark(keyspace: Keyspace, command: Command) -> object:
     """
     name = command[1]
     if type(name) is not bytes:
-        raise TypeError("a forward marker must be bytes")
+        raise TypeError("the logged marker of a forwarded write is not bytes")
     keyspace.local.forward_markers.append(name)
     return name
 

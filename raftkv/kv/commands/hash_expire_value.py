@@ -176,7 +176,7 @@ class ExpiringHash(Hash):
         if not self.due_ms:
             order = persistent_list.replaced([], 0, 0, in_order(order))  # type: ignore[arg-type]
             if not order:
-                raise ValueError("an expiring hash must have a field with a deadline")
+                raise ValueError("a hash stored with field deadlines has no field with a deadline")
         held = ExpiringHash(self.root, self.content_bytes, self.times, order, deadline_ms)
         count = persistent_list.size_of(order)
         if count < persistent_map.size_of(self.root):
@@ -197,7 +197,7 @@ class ExpiringHash(Hash):
         """Add fields loaded from a snapshot. Call `with_deadline` after the last of them."""
         names, deadlines = part[::3], part[2::3]
         if not all(type(one) is int and one >= 0 for one in deadlines):
-            raise TypeError("a hash field's deadline must be a non-negative integer")
+            raise TypeError("a stored hash field's deadline is not a non-negative integer")
         pairs = [item for pair in zip(names, part[1::3], strict=True) for item in pair]
         whole = Hash(self.root, self.content_bytes).extended(pairs)
         times = {name: ms for name, ms in zip(names, deadlines, strict=True) if ms}

@@ -88,7 +88,7 @@ class Hash(Collection):
 
     def extended(self, part: Part) -> Hash:
         if not all(type(item) is bytes for item in part):
-            raise TypeError("hash fields and values must be bytes")
+            raise TypeError("a stored hash has a field or value that is not bytes")
         fields = dict_from_pairs(part[::2], part[1::2])
         size = self.size
         root = persistent_map.grown(self.root, fields)

@@ -77,7 +77,7 @@ class List(Collection):
 
     def extended(self, part: Part) -> List:
         if not all(type(item) is bytes for item in part):
-            raise TypeError("list elements must be bytes")
+            raise TypeError("a stored list has an element that is not bytes")
         return self.replaced(self.size, self.size, part)
 
     def part(self, first: int, end: int) -> list[bytes]:

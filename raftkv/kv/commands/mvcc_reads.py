@@ -163,7 +163,7 @@ def compact(keyspace: Keyspace, command: Command) -> object:
     """
     _, revision, revisions_kept, bytes_kept = command
     if min(revision, revisions_kept, bytes_kept) < 0:
-        raise ValueError("history limits must not be negative")
+        raise ValueError("a logged history limit is negative")
     keyspace.history.bound(revisions_kept, bytes_kept)
     keyspace.history.compact(revision)
     return OK

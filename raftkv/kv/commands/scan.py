@@ -346,7 +346,7 @@ def limit_dataset(keyspace: Keyspace, command: Command) -> object:
     """Set the dataset's size limit. Operands: `maxmemory` in bytes, 0 for no limit."""
     bytes_max = command[1]
     if bytes_max.__class__ is not int or bytes_max < 0:
-        raise TypeError("maxmemory must be a non-negative integer")
+        raise TypeError("the logged maxmemory is not a non-negative integer")
     keyspace.limit_dataset(bytes_max)
     return OK
 

@@ -87,7 +87,7 @@ class Set(Collection):
 
     def extended(self, part: Part) -> Set:
         if not all(type(item) is bytes for item in part):
-            raise TypeError("set members must be bytes")
+            raise TypeError("a stored set has a member that is not bytes")
         size = self.size
         root = persistent_map.grown(self.root, dict_from_keys(part))
         if persistent_map.size_of(root) - size != len(part):

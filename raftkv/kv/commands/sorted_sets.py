@@ -108,9 +108,9 @@ class SortedSet(Collection):
     def extended(self, part: Part) -> SortedSet:
         members, scores = part[::2], part[1::2]
         if not all(type(member) is bytes for member in members):
-            raise TypeError("sorted set members must be bytes")
+            raise TypeError("a stored sorted set has a member that is not bytes")
         if not all(type(score) is float and not isnan(score) for score in scores):
-            raise TypeError("sorted set scores must be floats other than NaN")
+            raise TypeError("a stored sorted set has a score that is NaN or not a float")
         ranked = list(zip(scores, members, strict=True))
         size = self.size
         before = self.part(size - 1, size) if size else []

@@ -170,7 +170,7 @@ def _checked(kind: str, items: list[Any]) -> list[Any]:
         return items
     names = items if kind == "set" else items[::2]
     if len(dict_from_keys(names)) < len(names):
-        raise ProtocolError("duplicate element")
+        raise ProtocolError("a collection has a duplicate field or member")
     if kind != "zset":
         return items
     ranked = in_order(zip(items[1::2], names, strict=True))

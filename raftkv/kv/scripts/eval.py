@@ -55,7 +55,7 @@ def run(keyspace: Keyspace, command: Command) -> object:
         TypeError: The script is in the log, where no node may run it.
     """
     if keyspace.batch.run_script is None:
-        raise TypeError("the log must hold a script's effects, not the script")
+        raise TypeError("a log entry contains a script instead of the script's writes")
     return keyspace.batch.run_script(keyspace, command)
 
 

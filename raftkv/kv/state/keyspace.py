@@ -348,7 +348,7 @@ class Keyspace:
             TypeError: A faulty leader logged an argument of the wrong type.
         """
         if value is None or value.__class__ is int or deadline_ms.__class__ is not int:
-            raise TypeError("value or deadline has an invalid type")
+            raise TypeError("a logged write has a value or deadline of an invalid type")
         number = bucket_of(key)
         bucket = self.buckets[number]
         old = bucket.get(key)

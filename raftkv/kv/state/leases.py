@@ -236,10 +236,10 @@ class Leases:
         """Create a lease or change its deadline.
 
         Raises:
-            TypeError: A faulty leader logged invalid arguments.
+            TypeError: The id, TTL or deadline is not an integer in the valid range.
         """
         if {*map(type, (lease_id, *lease))} != {int} or not lease.deadline_ms:
-            raise TypeError("lease field has an invalid type")
+            raise TypeError("a logged lease has a non-integer field or no deadline")
         if not fits_snapshot(lease_id, lease):
             raise TypeError("lease has an invalid id, TTL or deadline")
         self._change(lease_id, lease)

@@ -132,7 +132,7 @@ class BatchClock:
 
     def _advance(self, store: KvStore) -> LogTime:
         if self._time is None:
-            raise AssertionError("only a leader stamps batches")
+            raise AssertionError("cannot timestamp a batch: this node is not the leader")
         now_ms, offset_ms = self._clock.now_ms(), self._wall_offset_ms
         self._time.advance(now_ms, None if offset_ms is None else now_ms + offset_ms)
         # The log may hold later times than the store did when this term began.

@@ -51,8 +51,8 @@ class Admission:
             self._admitted_with = sequence
         elif committed is not None and committed.disk_id != self.identity.disk_id:
             raise IdentityRefusedError(
-                f"the cluster counts disk {committed.disk_id} as {self.identity.node_id}; "
-                f"the one here is {self.identity.disk_id}"
+                f"the cluster knows {self.identity.node_id} by disk id {committed.disk_id}, but "
+                f"this data directory has disk id {self.identity.disk_id}"
             )
 
     def note_durable(self, synced: WriteSequence) -> None:
@@ -73,8 +73,8 @@ class Admission:
             return
         if self.identity.cluster_id:
             raise IdentityRefusedError(
-                f"this directory belongs to cluster {self.identity.cluster_id}, "
-                f"the log to cluster {cluster_id}"
+                f"this data directory belongs to cluster {self.identity.cluster_id}, but the Raft "
+                f"log belongs to cluster {cluster_id}"
             )
         self._wal.set_cluster_id(cluster_id)
         if self._save(replace(self.identity, cluster_id=cluster_id)):

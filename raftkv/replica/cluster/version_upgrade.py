@@ -23,7 +23,10 @@ from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.seams import Observer
 from raftkv.types import Configuration, NodeId
 
-_NOT_EXECUTED = ErrorReply("ERR not executed: a command sent together with it is not available")
+_NOT_EXECUTED = ErrorReply(
+    "ERR not executed: another command in the same pipeline is not available before all members "
+    "of the cluster have been upgraded"
+)
 # Default request size limit of releases before 0.2.0.
 _OLD_REQUEST_BYTES_MAX = 8 * MIB
 _COMPOUND = frozenset((int(Opcode.EXEC), int(Opcode.TXN)))

@@ -107,7 +107,10 @@ class DiskSpaceGuard:
         return True
 
     def prepare(self) -> None:
-        """Have the worker allocate the next segment, unless that has just failed."""
+        """Preallocate the next WAL segment file in the background, if one is needed.
+
+        After a failed attempt, do nothing until the retry delay has passed.
+        """
         if self._preparing or not self._wal.needs_segment():
             return
         if self._retry_ms is not None and self._clock.now_ms() < self._retry_ms:

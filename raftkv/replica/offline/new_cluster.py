@@ -163,13 +163,14 @@ def new_cluster_id(store: KvStore, members: Sequence[Member], token: Token) -> s
 
 
 def begin_cluster(store: KvStore, members: Sequence[Member], token: Token) -> NewCluster:
-    """Turn `store`, in place, into the first state of a new cluster.
+    """Modify `store` in place so that it can be the initial state of a new cluster.
 
-    Keys keep their revisions and deadlines, and leases their remaining time. Sessions, incomplete
-    commands and the history are dropped. The cluster version rises only as far as is necessary.
+    Keys keep their revisions and deadlines, and leases their remaining time. Client sessions,
+    partly logged large commands and the history of old revisions are dropped. The cluster version
+    rises only as far as is necessary.
 
     Raises:
-        RaftKvError: See `first_revision`.
+        RaftKvError: The token's time is too far in the future to derive a revision from it.
     """
     has_roles = Configuration("", tuple(members)).has_version_4_roles
     # The snapshots of version 1 cannot hold the last session id.

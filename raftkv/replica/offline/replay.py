@@ -88,7 +88,10 @@ def replay(
             why = cause if isinstance(cause, ProtocolError) else type(cause).__name__
             raise ReplayError(f"entry {index} cannot be applied: {why}") from error
         if until.precedes(store.revision, store.log_time_ms):
-            raise ReplayError(f"entry {index} cannot be split at revision {until.revision}")
+            raise ReplayError(
+                f"cannot stop at revision {until.revision}: log entry {index} cannot be applied "
+                "only up to that revision"
+            )
         if has_stopped:
             return True
         while store.free_slice():

@@ -56,7 +56,9 @@ def decode_busy(node: NodeId, body: bytes) -> PeerBusy:
         ProtocolError: The frame is too short.
     """
     if len(body) < _FRAME.size:
-        raise ProtocolError(f"busy frame must have at least {_FRAME.size} bytes, got {len(body)}")
+        raise ProtocolError(
+            f"a peer's busy frame is truncated: {len(body)} bytes, expected at least {_FRAME.size}"
+        )
     term, hold_ms, flags = _FRAME.unpack_from(body)
     return PeerBusy(node, term, min(hold_ms, HOLD_MS_MAX), leads=bool(flags & _FLAG_LEADS))
 

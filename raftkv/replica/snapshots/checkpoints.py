@@ -125,7 +125,7 @@ class Checkpoints(LeaderProposal):
         if next(self._pieces, None) is not None:
             return
         if state_snapshot.image_hash is None:
-            raise AssertionError("the snapshot was not hashed to its end")
+            raise AssertionError("hashing ended before the end of the snapshot")
         self._state_snapshot = None
         self._corruption_check.note_snapshot_hash(
             state_snapshot.meta.applied_index, state_snapshot.image_hash, state_snapshot.meta.format

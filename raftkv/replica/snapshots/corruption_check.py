@@ -91,15 +91,17 @@ def decode(body: bytes) -> StateReport:
     try:
         report = _DECODER.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not a state report: {error}") from None
+        raise ProtocolError(f"cannot decode a peer's state hash report: {error}") from None
     if report.commit_index < 0:
-        raise ProtocolError("state report has a negative commit index")
+        raise ProtocolError("a peer's state hash report has a negative commit index")
     for index, value in (
         (report.index, report.state_hash),
         (report.image_index, report.image_hash),
     ):
         if index < 0 or len(value) != (_HASH_BYTES if index else 0):
-            raise ProtocolError("state report has a negative index or a hash of the wrong length")
+            raise ProtocolError(
+                "a peer's state hash report has a negative index or a hash of the wrong length"
+            )
     return report
 
 

@@ -104,7 +104,7 @@ class _Attempt:
     def meta(self) -> SnapshotMeta:
         """Return the snapshot's metadata; valid once all of its data has been encoded."""
         if self.state_snapshot.image_hash is None:
-            raise AssertionError("the snapshot was not encoded to its end")
+            raise AssertionError("snapshot metadata was requested before encoding had finished")
         return replace(self._meta, image_hash=self.state_snapshot.image_hash)
 
 

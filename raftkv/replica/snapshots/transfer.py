@@ -70,7 +70,7 @@ def decode(body: bytes) -> SnapshotChunk | SnapshotAnswer:
     try:
         message = _DECODER.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not a snapshot message: {error}") from None
+        raise ProtocolError(f"cannot decode a snapshot transfer message: {error}") from None
     if message.offset < 0 or message.term < 0:
         raise ProtocolError("snapshot message has a negative number")
     return message

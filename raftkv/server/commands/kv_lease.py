@@ -20,6 +20,7 @@ from raftkv.kv.catalog.arguments import SYNTAX_ERROR, check_keys
 from raftkv.kv.catalog.opcodes import Command, Opcode, ValueCondition
 from raftkv.kv.commands.strings import parse_set
 from raftkv.kv.state.leases import LEASE_ID_MAX, TTL_MS_MAX, TTL_MS_MIN
+from raftkv.server.command_table import printable
 
 # Limit: ids per page of KV LEASE LIST.
 LIST_IDS_MAX: Final = 1000
@@ -46,7 +47,10 @@ def _grant(args: list[bytes], limits: Limits) -> Command:
     """Parse `KV LEASE GRANT ttl-ms [ID id]`."""
     ttl_ms = parse_integer(args[1])
     if ttl_ms is None or not TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
-        raise CommandError(f"ERR a lease lives for {TTL_MS_MIN} to {TTL_MS_MAX} milliseconds")
+        raise CommandError(
+            f"ERR lease TTL must be from {TTL_MS_MIN} to {TTL_MS_MAX} ms, got "
+            f"'{printable(args[1])}'"
+        )
     lease_id = None
     if len(args) > 2:
         if len(args) != 4 or args[2].upper() != b"ID":
@@ -84,7 +88,7 @@ def _list(args: list[bytes], limits: Limits) -> Command:
         elif name.upper() == b"COUNT":
             number = parse_integer(arg)
             if number is None or number < 1:
-                raise CommandError("ERR COUNT is a number from 1")
+                raise CommandError(f"ERR COUNT must be a positive integer, got '{printable(arg)}'")
             count = min(number, LIST_IDS_MAX)
         else:
             raise CommandError(SYNTAX_ERROR)
@@ -150,5 +154,5 @@ def parse_lease_id(arg: bytes) -> int:
     """Parse a lease id, or raise `CommandError`."""
     lease_id = parse_integer(arg)
     if lease_id is None or not 1 <= lease_id <= LEASE_ID_MAX:
-        raise CommandError(f"ERR the id of a lease is a number from 1 to {LEASE_ID_MAX}")
+        raise CommandError(f"ERR lease id must be from 1 to {LEASE_ID_MAX}, got '{printable(arg)}'")
     return lease_id

@@ -37,7 +37,8 @@ def parse_once(table: CommandTable, args: list[bytes], limits: Limits) -> Comman
     lowest = _number(args[4])
     if lowest > number:
         raise CommandError(
-            f"ERR lowest must not exceed the write's number ({number}), got {lowest}"
+            "ERR the lowest unfinished write number must not exceed this write's number "
+            f"({number}), got {lowest}"
         )
     inner = args[ONCE_ARGS:]
     spec = table.by_command.get(inner[0])

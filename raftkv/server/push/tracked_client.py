@@ -163,7 +163,11 @@ class TrackedClient:
         return connection.stream.is_idle and connection.transaction.queue is None
 
     def leave(self) -> None:
-        """End tracking and drop the connection; tracked keys may still refer to this object."""
+        """Mark this client's key tracking as ended, and release the reference to its connection.
+
+        The table of tracked keys may still point to this object, which would otherwise keep the
+        connection in memory.
+        """
         self.has_ended = True
         del self.connection
 

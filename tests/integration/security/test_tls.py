@@ -90,7 +90,7 @@ def test_our_tools_connect(cluster: Cluster, certificates: Path, tmp_path: Path)
     ]
     distrusting = run_raftkv("get", "a", "--nodes", nodes, "--tls", directory=tmp_path)
     assert distrusting.returncode == 1
-    assert "its certificate is not trusted: " in distrusting.stderr
+    assert "server's certificate is not trusted: " in distrusting.stderr
     missing = run_raftkv("get", "a", "--cacert", "none.pem", directory=tmp_path)
     assert (missing.returncode, "none.pem: No such file" in missing.stderr) == (2, True)
 
@@ -115,7 +115,7 @@ def test_the_python_clients_connect(cluster: Cluster, certificates: Path) -> Non
             client.set("tls:0", "x")
             assert next(watch).events[0].value == b"x"
         assert client.mget(*[f"tls:{number}" for number in range(1, 5)]) == [large] * 4
-        with pytest.raises(ConnectFailedError, match="it does not speak TLS on this port"):
+        with pytest.raises(ConnectFailedError, match="server does not use TLS on this port"):
             client.node(cluster.nodes[0].client).get("tls:0")
 
 

@@ -194,7 +194,7 @@ def test_a_leader_knows_the_median_wall_clock_once_enough_voters_have_said_their
 
 def test_two_leaders_of_one_term_stop_the_node() -> None:
     cluster = Cluster.led_by_first("ABC")
-    with pytest.raises(SafetyViolationError, match="also leads"):
+    with pytest.raises(SafetyViolationError, match="two leaders in term"):
         cluster.inject("B", "A", Heartbeat(term=1, round=1))
 
 

@@ -99,17 +99,17 @@ def test_the_same_hard_state_is_not_written_twice() -> None:
 
 
 def test_a_term_never_goes_back() -> None:
-    with pytest.raises(AssertionError, match="go back"):
+    with pytest.raises(AssertionError, match="cannot lower the current term"):
         log(term=3).setCurrentTerm(2, None)
 
 
 def test_a_gap_is_refused() -> None:
-    with pytest.raises(AssertionError, match="does not follow"):
+    with pytest.raises(AssertionError, match="cannot append entry"):
         log(2).add(b"\0", 4, 1)
 
 
 def test_the_base_cannot_be_truncated() -> None:
-    with pytest.raises(AssertionError, match="base"):
+    with pytest.raises(AssertionError, match="last compacted entry"):
         log(2).deleteEntriesFrom(0)
 
 

@@ -171,10 +171,10 @@ def test_no_module_of_the_library_that_we_load_can_unpickle() -> None:
     for module in loaded:
         for function in ("load", "loads"):
             if hasattr(module, function):
-                with pytest.raises(RuntimeError, match="refused"):
+                with pytest.raises(RuntimeError, match="is disabled"):
                     getattr(module, function)(b"")
         if hasattr(module, "pickle"):
-            with pytest.raises(RuntimeError, match="refused"):
+            with pytest.raises(RuntimeError, match="is disabled"):
                 module.pickle.loads(b"")
 
 
@@ -234,7 +234,7 @@ def test_the_engine_opens_no_socket_of_the_library() -> None:
     with pytest.raises(SafetyViolationError, match="socket"):
         engine._poller.subscribe(1, None, 0)
     # The library's utility commands arrive only through that transport.
-    with pytest.raises(SafetyViolationError, match="unexpected library message"):
+    with pytest.raises(SafetyViolationError, match="message of unexpected type"):
         engine._SyncObj__transport.send(engine.peers["B"].node, {"type": "status"})
 
 

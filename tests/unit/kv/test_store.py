@@ -46,9 +46,9 @@ def test_results_come_in_the_order_of_the_commands() -> None:
 @pytest.mark.parametrize("index", [0, 2, 3])
 def test_an_index_out_of_order_is_refused(index: int) -> None:
     store = KvStore()
-    with pytest.raises(AssertionError, match="does not follow 0"):
+    with pytest.raises(AssertionError, match="last applied entry is 0"):
         store.apply(index, encode_batch(0, 0, 0, []))
-    with pytest.raises(AssertionError, match="does not follow 0"):
+    with pytest.raises(AssertionError, match="last applied entry is 0"):
         store.skip(index)
     assert store.applied_index == 0
 
@@ -570,7 +570,7 @@ def test_a_retired_store_frees_all_and_takes_nothing_more() -> None:
 
 
 def test_sliced_refuses_other_commands() -> None:
-    with pytest.raises(AssertionError, match="no sliced form"):
+    with pytest.raises(AssertionError, match="cannot be executed incrementally"):
         KvStore().sliced((GET, b"k"))
 
 

@@ -92,7 +92,7 @@ def test_names_directories_and_removal(disk: RealDisk) -> None:
 
 @pytest.mark.parametrize("name", ["../x", "/etc/passwd", "wal/../../x"])
 def test_names_stay_inside_the_directory(disk: RealDisk, name: str) -> None:
-    with pytest.raises(ValueError, match="leaves the data directory"):
+    with pytest.raises(ValueError, match="outside the data directory"):
         disk.open(name)
 
 

@@ -111,13 +111,13 @@ def test_blocks_stay_in_their_place_and_file() -> None:
     file.write(b"a" * SMALL + b"b" * SMALL, 0)
     file.sync()
     other = EncryptedFile(disk.open(NAME), KEYS.new_cipher(), SMALL)  # type: ignore[arg-type]
-    with pytest.raises(SnapshotFormatError, match="cannot decrypt it"):
+    with pytest.raises(SnapshotFormatError, match="cannot be decrypted"):
         other.read(0, 1)
     data = disk.seen[NAME].seen
     first = file._position(1)
     data[file._position(0) : first] = data[first : 2 * first - file._position(0)]
     again = EncryptedFile(disk.open(NAME), file._cipher, SMALL)
-    with pytest.raises(SnapshotFormatError, match="cannot decrypt it"):
+    with pytest.raises(SnapshotFormatError, match="cannot be decrypted"):
         again.read(0, 1)
 
 

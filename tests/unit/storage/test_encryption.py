@@ -147,7 +147,7 @@ def test_a_frame_with_a_right_checksum_that_does_not_open_is_damage_and_not_torn
     body = bytearray(data[position + HEADER_SIZE : end])
     body[-1] ^= 1
     data[position:end] = encode_frame(KIND_BATCH, body)
-    with pytest.raises(DamagedDataError, match=f"key {OLD_ID} cannot decrypt it") as caught:
+    with pytest.raises(DamagedDataError, match=f"decrypted with key {OLD_ID}") as caught:
         recover(disk)
     assert caught.value.position == position
 

@@ -105,7 +105,7 @@ def test_a_snapshot_that_is_given_up_leaves_nothing() -> None:
 
 def test_the_meta_at_the_end_must_be_the_one_at_the_start() -> None:
     writer = SnapshotStore(CrashingDisk()).writer(meta_at(4))
-    with pytest.raises(ValueError, match="another state"):
+    with pytest.raises(ValueError, match="metadata differs"):
         list(writer.finish(dataclasses.replace(meta_at(5), image_hash=b"i" * 16)))
 
 
@@ -310,7 +310,7 @@ def test_repeated_bytes_are_passed_over_and_holes_refused(source: tuple[str, byt
     for offset in (1201, -1, 5000):
         with pytest.raises(ProtocolError):
             receiver.write(offset, data[:10])
-    with pytest.raises(ProtocolError, match="ends at 1200"):
+    with pytest.raises(ProtocolError, match="received 1200 of"):
         receiver.finish()
     receiver.write(1200, data[1200:])
     assert receiver.finish().index == 6

@@ -89,8 +89,8 @@ def test_one_step_is_one_write_in_one_frame() -> None:
     [
         ([entry(3)], "got 3 after 1"),
         ([entry(2), entry(2)], "got 2 after 2"),
-        ([TruncateRecord(Index(3))], "truncation at 3"),
-        ([TruncateRecord(Index(0))], "truncation at 0"),
+        ([TruncateRecord(Index(3))], "truncate the log at entry 3"),
+        ([TruncateRecord(Index(0))], "truncate the log at entry 0"),
         ([hard_state(4, "n1")], "got 4 after 5"),
         ([hard_state(5, "n2")], "a second vote in term 5"),
     ],
@@ -200,7 +200,7 @@ def test_a_job_covers_what_was_written_before_it() -> None:
     following = wal.sync_job()
     assert following is not None
     assert following.sequence == 4
-    with pytest.raises(ValueError, match="not the one in flight"):
+    with pytest.raises(ValueError, match="not in progress"):
         wal.finished(job)
     following.run()
     wal.finished(following)

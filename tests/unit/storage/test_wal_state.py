@@ -67,5 +67,5 @@ def test_a_term_grows_and_gets_one_vote(term: int, vote: str | None) -> None:
     ],
 )
 def test_what_breaks_the_rules_is_refused(records: list[WalRecord]) -> None:
-    with pytest.raises(ValueError, match=r"sequence|decrease|truncation|second vote"):
+    with pytest.raises(ValueError, match=r"sequence|decrease|truncate|second vote"):
         state().apply(records)

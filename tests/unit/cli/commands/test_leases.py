@@ -58,7 +58,7 @@ def test_a_lock_that_others_hold_is_waited_for(address: str) -> None:
     with Client(address) as client, client.lock("l"):
         refused = run(address, "lock", "l", "--wait", "0", "--", "true")
     assert refused.exit_code == 1
-    assert "held by others" in refused.stderr
+    assert "held by another client" in refused.stderr
 
 
 def test_a_command_whose_lock_is_lost_is_ended(address: str) -> None:

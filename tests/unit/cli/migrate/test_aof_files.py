@@ -137,7 +137,7 @@ def test_an_incomplete_end_is_dropped_and_reported():
         assert f"transaction at byte {len(whole)}" in next(log.left_out.lines())
     with pytest.raises(RaftKvError, match="incomplete command"):
         AppendOnlyLog(now_ms=NOW).read(BufferedReader(BytesIO(rest[:9])), is_last=False)
-    with pytest.raises(RaftKvError, match=f"byte {len(whole)}: not a command"):
+    with pytest.raises(RaftKvError, match=f"byte {len(whole)}: invalid command"):
         replay(whole + b"damage\r\n" + whole)
 
 
@@ -161,5 +161,5 @@ def test_an_invalid_manifest_is_refused(tmp_path, text):
     with pytest.raises(RaftKvError, match="must contain one"):
         manifest_at(tmp_path)
     (tmp_path / "a.manifest").write_text(text)
-    with pytest.raises(RaftKvError, match=r"a\.manifest.* must "):
+    with pytest.raises(RaftKvError, match=r"a\.manifest.* (must be|is not a valid manifest)"):
         listed_files(tmp_path / "a.manifest")

@@ -184,19 +184,19 @@ def test_failed_commands_are_counted_and_shown(run: Run, tmp_path: Path) -> None
 
 
 WRONG_FILES = [
-    (b"nonsense\n", "line 1: not a key"),
-    (b'\n{"key": "a", "type": "text", "value": "2"}\n', "line 2: not a key: type must be"),
+    (b"nonsense\n", "line 1: invalid key record"),
+    (b'\n{"key": "a", "type": "text", "value": "2"}\n', "line 2: invalid key record: type must be"),
     ('{"key": "\u00e9", "type": "string", "value": "2"}\n'.encode("latin-1"),
      "line 1: is not UTF-8 after 9 bytes; save the file as UTF-8"),
-    (b'{"key": "a", "type": "list", "value": ["x"], "part": 1}\n', "line 1: not the next part"),
-    (b'{"key": "a", "type": "string", "value": "2", "more": true}\n', "must have exactly one part"),
-    (b'{"key": "l", "type": "list", "value": ["x"], "more": true}\n', "ends within a key"),
+    (b'{"key": "a", "type": "list", "value": ["x"], "part": 1}\n', "line 1: the parts of a key"),
+    (b'{"key": "a", "type": "string", "value": "2", "more": true}\n', "split over several lines"),
+    (b'{"key": "l", "type": "list", "value": ["x"], "more": true}\n', "before the last part"),
     (
         b'{"key": "l", "type": "list", "value": ["x"], "more": true}\n'
         b'{"key": "m", "type": "list", "value": ["x"]}\n',
-        "line 2: not the next part",
+        "line 2: the parts of a key",
     ),
-    (b"*1\r\n$4\r\nPING\r\n*1\r\nrest", "byte 14: not a command"),
+    (b"*1\r\n$4\r\nPING\r\n*1\r\nrest", "byte 14: invalid command"),
     (b"*1\r\n$5\r\nMULTI\r\n", "byte 0: the file ends within a transaction"),
     (b"*1\r\n$4\r\nQUIT\r\n", "to skip it, resume with --offset 14"),
     (b"*2\r\n$6\r\nSELECT\r\n$2\r\n16\r\n", "SELECT must name a database from 0 to 15"),

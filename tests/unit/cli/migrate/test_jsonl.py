@@ -81,7 +81,7 @@ WRONG_LINES = [
     (b'{"key": "a", "type": "hash", "value": [["x", 1.5]]}', "a string was expected"),
     (b'{"key": "a", "type": "zset", "value": [["x", "much"]]}', "a score must be a number"),
     (b'{"key": {"base64": "*"}, "type": "string", "value": "x"}', "base64"),
-    (b"\xff", "not a key"),
+    (b"\xff", "invalid key record"),
 ]
 
 
@@ -89,7 +89,7 @@ WRONG_LINES = [
     ("line", "reason"), WRONG_LINES, ids=[str(line) for line, _ in WRONG_LINES]
 )
 def test_a_line_that_is_no_key_says_why(line: bytes, reason: str) -> None:
-    with pytest.raises(RaftKvError, match="not a key") as caught:
+    with pytest.raises(RaftKvError, match="invalid key record") as caught:
         part_of(line)
     assert reason in str(caught.value)
 
@@ -114,7 +114,7 @@ def test_commands_are_read_back_with_their_sizes(commands: list[tuple[bytes, ...
      b"*0\r\n", b"*-1\r\n", b"*1\r\n:1\r\n", b"*1\r\n$99999999999\r\n", b"*" + b"1" * 100],
 )  # fmt: skip
 def test_what_is_no_command_is_refused(data: bytes) -> None:
-    with pytest.raises(RaftKvError, match="not a command"):
+    with pytest.raises(RaftKvError, match="invalid command"):
         read_command(io.BytesIO(data))
 
 

@@ -206,7 +206,7 @@ def test_a_failed_import_goes_on_where_it_says(
     file.write_bytes(data[:-40])
     result = run_command(["import", str(file), "-n", address])
     (offset,) = re.findall(r"resume with --offset (\d+)", result.stderr)
-    assert (result.exit_code, "the file ends too early" in result.stderr) == (1, True)
+    assert (result.exit_code, "RDB file is truncated" in result.stderr) == (1, True)
     done = client.dbsize()
     file.write_bytes(data)
     result = run_command(["import", str(file), "-n", address, "--offset", offset])

@@ -54,7 +54,7 @@ def test_an_admission_waits_for_the_write_of_its_step() -> None:
 def test_a_disk_that_the_cluster_replaced_is_refused_once_that_is_committed() -> None:
     one = admission(SimDisk(World(0), "n1"), replace(MINE, admitted=True))
     one.note_admission(False, member("d1"), WriteSequence(5))
-    with pytest.raises(IdentityRefusedError, match="disk d2"):
+    with pytest.raises(IdentityRefusedError, match="disk id d2"):
         one.note_admission(False, member("d2"), WriteSequence(6))
 
 

@@ -40,7 +40,7 @@ BAD_INPUT = [
     ("KV ONCE 1 1 -1 INCR n", FROM_ONE.format(-1)),
     (
         "KV ONCE 1 1 2 INCR n",
-        "ERR lowest must not exceed the write's number (1), got 2",
+        "ERR the lowest unfinished write number must not exceed this write's number (1), got 2",
     ),
     ("KV ONCE 1 1 1 INCR", "ERR wrong number of arguments for 'incr' command"),
     ("KV ONCE 1 1 1 INCRBY n x", NOT_AN_INTEGER),
