@@ -1436,6 +1436,9 @@ RAFT|TRACE NEXT|LAST
 RAFT|SNAPSHOT
     Write a snapshot of this node and return its index
     raft 0.1.0 O(N); admin loading stale; own audited
+RAFT|BACKUP (BEGIN [KEEPLOG] | READ index offset | LOG index)
+    Fetch this node's snapshot and committed log; used by `raftkv backup`
+    raft 0.3.0 O(N); admin noscript loading stale
 RAFT|CONFIG SET|RESET name [value]
     Override a setting of the whole cluster, or return to the leader's config file
     raft 0.3.0 O(1); admin noscript loading stale; log CONFIGURE; own audited outside

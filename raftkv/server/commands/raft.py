@@ -56,6 +56,8 @@ TRANSFER [<id>]
     Transfer leadership to <id>, or to the most up-to-date voter.
 SNAPSHOT
     Write a snapshot of this node and return the index that it covers.
+BACKUP BEGIN [KEEPLOG] | READ <index> <offset> | LOG <index>
+    Fetch this node's snapshot and committed log. Used by `raftkv backup`.
 RESETUSER [<username> <record> <proof>]
     Reset a user's password, authorized by the peer secret. Used by `raftkv acl reset`.
 HELP

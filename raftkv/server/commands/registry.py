@@ -14,6 +14,7 @@ from raftkv.kv.commands.settings import parse_raft_config
 from raftkv.server.command_table import CommandTable, Handler
 from raftkv.server.commands import (
     acl,
+    backup,
     client,
     cluster,
     command,
@@ -57,6 +58,7 @@ HANDLERS: dict[str, Handler] = {
     **kv.HANDLERS,
     **script.HANDLERS,
     **kv_watch.HANDLERS,
+    **backup.HANDLERS,
     **save.HANDLERS,
     **memory.HANDLERS,
     **latency.HANDLERS,

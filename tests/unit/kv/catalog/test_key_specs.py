@@ -121,6 +121,7 @@ def test_a_dryrun_in_the_log_changes_its_answer_only_with_version_4(line, before
     [
         ("WAITAOF 0 0 0", "ERR Command 'WAITAOF' not found"),
         ("CLUSTER MYSHARDID", "ERR Command 'CLUSTER' not found"),
+        ("RAFT BACKUP BEGIN", "ERR Command 'RAFT' not found"),
         ("RAFT CONFIG RESET name", "ERR Command 'RAFT' not found"),
         ("ZRANK k m WITHSCORE", "ERR wrong number of arguments for 'zrank' command"),
         ("ZREVRANK k m WITHSCORE", "ERR wrong number of arguments for 'zrevrank' command"),
