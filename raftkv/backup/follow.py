@@ -33,10 +33,12 @@ class Followed(NamedTuple):
 
     Attributes:
         lag_entries: Committed entries that the archive still lacks.
+        lag_ms: How long before the request the archive was last complete.
     """
 
     span: Span
     lag_entries: int
+    lag_ms: int
 
 
 class Stalled(NamedTuple):
@@ -103,7 +105,7 @@ def _append(writer: ArchiveWriter, span: Span, reply: LogReply) -> Followed | No
     elif entries:
         writer.append(Block(entries, b""))
     assert writer.span is not None
-    return Followed(writer.span, lag_entries)
+    return Followed(writer.span, lag_entries, max(0, reply.time_ms - writer.span.until_ms))
 
 
 def _back_up(nodes: Nodes, writer: ArchiveWriter) -> BackedUp:

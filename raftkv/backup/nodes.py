@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True):
-    """The reply to `RAFT BACKUP BEGIN`."""
+    """The reply to `RAFT BACKUP BEGIN`; docs/reference/backups.md describes the fields."""
 
     node: bytes
     version: bytes
@@ -50,7 +50,7 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogReply(msgspec.Struct, frozen=True, kw_only=True):
-    """The reply to `RAFT BACKUP LOG`."""
+    """The reply to `RAFT BACKUP LOG`; docs/reference/backups.md describes the fields."""
 
     cluster_id: bytes
     first_index: int

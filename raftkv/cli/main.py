@@ -51,6 +51,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     ),
     "info": ("commands.cluster:info", "Cluster", "Show a node's INFO fields."),
     "ping": ("commands.cluster:ping", "Cluster", "Check whether the cluster answers."),
+    "backup": ("commands.backup:backup", "Cluster", "Take, check and inspect backups."),
     "export": ("commands.export_import:export", "Cluster", "Write all keys to a file."),
     "import": ("commands.export_import:import_", "Cluster", "Load keys from a file or from Redis."),
     "bench": ("commands.bench:bench", "Cluster", "Measure throughput and latency."),

@@ -152,6 +152,7 @@ def test_the_log_is_read_from_disk_in_blocks_and_through_any_node(writer):
     cluster.run(2000)
     first = follow_once(nodes, writer)
     assert first.lag_entries > 0
+    assert first.lag_ms >= 2000
     assert first.span.until_ms == until_ms
     assert catch_up(nodes, writer)[-1].span.until_ms >= until_ms + 2000
     assert archived_value(writer) == b"x" * 100_000

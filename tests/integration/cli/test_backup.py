@@ -1,0 +1,248 @@
+"""`raftkv backup` against real nodes that use TLS, proxy writes and encrypt their files."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from raftkv import Client
+from raftkv.backup.archive import MANIFEST_NAME, read_manifest
+from raftkv.backup.nodes import Nodes
+from raftkv.backup.records import NodeFailedError
+from raftkv.backup.restore import state_at
+from raftkv.backup.source import open_backups
+from raftkv.errors import CommandError
+from raftkv.replica.offline.replay import Moment
+from raftkv.storage.encryption_keys import NO_KEYS, add_data_key, load_data_keys
+from raftkv.testing import LocalCluster
+from tests.chaos.upgrade import EARLIER, check_out, has_commit
+from tests.support.backups import command_of
+from tests.support.cli.runner import run_command
+from tests.support.cluster import tls
+from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
+from tests.support.cluster.wire import Wire
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+LIBRARY = "#!lua name=tools\nredis.register_function('one', function() return 1 end)"
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("backup")
+    add_data_key(str(directory / "data.keys"))
+    settings = (f"security.data_key_file={directory / 'data.keys'}", "writes.on_follower=proxy")
+    with Cluster(directory, overrides=settings) as cluster:
+        tls.encrypt(cluster, tls.make_certificates(directory / "certificates"))
+        cluster.start()
+        cluster.wait_until_upgraded()
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    with Client(cluster.addresses, deadline_s=WAIT_S) as opened:
+        opened.execute("FLUSHALL")
+        yield opened
+
+
+def backup(*words, nodes, **environment):
+    words = ["backup", *map(str, words), "--nodes", nodes, "--deadline", str(WAIT_S)]
+    result = run_command(words, env=environment)
+    assert isinstance(result.exception, SystemExit | None), result.exception
+    return result
+
+
+@contextlib.contextmanager
+def following(directory, nodes, *words, **environment):
+    command = [sys.executable, "-m", "raftkv", "backup", "follow", str(directory), *words]
+    with (
+        directory.with_suffix(".log").open("ab") as log,
+        subprocess.Popen(
+            [*command, "--nodes", nodes, "--interval", "0.02"],
+            env={**node_environment(), **environment},
+            stdout=log,
+            stderr=log,
+        ) as process,
+    ):
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def wait_for_archive(cluster, directory):
+    status = cluster.wait_until(lambda: cluster.wait_for_leader().status(), "the leader's status")
+    revision = status["revision"]
+
+    def is_archived():
+        spans = (directory / MANIFEST_NAME).exists() and read_manifest(directory, NO_KEYS).spans
+        return spans and spans[-1].revision >= revision
+
+    cluster.wait_until(is_archived, f"revision {revision} in the archive")
+
+
+def test_a_backup_through_tls_and_a_follower_has_everything(cluster, client, tmp_path):
+    client.set(b"\xff\x00binary", bytes(range(256)) * 4000)
+    client.execute("SET", "soon", "gone", "EX", 3600)
+    client.execute("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+    client.execute("SCRIPT", "LOAD", "return 1")
+    client.execute("ACL", "SETUSER", "reader", "on", ">secret", "+get", "~*")
+    client.execute("KV", "LEASE", "GRANT", 600_000)
+    path, key_file = tmp_path / "b", tmp_path / "keys"
+    add_data_key(str(key_file))
+    cacert = cluster.directory / "certificates" / "ca.pem"
+    nodes = tls.address_of(cluster.followers()[0])
+    result = backup("create", path, "--key-file", key_file, "--cacert", cacert, nodes=nodes)
+    assert result.exit_code == 0, result.stderr
+    assert path.stat().st_mode & 0o777 == 0o600
+    shown = run_command(["backup", "inspect", str(path), "--key-file", str(key_file), "--json"])
+    found = json.loads(shown.stdout)
+    assert (found["keys"], found["expiring"], found["leases"], found["scripts"]) == (2, 1, 1, 1)
+    assert found["libraries"] == ["tools"]
+    assert "reader" in found["users"]
+    store = open_backups(str(path), load_data_keys(str(key_file)))[0].load()
+    assert store.find(b"\xff\x00binary")[0] == bytes(range(256)) * 4000
+
+    client.set("later", "1")
+    piped = backup("create", "-", nodes=cluster.addresses[0])
+    assert "3 keys" in piped.stderr
+    assert "3 keys" in run_command(["backup", "verify", "-"], input=piped.stdout_bytes).stdout
+    assert backup("create", path, "--force", nodes=cluster.addresses[1]).exit_code == 0
+    assert open_backups(str(path), NO_KEYS)[0].header.meta.keys == 3
+
+
+def test_only_an_administrator_who_may_read_all_keys_gets_anything(cluster, client, tmp_path):
+    rules = {
+        "operator": ("+@admin", "%R~*"),
+        "some-keys": ("+@all", "~app:*"),
+        "writer": ("+@all", "%W~*"),
+        "no-admin": ("+@all", "-@admin", "~*"),
+        "only-raft": ("+raft", "~*"),
+    }
+    for user, rule in rules.items():
+        client.execute("ACL", "SETUSER", user, "reset", "on", ">secret", *rule)
+    cluster.wait_until_converged()
+    address = cluster.addresses[0]
+    for user in rules:
+        path = tmp_path / user
+        result = backup("create", path, "--user", user, nodes=address, RAFTKV_PASSWORD="secret")
+        assert path.exists() == (user == "operator") != ("NOPERM" in result.stderr), result.stderr
+    with Wire(address) as wire:
+        assert wire.call("AUTH", "some-keys", "secret") == b"OK"
+        for words in (("READ", 1, 0), ("LOG", 1)):
+            assert "NOPERM" in str(wire.call("RAFT", "BACKUP", *words))
+    with Wire(address) as wire:
+        wire.call("MULTI")
+        assert "not allowed inside a transaction" in str(wire.call("RAFT", "BACKUP", "BEGIN"))
+    with pytest.raises(CommandError, match="not allowed from script"):
+        client.execute("EVAL", "return redis.call('RAFT', 'BACKUP', 'LOG', '1')", 0)
+
+    archive = tmp_path / "archive"
+    with following(archive, address, "--user", "operator", RAFTKV_PASSWORD="secret") as process:
+        client.set("before", "1")
+        wait_for_archive(cluster, archive)
+        client.execute("ACL", "SETUSER", "operator", "resetkeys")
+        client.set("after", "1")
+        assert process.wait(WAIT_S) == 1
+    assert "NOPERM" in archive.with_suffix(".log").read_text()
+    store = state_at(open_backups(str(archive), NO_KEYS)).store
+    assert store.execute(command_of("MGET before after")) == [b"1", None]
+
+
+def test_follow_survives_kills_and_inspect_finds_the_moment_before_a_flush(
+    cluster, client, tmp_path
+):
+    archive = tmp_path / "archive"
+    leader = cluster.wait_for_leader()
+    with following(archive, leader.client):
+        wait_for_archive(cluster, archive)
+        for _ in range(50):
+            client.incr("n")
+    with following(archive, leader.client) as process:
+        client.incr("n")
+        wait_for_archive(cluster, archive)
+        leader.kill()
+        client.incr("n")
+        client.execute("EVAL", "redis.call('FLUSHALL'); redis.call('SET', 'n', 'after')", 0)
+        wait_for_archive(cluster, archive)
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(WAIT_S) == 0
+    assert "lag 0 entries" in archive.with_suffix(".log").read_text()
+    lines = run_command(["backup", "inspect", str(archive), "--json"]).stdout.splitlines()
+    (flush,) = (one for one in map(json.loads, lines) if "at" in one)
+    assert flush["command"] == "FLUSHALL in a script"
+    backups = open_backups(str(archive), NO_KEYS)
+    assert len(backups) == 1
+    assert state_at(backups, Moment(flush["at"])).store.find(b"n")[0] == b"52"
+    assert state_at(backups).store.find(b"n")[0] == b"after"
+
+
+def test_follow_reports_the_missing_span_and_refuses_another_cluster(cluster, tmp_path):
+    archive = tmp_path / "archive"
+    (tmp_path / "single").mkdir()
+    with Cluster(
+        tmp_path / "single", size=1, overrides=["limits.snapshot_keep_log_bytes=0"]
+    ) as single:
+        single.start()
+        (node,) = single.nodes
+        node.call("SET", "n", 1)
+        assert backup("follow", archive, "--once", nodes=node.client).exit_code == 0
+        # A restart ends the node's wait for the reader.
+        node.kill()
+        single.start()
+        for _ in range(2):
+            node.call("INCR", "n")
+        node.call("RAFT", "SNAPSHOT")
+        result = backup("follow", archive, "--once", "--json", nodes=node.client)
+    events = {one["event"]: one for one in map(json.loads, result.stdout.splitlines())}
+    gap, new, progress = events["gap"], events["backup"], events["progress"]
+    assert (gap["after_revision"], gap["before_revision"]) == (1, 3)
+    assert (new["revision"], progress["revision"], progress["lag_entries"]) == (3, 3, 0)
+    result = backup("follow", archive, nodes=cluster.addresses[0])
+    assert result.exit_code == 1
+    assert "but this is cluster" in result.stderr
+
+
+def test_a_witness_refuses_and_the_command_finds_a_data_node(tmp_path):
+    with LocalCluster(3, witnesses=1) as local:
+        witness = local.addresses["n3"]
+        with Client(local.addresses["n1"], deadline_s=WAIT_S) as client:
+            client.set("k", "v")
+        with Wire(witness) as wire:
+            for words in (("BEGIN",), ("READ", 1, 0), ("LOG", 1)):
+                assert "is a witness" in str(wire.call("RAFT", "BACKUP", *words))
+        found = json.loads(backup("create", tmp_path / "b", "--json", nodes=witness).stdout)
+    assert found["node"] != "n3"
+    assert found["keys"] == 1
+
+
+def test_the_first_upgraded_node_serves_backups_before_the_cluster_version_rises(tmp_path):
+    if not has_commit(EARLIER[0]):
+        pytest.skip("the clone lacks release 0.2.0")
+    source, archive = check_out(EARLIER[0], tmp_path / "source"), tmp_path / "archive"
+    with Cluster(tmp_path, size=2) as mixed:
+        old, new = mixed.nodes
+        old.environment = {"PYTHONPATH": str(source)}
+        mixed.start()
+        with contextlib.closing(Nodes([old.client])) as nodes:
+            with pytest.raises(NodeFailedError, match="too old to serve backups"):
+                nodes.begin()
+
+        def is_led_by_the_old_node():
+            with contextlib.suppress(OSError):
+                new.call("RAFT", "TRANSFER")
+            return mixed.leader() is old
+
+        mixed.wait_until(is_led_by_the_old_node, "a leader of 0.2.0")
+        with Client(mixed.addresses, deadline_s=WAIT_S) as client:
+            for value in ("in the backup", "in the log"):
+                client.set("k", value)
+                result = backup("follow", archive, "--once", nodes=old.client)
+                assert result.exit_code == 0, result.stderr
+    store = state_at(open_backups(str(archive), NO_KEYS)).store
+    assert (store.cluster_version, store.find(b"k")[0]) == (3, b"in the log")
