@@ -14,6 +14,7 @@ from raftkv.client._sync.connection import Connection, open_connection
 from raftkv.client.protocol import Login, encode_arguments, encode_request, unreachable
 from raftkv.client.retry_policy import ExchangeStatus
 from raftkv.client.status import members_from_reply
+from raftkv.engine.ready import KIND_CONFIGURATION
 from raftkv.errors import CommandError, ProtocolError, RequestError
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ CONNECT_S_MAX: Final = 2.0
 REPLY_S: Final = 10.0
 # Limit: how many times that happens. A snapshot takes about 15 s per million keys.
 WAITS_MAX: Final = 360
+_CONFIGURATION: Final = bytes((KIND_CONFIGURATION,))
 _DENIALS: Final = ("NOAUTH", "NOPERM", "WRONGPASS")
 
 T = TypeVar("T")
@@ -114,6 +116,9 @@ class Nodes:
         reply = self._decode(self._ask("LOG", first), LogReply)
         if len(reply.terms) != len(reply.records):
             raise self._failed("unexpected reply to RAFT BACKUP LOG")
+        if any(record[:1] == _CONFIGURATION for record in reply.records):
+            # All the known members may be replaced while this connection lasts.
+            self.learn_members()
         return reply
 
     def learn_members(self) -> None:

@@ -15,6 +15,11 @@ class SimulatedNodes(Nodes):
         super().__init__(names or list(cluster.nodes))
         self._cluster = cluster
 
+    def _call(self, *arguments):
+        assert arguments == ("RAFT", "MEMBERS")
+        members = self._cluster.nodes[self.addresses[0]].replica.configuration.members
+        return [[b"client", member.id.encode()] for member in members]
+
     def _ask(self, verb, *arguments):
         name = self.addresses[0]
         node = self._cluster.nodes[name]

@@ -22,6 +22,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.snapshots import backups
 from raftkv.replica.snapshots.snapshotter import PINNED_SHARE
 from raftkv.storage.encryption_keys import NO_KEYS
+from raftkv.types import ChangeKind, MembershipChange
 from tests.support.replica.backups import SimulatedNodes
 from tests.support.sim.cluster import Cluster
 from tests.support.sim.node import SimSlot
@@ -142,6 +143,7 @@ def test_an_entry_is_served_only_once_it_is_applied():
         assert first + len(reply.records) - 1 == reply.applied_index
 
 
+@pytest.mark.long
 def test_the_log_is_read_from_disk_in_blocks_and_through_any_node(writer):
     cluster = started(log_memory_bytes_max=0, snapshot_log_bytes=1 << 30)
     nodes = SimulatedNodes(cluster)
@@ -159,6 +161,7 @@ def test_the_log_is_read_from_disk_in_blocks_and_through_any_node(writer):
     assert len(writer.manifest.spans) == 1
 
 
+@pytest.mark.long
 def test_a_reader_holds_the_log_only_up_to_a_bound_and_then_gets_a_new_backup(writer):
     cluster = started()
     nodes = SimulatedNodes(cluster, "n1")
@@ -177,6 +180,7 @@ def test_a_reader_holds_the_log_only_up_to_a_bound_and_then_gets_a_new_backup(wr
     assert archived_value(writer) == b"v"
 
 
+@pytest.mark.long
 def test_there_is_no_gap_while_another_node_has_the_entries(writer):
     cluster = started()
     catch_up(SimulatedNodes(cluster, "n2"), writer)
@@ -185,6 +189,21 @@ def test_there_is_no_gap_while_another_node_has_the_entries(writer):
     assert BackedUp not in map(type, catch_up(SimulatedNodes(cluster, "n1", "n2"), writer))
 
 
+@pytest.mark.long
+def test_the_addresses_follow_changes_of_the_members(writer):
+    cluster = started()
+    leader, gone = cluster.leader().replica, follower_of(cluster)
+    nodes = SimulatedNodes(cluster, leader.node_id)
+    nodes.learn_members()
+    catch_up(nodes, writer)
+    assert len(nodes.addresses) == 3
+    change = MembershipChange(kind=ChangeKind.REMOVE, node=gone)
+    assert answered(cluster, lambda slot: leader.change_membership(change, slot)) == ["OK"]
+    catch_up(nodes, writer)
+    assert set(nodes.addresses) == {"n1", "n2", "n3"} - {gone}
+
+
+@pytest.mark.long
 def test_a_pruned_snapshot_stays_readable_until_its_reader_falls_silent(monkeypatch):
     cluster = started()
     nodes, node = SimulatedNodes(cluster, "n1"), cluster.nodes["n1"]
@@ -206,6 +225,7 @@ def test_a_pruned_snapshot_stays_readable_until_its_reader_falls_silent(monkeypa
         nodes.blocks_of(offer)()
 
 
+@pytest.mark.long
 def test_a_skipped_entry_is_served_as_a_no_op():
     cluster = started()
     replica = cluster.leader().replica
