@@ -8,7 +8,6 @@ gets its config files last.
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import shutil
 from collections.abc import Iterator
@@ -18,13 +17,15 @@ from typing import Final
 from raftkv.backup.new_file import sync_directory, sync_file
 from raftkv.backup.records import BackupError
 from raftkv.config.schema import Config
-from raftkv.deploy.cluster_files import DATA_DIRECTORY, write_cluster
+from raftkv.config.writer import quoted
+from raftkv.deploy.cluster_files import DATA_DIRECTORY, RoleCounts, write_cluster
 from raftkv.deploy.restore_marker import RESTORE_MARKER, unfinished_restore
 from raftkv.file_writing import create_file
 from raftkv.replica.offline.new_cluster import NewCluster, write_node
 from raftkv.seams import DataKeys
 from raftkv.storage.disk import LOCK_NAME, RealDisk
 from raftkv.storage.identity import IDENTITY_NAME
+from raftkv.types import MemberRole
 
 # What a new file system and a node that failed to start leave in a directory.
 _HARMLESS: Final = frozenset(("lost+found", LOCK_NAME))
@@ -58,6 +59,7 @@ def write_local_cluster(
         OSError, RaftKvError: The directory is not empty or cannot be written.
     """
     members = cluster.configuration.members
+    roles = [member.role for member in members]
     marker = directory / RESTORE_MARKER
     directory.mkdir(parents=True, exist_ok=True)
     create_file(marker).close()
@@ -76,6 +78,7 @@ def write_local_cluster(
         files = write_cluster(
             directory,
             nodes=len(members),
+            roles=RoleCounts(roles.count(MemberRole.OBSERVER), roles.count(MemberRole.WITNESS)),
             base_port=base_port,
             working_directory=directory,
             routing="proxy",
@@ -92,8 +95,7 @@ def _finish_config(path: Path, key_file: str) -> None:
     """Name the key file in a new config, whose last section is [security], and sync it."""
     with path.open("ab") as file:
         if key_file:
-            quoted = json.dumps(os.path.abspath(key_file), ensure_ascii=False)
-            file.write(os.fsencode(f"data_key_file = {quoted}\n"))
+            file.write(os.fsencode(f"data_key_file = {quoted(os.path.abspath(key_file))}\n"))
         sync_file(file)
 
 

@@ -52,6 +52,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     "info": ("commands.cluster:info", "Cluster", "Show a node's INFO fields."),
     "ping": ("commands.cluster:ping", "Cluster", "Check whether the cluster answers."),
     "backup": ("commands.backup:backup", "Cluster", "Take, check and inspect backups."),
+    "restore": ("commands.restore:restore", "Cluster", "Restore a backup, or a moment of its log."),
     "export": ("commands.export_import:export", "Cluster", "Write all keys to a file."),
     "import": ("commands.export_import:import_", "Cluster", "Load keys from a file or from Redis."),
     "bench": ("commands.bench:bench", "Cluster", "Measure throughput and latency."),

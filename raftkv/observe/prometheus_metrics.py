@@ -108,7 +108,7 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
     ),
     "raftkv_quorum": ("Number of voters needed for a quorum", lambda status: status.quorum),
     "raftkv_revision": (
-        "Current revision: number of changes since the cluster was created",
+        "Current revision; grows with each change, and jumps at a restore or recovery",
         lambda status: status.revision,
     ),
     "raftkv_snapshot_index": ("Index of the newest snapshot", lambda status: status.snapshot_index),

@@ -34,6 +34,7 @@ from raftkv.cli.commands.local_cluster import (
 )
 from raftkv.cli.commands.node import OBSERVERS, ROUTING_HELP, ROUTINGS, WITNESSES, refuse
 from raftkv.client.status import NodeStatus
+from raftkv.deploy.restore_marker import unfinished_restore
 from raftkv.errors import ConfigError
 
 # Generous, because the first election waits for all members and the machine may be busy.
@@ -120,6 +121,8 @@ def up(
     if routing is not None:
         overrides = (f"writes.on_follower={routing}", *overrides)
     with _refusals():
+        if problem := unfinished_restore(directory):
+            raise LocalClusterError(problem)
         cluster = make_cluster(
             directory,
             nodes=nodes,

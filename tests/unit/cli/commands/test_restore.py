@@ -1,0 +1,159 @@
+"""`raftkv restore` into directories: what it writes, and what it refuses."""
+
+import json
+import os
+
+import pytest
+
+from raftkv.backup import restored_files
+from raftkv.config.loader import load_config
+from raftkv.deploy.cluster_files import write_cluster
+from raftkv.errors import ConfigError, DiskFullError
+from raftkv.kv.acl.passwords import derive, redis_hash
+from raftkv.kv.acl.setuser import find_password
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.replica.offline.data_dir_reader import read_data_dir
+from raftkv.replica.offline.new_cluster import write_node
+from raftkv.storage.encryption_keys import add_data_key, load_data_keys
+from tests.support.backups import command_of, sample
+from tests.support.cli.runner import run_command
+from tests.support.kv.driver import snapshot_bytes
+
+# The smallest WAL segments, since each directory gets one.
+SMALL = {
+    "RAFTKV_LIMITS_VALUE_BYTES_MAX": "65536", "RAFTKV_LIMITS_REQUEST_BYTES_MAX": "196608",
+    "RAFTKV_LIMITS_BATCH_BYTES_MAX": "131072", "RAFTKV_LIMITS_WAL_SEGMENT_BYTES": "589824",
+}  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def _with_a_backup(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "file").write_bytes(sample().backup())
+
+
+def run(line, code=0, stdin=None):
+    result = run_command(["restore", *line.split()], input=stdin, env=SMALL, catch_exceptions=False)
+    assert result.exit_code == code, result.stderr
+    return result.stderr if code else result.stdout
+
+
+def files(directory):
+    return {path: path.is_file() and path.read_bytes() for path in directory.rglob("*")}
+
+
+def private(path, text):
+    path.write_text(text)
+    path.chmod(0o600)
+
+
+def test_a_piped_and_encrypted_backup_becomes_an_encrypted_cluster(tmp_path):
+    add_data_key("backup.keys")
+    add_data_key("data.keys")
+    data = sample().backup(load_data_keys("backup.keys"))
+    line = "- --key-file backup.keys --dir new --size 1 --base-port 9001 --data-key-file data.keys"
+    output = run(line, stdin=data)
+    assert "Restored 4 keys of revision 5 (2023-11-14T22:13:23.000Z) into new." in output
+    assert "Expired since then: 1" in output
+    assert "revoked since then works again" in output
+    assert "No password: default" in output
+    config = load_config("new/node1.toml", environment={}).config
+    assert config.listen.client == "127.0.0.1:9001"
+    keys = load_data_keys(config.security.data_key_file)
+    assert read_data_dir("new/data/n1", keys).store.execute(command_of("GET greeting")) == b"hello"
+    with pytest.raises(ConfigError, match="is encrypted with"):
+        read_data_dir("new/data/n1")
+
+
+@pytest.mark.long
+def test_nodes_with_one_token_get_the_same_state_with_the_new_password(tmp_path):
+    logged, old = sample(), b"$" + derive(redis_hash(b"old"), bytes(16))
+    logged.write(*((int(Opcode.ACL_SETUSER), name, b"on", old) for name in (b"ada", b"bob")))
+    (tmp_path / "file").write_bytes(logged.backup())
+    private(tmp_path / "secret", "new\n")
+    write_cluster(".")
+    line = "file --keep-ttl --new-password ada=secret --json --config"
+    first = json.loads(run(f"{line} node1.toml"))
+    assert first["old_passwords"] == ["bob"]
+    assert json.loads(run(f"{line} node2.toml --token {first['token']}")) == first
+    one, two = (read_data_dir(f"data/{name}").store for name in ("n1", "n2"))
+    assert snapshot_bytes(one) == snapshot_bytes(two)
+    ada = one.users.by_name[b"ada"]
+    assert ada.passwords == (find_password(ada, redis_hash(b"new")),)
+    assert one.execute(command_of("EXISTS soon")) == 1
+    assert "made for others" in run(f"file --config node3.toml --token {first['token']}", 1)
+    assert "no 'eve'" in run("file --config node3.toml --new-password eve=secret", 1)
+    assert not os.path.exists("data/n3")
+
+
+@pytest.mark.parametrize("destination", ["--dir used", "--config node1.toml"])
+def test_nothing_is_overwritten(tmp_path, destination):
+    write_cluster(".")
+    for directory in (tmp_path / "used", tmp_path / "data" / "n1"):
+        directory.mkdir()
+        (directory / "notes").write_text("mine")
+    before = files(tmp_path)
+    assert "must be empty or missing, but contains notes" in run(f"file {destination}", 1)
+    assert files(tmp_path) == before
+
+
+def test_damaged_truncated_and_wrongly_keyed_backups_are_refused_by_name(tmp_path):
+    add_data_key("right.keys")
+    add_data_key("wrong.keys")
+    plain, sealed = sample().backup(), sample().backup(load_data_keys("right.keys"))
+    cases = [(sealed, "--key-file wrong.keys", "is encrypted with key"), (sealed, "", "key file")]
+    for data, option in ((plain, ""), (sealed, "--key-file right.keys")):
+        for at in (0, 30, len(data) // 2, len(data) - 1):
+            cases.append((data[:at], option, "truncated"))
+            cases.append((data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :], option, ", byte "))
+        cases.append((data + b"\0", option, "bytes follow"))
+    for data, option, problem in cases:
+        (tmp_path / "bad.backup").write_bytes(data)
+        output = run(f"bad.backup --dir new {option}", 1)
+        assert output.startswith("error: bad.backup")
+        assert problem in output
+        assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt(), DiskFullError("no space")])
+@pytest.mark.parametrize("place", ["new", "data/n1"])
+def test_an_unfinished_restore_does_not_start_and_a_failed_one_is_removed(
+    tmp_path, monkeypatch, place, error
+):
+    def fail_afterwards(*arguments, **_options):
+        write_node(*arguments, limits=load_config("node1.toml", environment=SMALL).config.limits)
+        if place == "new":
+            # This is what a process that is killed now leaves behind.
+            assert not list((tmp_path / place).glob("*.toml"))
+            # With this port, `up` starts no node even if it misses the marker.
+            assert "was interrupted" in run_command(["up", "--dir=new", "--base-port=0"]).stderr
+            with pytest.raises(restored_files.BackupError, match="was interrupted"):
+                restored_files.check_empty(tmp_path / place)
+        raise error
+
+    write_cluster(".")
+    monkeypatch.setattr(restored_files, "write_node", fail_afterwards)
+    run("file --dir new" if place == "new" else "file --config node1.toml", 1)
+    assert set(os.listdir(place)) <= {"lock"}
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ("", "exactly one of"),
+        ("--dir a --keys *", "exactly one of"),
+        ("--dir a --replace", "--replace needs --keys"),
+        ("--dir a --token 00", "--token needs --config"),
+        ("--dir a --port 1", "--port needs --keys"),
+        ("--keys * --new-password a=b", "--new-password needs --dir or --config"),
+        ("--dir a --new-password hunter2", "must have the form USER=FILE."),
+        ("--dir a --at noon", "must be a revision, or a time"),
+        ("--dir a --base-port 65535", "out of range"),
+        ("--dir a --data-key-file=", "must name a file"),
+        ("--dir a --witnesses 3", "at least one voter with data"),
+        ("--dir a --key-file missing", "--key-file: missing"),
+    ],
+)
+def test_wrong_options_are_explained(options, problem):
+    assert problem in run(f"file {options}", 2)
+    assert os.listdir() == ["file"]
