@@ -180,3 +180,12 @@ def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPa
                 assert await patient.set("key", "value")
 
     asyncio.run(body())
+
+
+def test_a_lab_with_an_observer_and_a_witness_keeps_every_promise(tmp_path: Path) -> None:
+    roles = ("--nodes", "4", "--observers", "1", "--witnesses", "1")
+    with running_lab(tmp_path, "partition", *roles, "--hold", "0.5", "--seed", "1") as lab:
+        code, events = lab.end()
+        assert code == 0, (events[-5:], (tmp_path / "errors.txt").read_text())
+        assert "n3 (observer), n4 (witness)" in json.dumps(events)
+        assert "all 3 nodes have the same data" in json.dumps(events)
