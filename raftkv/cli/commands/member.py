@@ -118,7 +118,10 @@ def add_member(
             click.echo(f"`raftkv member config {node}` prints its config file", err=True)
         if wait or promote:
             say(f"Waiting for {node} to start and catch up ...")
-            _finish_joining(cluster, node, promote=promote, timeout_s=timeout)
+            try:
+                _finish_joining(cluster, node, promote=promote, timeout_s=timeout)
+            except KeyboardInterrupt:
+                raise RaftKvError(f"stopped waiting; {node} remains a member") from None
             result |= {"caught_up": True, "promoted": promote}
             say(f"{node} votes now" if promote else f"{node} has caught up")
     if target.json:
@@ -213,7 +216,8 @@ def _finish_joining(cluster: Client[bytes], node: str, *, promote: bool, timeout
                     reason = reason or "it does not vote yet"
             else:
                 reason = "it has not connected to the leader"
-            if not reason and promote:
+            # An earlier attempt with an unknown outcome may have promoted it.
+            if not reason and promote and not seen["voter"]:
                 cluster.member_promote(node)
         except CommandError:
             raise
@@ -231,11 +235,13 @@ def _finish_joining(cluster: Client[bytes], node: str, *, promote: bool, timeout
 
 def _as_the_leader_sees(cluster: Client[bytes], node: str) -> tuple[int, dict[str, Any]]:
     """Return the leader's last log index, and its `RAFT MEMBERS` entry for a node."""
-    address = status_from_reply("", cluster.execute("RAFT", "STATUS")).leader_address
-    status = cluster.node_status(address) if address else None
-    if status is None or not status.is_leader:
-        raise NoLeaderError("no leader answers")
-    for seen in cluster.node(address).members():
+    status = status_from_reply("", cluster.execute("RAFT", "STATUS"))
+    if not status.is_leader and status.leader_address:
+        cluster = cluster.node(status.leader_address)
+        status = status_from_reply("", cluster.execute("RAFT", "STATUS"))
+    if not status.is_leader:
+        raise NoLeaderError("no leader is elected")
+    for seen in cluster.members():
         if seen["id"] == node:
             return status.last_index, seen
     raise CommandError(f"ERR {node} is no longer a member")

@@ -16,7 +16,7 @@ from tests.support.cluster.wire import Wire
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def alone(tmp_path_factory):
     """One voter, which no election can disturb."""
     directory = tmp_path_factory.mktemp("alone")
@@ -49,7 +49,7 @@ def test_a_wait_that_times_out_says_how_to_go_on(alone):
         "--timeout", "0.2",
     )  # fmt: skip
     assert result.exit_code == 1
-    assert "not connected to the leader; promote it later" in result.stderr
+    assert "promote it later with `raftkv member promote n9`" in result.stderr
     assert result.stdout == member(alone, "config", "n9").stdout
     assert "maxmemory = 52428800" in result.stdout
     assert alone.peer_secret.read_text().strip() not in result.stdout + result.stderr
@@ -58,6 +58,7 @@ def test_a_wait_that_times_out_says_how_to_go_on(alone):
 
 def test_a_node_joins_in_one_step(alone, tmp_path):
     node = ClusterNode(alone, 2, tmp_path / "n2.toml")
+    node.nursery = 1
     words = ("member", "add", "n2", node.client, node.peer, "--promote", "--json")
     options = ("--write-config", str(node.config), "--nodes", alone.nodes[0].client)
     with subprocess.Popen(
@@ -98,7 +99,8 @@ def test_what_an_observer_and_a_witness_serve(alone):
             ("bounded", 9000),
             ("stale", None),
         ):
-            assert client.node(observer).reading(level, bound_ms=bound).get("k") == b"v"
+            view = client.node(observer).reading(level, bound_ms=bound)
+            assert alone.wait_until(partial(view.get, "k"), f"a {level} read") == b"v"
 
         with Wire(observer) as subscriber:
             subscriber.call("AUTH", "first")

@@ -13,7 +13,7 @@ from tests.support.chaos.load import Load
 from tests.support.chaos.verdict import read_everything
 from tests.support.cluster.members import change_until, join, remove
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, claim_ports
-from tests.support.cluster.stalls import STEADY, fill_cluster, set_all
+from tests.support.cluster.stalls import STEADY, fill_cluster, set_all, wait_for_log
 from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.linearizability.checker import check
 from tests.support.linearizability.history import History
@@ -63,7 +63,7 @@ def test_every_node_is_replaced_under_load(tmp_path):
             observer = grow(4, "observer")
             grow(5, "voter")
             grow(6, "witness")
-            assert cluster.wait_for_leader().status()["quorum"] == 3
+            assert cluster.wait_for_leader().info("raft")["raft_quorum"] == "3"
             change_until(
                 cluster, first.id, lambda it: it.member_demote(first.id),
                 lambda member: member["role"] == "learner",
@@ -138,7 +138,7 @@ def test_two_data_nodes_and_a_witness_survive_the_loss_of_any_disk(tmp_path):
                 lose_disk(leader)
                 behind.start()
                 assert cluster.wait_for_leader() is behind
-                assert "role=leader" in witness.log_since_start()
+                wait_for_log(witness, "role=leader")
                 let_writes_pass(cluster, load)
                 bring_back(leader)
         assert replies - {"error"} == {b"value"}

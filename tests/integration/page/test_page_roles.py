@@ -13,20 +13,20 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 def test_the_page_of_a_witness_shows_the_roles_and_the_clusters_keys(tmp_path, page):
     overrides = (*STEADY, "reads.level=stale")
     with Cluster(tmp_path, size=4, roles=RoleCounts(1, 1), overrides=overrides) as cluster:
+        for node in cluster.nodes:
+            node.nursery = 1
         cluster.start()
         set_all(cluster, {"greeting": b"hello", "other": b"value"})
         page.goto(f"http://{cluster['n4'].admin}/")
         headline(page, "All is well")
         for text in ("All 3 voters are up", "holds no data", "does not vote", "in 2 keys"):
             page.get_by_text(text).first.wait_for()
-        page.screenshot(path=tmp_path / "cluster.png")
 
         page.get_by_role("navigation").get_by_role("link", name="Data", exact=True).click()
         page.get_by_text("greeting", exact=True).click()
         page.get_by_text("hello", exact=True).wait_for()
         set_all(cluster, {"greeting": b"changed"})
         page.get_by_text("changed", exact=True).first.wait_for()
-        page.screenshot(path=tmp_path / "data.png")
 
         page.get_by_role("navigation").get_by_role("link", name="Operate", exact=True).click()
         page.get_by_role("button", name="Snapshot: n4").wait_for()
@@ -34,4 +34,3 @@ def test_the_page_of_a_witness_shows_the_roles_and_the_clusters_keys(tmp_path, p
             assert page.get_by_role("button", name=absent).count() == 0
         page.get_by_role("button", name="Add a node").click()
         page.get_by_label("Role").select_option("observer")
-        page.screenshot(path=tmp_path / "operate.png")
