@@ -1,4 +1,4 @@
-"""Each setup of docs/howto/one-url.md, as it is written there, while every node is killed."""
+"""Each setup of docs/howto/one-url.md, as it is written there, while the nodes fail."""
 
 import itertools
 import os
@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from raftkv.contrib.redis import Redis
 from tests.support.cluster.one_url import Manual
 from tests.support.cluster.processes import WAIT_S
 from tests.support.programs import require_tool
@@ -60,10 +61,14 @@ def test_applications_keep_working_and_lose_no_job(python_of_apps, manual):
         for name, before in [(name, progress(name)) for name in running]:
             manual.cluster.wait_until(lambda n=name, b=before: progress(n) > b + 1, name)
 
-    with redis.Redis.from_url(manual.url) as store:
+    with Redis.from_url(manual.url) as store:
         all_make_progress()
         for name, start in WORKERS.items():
             running[f"{name} worker"] = manual.run(f"{name} worker", manual.block(start))
+        all_make_progress()
+        manual.lose_the_majority()
+        all_make_progress()
+        manual.pause_the_leader(all_make_progress)
         all_make_progress()
         manual.kill_each_node(all_make_progress)
     (manual.directory / "stop").touch()

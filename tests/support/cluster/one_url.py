@@ -16,12 +16,6 @@ from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
 
 PAGE = ROOT / "docs" / "howto" / "one-url.md"
-# The longest allowed waits, because elections are slow on a busy machine.
-_SETTINGS = (
-    "writes.on_follower=proxy",
-    "timing.leader_wait_ms=4900",
-    "timing.request_timeout_ms=4999",
-)
 
 
 class Manual:
@@ -36,7 +30,7 @@ class Manual:
         self.directory = directory
         self.port = free_port()
         self.environment = node_environment()
-        self.cluster = Cluster(directory, overrides=_SETTINGS)
+        self.cluster = Cluster(directory, overrides=("writes.on_follower=proxy",))
         self._stack = contextlib.ExitStack()
 
     def __enter__(self):
@@ -115,6 +109,29 @@ class Manual:
             work()
             node.start()
             self.cluster.wait_until_caught_up(node)
+
+    def pause_the_leader(self, work):
+        """Freeze the leader, call `work`, and let it return deposed."""
+        leader = self.cluster.wait_for_leader()
+        leader.pause()
+        work()
+        leader.resume()
+        self.cluster.wait_until_caught_up(leader)
+
+    def lose_the_majority(self):
+        """Freeze the followers until the leader has refused two writes in a row."""
+        leader = self.cluster.wait_for_leader()
+        for node in self.cluster.others(leader):
+            node.pause()
+
+        def refuses():
+            with contextlib.suppress(OSError):
+                return "CLUSTERDOWN" in str(leader.call("SET", "probe", 1))
+
+        for _ in range(2):
+            self.cluster.wait_until(refuses, f"{leader.id} refuses writes")
+        for node in self.cluster.others(leader):
+            node.resume()
 
     def _leads(self, node):
         leader = self.cluster.wait_for_leader()

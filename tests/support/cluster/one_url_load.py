@@ -4,7 +4,8 @@
 
 Prints a line for each call, until a file named `stop` exists; then checks that nothing was lost.
 Start workers after the first line.
-Any error ends it. It needs the application's libraries, but not raftkv.
+Any error ends it.
+It needs the application's libraries and `raftkv.contrib`, but no dependency of raftkv.
 """
 
 import itertools
@@ -12,6 +13,7 @@ import operator
 import os
 import subprocess
 import sys
+import threading
 import time
 
 WAIT_S = 60.0
@@ -65,8 +67,16 @@ def use_celery():
             return  # The worker is still busy.
         for tag in store.zrange("unacked_index", 0, -1):
             store.zadd("unacked_index", {tag: 1}, xx=True)
+        store.delete("unacked_mutex")
         with app.connection_for_write() as connection:
             connection.default_channel.qos.restore_visible(interval=1)
+
+    # A result whose announcement is lost, after the wait for it has begun.
+    awaited = app.AsyncResult("unannounced")
+    stored = app.backend.encode({"task_id": awaited.id, "status": "SUCCESS", "result": 7})
+    key = app.backend.get_key_for_task(awaited.id)
+    threading.Timer(0.5, store.set, (key, stored)).start()
+    assert awaited.get(timeout=WAIT_S) == 7
 
     # Two pops whose replies are lost, as happens if a node dies at the wrong moment.
     results = {-1: add.delay(-1, 1)}
@@ -92,9 +102,12 @@ def use_rq():
     def pass_the_maintenance_interval():
         for key in store.scan_iter(f"{queue.intermediate_queue_key}:first_seen:*", count=10_000):
             store.set(key, 1)
+        # A lock stays until it expires if the reply to taking it was lost.
+        store.delete(queue.registry_cleaning_key)
         # A worker does maintenance when it starts.
         environment = os.environ | {"RQ_REDIS_URL": os.environ["REDIS_URL"]}
-        subprocess.run(["rq", "worker", "--burst", "--quiet"], env=environment, check=True)
+        command = "rq worker --burst --quiet --connection-class raftkv.contrib.redis.Redis"
+        subprocess.run(command.split(), env=environment, check=True)
 
     wait_for(
         lambda: [n for n, job in jobs.items() if job.return_value(refresh=True) != n + 1],
