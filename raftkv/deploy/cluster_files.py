@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
@@ -189,6 +189,7 @@ def write_cluster(
     working_directory: str | Path = ".",
     routing: str = "redirect",
     overwrite: bool = False,
+    check: Callable[[Path, str], object] = lambda _path, _text: None,
 ) -> ClusterFiles:
     """Write `node1.toml`, `node2.toml`, ... and the peer secret for a local cluster.
 
@@ -203,6 +204,7 @@ def write_cluster(
         routing: The value of `writes.on_follower`.
         overwrite: Replace existing config files. An existing secret is always kept, since running
             nodes may be using it.
+        check: Called with each config's path and text before anything is written; may raise.
 
     Raises:
         ConfigError: An argument is out of range, or a file exists or cannot be written.
@@ -225,6 +227,8 @@ def write_cluster(
         )
         for number, member in enumerate(members, start=1)
     }
+    for path, text in texts.items():
+        check(path, text)
     secret_path = Path(working_directory) / secret_file
     _write(texts, secret_path, overwrite=overwrite)
     data_dirs = [Path(working_directory) / data_path / member.id for member in members]

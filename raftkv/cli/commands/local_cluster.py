@@ -23,7 +23,7 @@ from pathlib import Path
 
 from raftkv.cli import terminal
 from raftkv.client.protocol import split_address
-from raftkv.config.loader import SETTINGS, load_config
+from raftkv.config.loader import SETTINGS, load_config, parse_config
 from raftkv.deploy.cluster_files import (
     ADMIN_PORT_STEP,
     BASE_PORT,
@@ -382,6 +382,9 @@ def make_cluster(
             base_port=base_port,
             working_directory=directory,
             routing=routing,
+            check=lambda path, text: parse_config(
+                text, source=str(path), environment=os.environ, overrides=overrides
+            ),
         )
         cluster = open_cluster(directory, overrides)
         assert cluster is not None

@@ -61,6 +61,13 @@ def test_what_is_there_is_not_changed(
         make_cluster(cluster_here.directory, nodes=nodes, base_port=base_port)
 
 
+@pytest.mark.parametrize("override", ["limits.maxmemory=lots", "timing.leader_wait_ms=4500"])
+def test_a_bad_override_is_refused_before_anything_is_written(tmp_path, port, override):
+    with pytest.raises(ConfigError, match=override.partition("=")[0]):
+        make_cluster(tmp_path / "new", nodes=3, base_port=port, overrides=[override])
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_more_than_nine_nodes_stay_in_order(tmp_path: Path) -> None:
     cluster = make_cluster(tmp_path, nodes=11, base_port=free_base_port(11))
     assert [node.node_id for node in cluster.nodes] == [f"n{number}" for number in range(1, 12)]
