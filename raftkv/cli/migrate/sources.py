@@ -10,9 +10,7 @@ import contextlib
 import io
 import os
 import re
-import shutil
 import sys
-import tempfile
 import time
 from gzip import GzipFile
 from pathlib import Path
@@ -172,9 +170,9 @@ def _open_file(
     is_log = choices.is_log or (not offset and _says_log(name, head))
     source = None if is_log else _source_in(stream, choices, total)
     clients = open_clients(target, stack, exactly_once=True)
-    if not is_log and not offset and _LOG_START.match(head) and _is_empty(clients):
+    if can_seek and not is_log and not offset and _LOG_START.match(head) and _is_empty(clients):
         # On an empty cluster, sending the commands equals an AOF replay, unless keys expire midway.
-        stream = stream if can_seek else _copied(stream, stack)
+        # A pipe may never end, so it is not read ahead; `Importer` reports such keys.
         is_log = _outlives_deadlines(stream)
     if is_log:
         _check_log_options(choices)
@@ -218,14 +216,6 @@ def _is_empty(clients: Clients) -> bool:
         return not any(clients(0).execute("KV", "DBSIZE", one) for one in range(DATABASES))
     except CommandError:
         return False
-
-
-def _copied(stream: BinaryIO, stack: contextlib.ExitStack) -> BinaryIO:
-    """Copy a pipe to a temporary file, so that it can be read twice."""
-    copy = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-    shutil.copyfileobj(stream, copy)
-    copy.seek(0)
-    return copy
 
 
 def _outlives_deadlines(stream: BinaryIO) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import io
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -206,8 +207,31 @@ def test_an_old_log_gives_what_redis_would_load(address, client, tmp_path, name)
     assert client.get("other") == b"stays"
 
 
-def test_a_log_without_a_name_is_replayed_or_reported(address, client):
-    check_old_log(client, run_command(["import", "-n", address], input=OLD_LOG))
+@pytest.mark.parametrize("start", [["SELECT 0"], ["MULTI", "EXEC"]])
+def test_a_pipe_is_imported_while_it_is_open(address, client, start):
+    class Pipe(io.BytesIO):
+        """Notes how many commands had been executed when its end was first read."""
+
+        executed = None
+
+        def seekable(self):
+            return False
+
+        def read1(self, size):
+            data = super().read1(size)
+            if not data and self.executed is None:
+                self.executed = int(client.get("n") or 0)
+            return data
+
+    pipe = Pipe(log_of(*start, *["INCR n"] * 600))
+    assert run_command(["import", "-n", address], input=pipe).exit_code == 0
+    assert 0 < pipe.executed <= int(client.get("n")) == 600
+
+
+def test_a_log_without_a_name_is_replayed_or_reported(address, client, tmp_path):
+    (tmp_path / "log").write_bytes(OLD_LOG)
+    check_old_log(client, run_command(["import", str(tmp_path / "log"), "-n", address]))
+    client.flushall()
     sent = run_command(["import", "-n", address], input=OLD_LOG)
     assert (sent.exit_code, "import it with --aof" in sent.stderr) == (1, True)
     check_old_log(client, run_command(["import", "-n", address, "--aof"], input=OLD_LOG))
