@@ -40,7 +40,7 @@ watched, the connection's reads are linearizable.
   `PUBSUB` may be queued too; the client's node executes them after the entry. Once their replies
   exceed `limits.output_buffer_bytes_max`, further ones of the last three return an error.
 * `KEYS` and `SCAN` run in the entry, so they occupy every node. After the first of them, one entry
-  may examine a million keys in all; further ones return an error.
+  may examine a million keys and list 64 MiB of names in all; further ones return an error.
 * `KV EXEC`, `KV TXN`, session commands, `KV GET ... REV`, `KV RANGE` and `KV HISTORY` may not be
   queued.
 * A transaction holds at most `limits.transaction_commands_max` commands and, with its watched keys,

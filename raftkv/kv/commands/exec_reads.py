@@ -30,6 +30,12 @@ TOO_MANY_EXAMINED: Final = (
     f"ERR KEYS and SCAN in concurrent transactions may examine {EXAMINED_KEYS_MAX} keys in all; "
     "send them outside MULTI"
 )
+# Limit: bytes of the names that one log entry lists, unless the first listing alone has more.
+LISTED_BYTES_MAX: Final = 64 * 1024 * 1024
+TOO_MUCH_LISTED: Final = (
+    "ERR KEYS and SCAN in concurrent transactions may return 64 MiB of names in all; "
+    "send them outside MULTI"
+)
 
 
 def time(keyspace: Keyspace, _command: Command) -> object:
@@ -46,6 +52,7 @@ def keys(keyspace: Keyspace, command: Command) -> object:
         try:
             next(steps)
         except StopIteration as stop:
+            _charge_names(keyspace, stop.value)
             return in_order(stop.value)
 
 
@@ -54,7 +61,9 @@ def scan_page(keyspace: Keyspace, command: Command) -> object:
     # A page ends in the bucket in which it reaches this many keys.
     _charge(keyspace, scan.SCAN_HASHED_KEYS_MAX + keyspace.entry_count() // BUCKET_COUNT)
     filters = _filters(keyspace, b"SCAN", command[5:])
-    return scan.scan(keyspace, (*command[:5], *filters), is_logged=True)
+    page: Any = scan.scan(keyspace, (*command[:5], *filters), is_logged=True)
+    _charge_names(keyspace, page[1])
+    return page
 
 
 def _charge(keyspace: Keyspace, key_count: int) -> None:
@@ -67,6 +76,18 @@ def _charge(keyspace: Keyspace, key_count: int) -> None:
     if usage.examined and usage.examined + cost > EXAMINED_KEYS_MAX:
         raise CommandError(TOO_MANY_EXAMINED)
     usage.examined += cost
+
+
+def _charge_names(keyspace: Keyspace, names: list[bytes]) -> None:
+    """Count listed names, which the client's node copies to remove their database prefix.
+
+    Raises:
+        CommandError: The entry has listed too much.
+    """
+    usage, size = keyspace.batch.usage, sum(map(len, names))
+    if usage.listed and size and usage.listed + size > LISTED_BYTES_MAX:
+        raise CommandError(TOO_MUCH_LISTED)
+    usage.listed += size
 
 
 def _filters(keyspace: Keyspace, name: bytes, users: Command) -> list[Callable[[bytes], bool]]:

@@ -55,12 +55,13 @@ class EntryUsage:
         written_before_flush: Value of `written` at the last flush. A transaction keeps flushed keys
             in memory until it ends.
         examined: Keys that its KEYS and SCAN commands have examined.
+        listed: Bytes of the names that they have returned.
     """
 
-    __slots__ = ("examined", "returned", "written", "written_before_flush")
+    __slots__ = ("examined", "listed", "returned", "written", "written_before_flush")
 
     def __init__(self) -> None:
-        self.written = self.returned = self.written_before_flush = self.examined = 0
+        self.written = self.returned = self.written_before_flush = self.examined = self.listed = 0
 
     def save(self) -> SavedUsage:
         return SavedUsage(self.written, self.returned, self.written_before_flush)

@@ -110,6 +110,23 @@ def test_the_keys_that_one_entry_examines_are_limited(monkeypatch):
         assert results == [[[b"k0"], refusal], [refusal]]
 
 
+@pytest.mark.parametrize("listing", [ALL_KEYS, PAGE])
+def test_the_names_that_one_entry_lists_are_limited(listing):
+    """Outside database 0, the client's node copies every listed name to remove its prefix."""
+    store = store_with(0)
+    apply(store, [(int(Opcode.SET), b"%05d" % n * 12_000, b"") for n in range(10)])
+    for _ in range(2):
+        (results,) = apply(store, [transaction(*[listing] * 113)])
+        # 64 MiB hold 111 listings of 600,000 bytes.
+        assert [isinstance(one, ErrorReply) for one in results] == [False] * 111 + [True] * 2
+
+
+def test_the_first_listing_may_have_any_size(monkeypatch):
+    monkeypatch.setattr(exec_reads, "LISTED_BYTES_MAX", 1)
+    results = apply(store_with(1), [transaction(ALL_KEYS, ALL_KEYS)])
+    assert results == [[[b"k0"], ErrorReply(exec_reads.TOO_MUCH_LISTED)]]
+
+
 def test_expired_keys_count_as_examined(monkeypatch):
     monkeypatch.setattr(exec_reads, "EXAMINED_KEYS_MAX", 4000)
     store = store_with(3000)
