@@ -39,13 +39,16 @@ _SIZES = (1, 3, 5)
 _OBSERVERS_MAX = 4
 # Followers proxy writes, so clients need no cluster support, and nodes use little disk. Request
 # limits keep their defaults.
-_SETTINGS = (
-    "writes.on_follower=proxy",
+_PROXY = "writes.on_follower=proxy"
+_SMALL_LOG = (
     "limits.wal_segment_bytes=1310720",
     "limits.snapshot_log_bytes=2097152",
     "limits.snapshot_keep_log_bytes=262144",
-    "limits.disk_reserve_bytes_max=0",
 )
+_NO_RESERVE = "limits.disk_reserve_bytes_max=0"
+# Even a single node waits out an election timeout before it leads. With these settings, it waits
+# only for the 300 ms in which a node that has just started refuses to vote.
+_QUICK_ELECTION = ("timing.heartbeat_ms=20", "timing.election_timeout_ms=60,80")
 _FLUSHES = (("FLUSHALL",), ("SCRIPT", "FLUSH"), ("FUNCTION", "FLUSH"))
 # Commands that reveal any state that the flush commands do not clear.
 _INSPECTIONS = (
@@ -109,17 +112,19 @@ class LocalCluster:
                 "password must be printable, not empty, and have no space at either end"
             )
         self._count = nodes
-        self._settings = [*_SETTINGS, *([settings] if isinstance(settings, str) else settings)]
+        self._settings = _with_presets(nodes, [settings] if isinstance(settings, str) else settings)
         if password is not None:
             self._settings.append(f"security.password_file={PASSWORD_NAME}")
         self._password = password
         self._timeout_s = timeout_s
         self._running: LabCluster | None = None
         self._cleanup = contextlib.ExitStack()
+        self._owner_pid: int | None = None
 
     def __enter__(self) -> Self:
         if self._running is not None:
             raise LocalClusterError("the cluster is already running")
+        self._owner_pid = os.getpid()
         try:
             self._start()
         except BaseException:
@@ -129,7 +134,9 @@ class LocalCluster:
 
     def __exit__(self, *_: object) -> None:
         self._running = None
-        self._cleanup.close()
+        # A forked child lacks the background thread, and the nodes belong to its parent.
+        if os.getpid() == self._owner_pid:
+            self._cleanup.close()
 
     # -------------------------------------------------------------------- queries
 
@@ -381,6 +388,21 @@ class LocalCluster:
         self._wait_for("the nodes were not ready", is_settled)
 
 
+def _with_presets(nodes: int, settings: Sequence[str]) -> list[str]:
+    """Return the caller's settings after those presets that cannot conflict with them."""
+    given = list(settings)
+
+    def sets(*prefixes: str) -> bool:
+        return any(one.lstrip().startswith(prefixes) for one in given)
+
+    presets = [_PROXY, _NO_RESERVE]
+    if not sets("limits.batch_bytes_max", "limits.snapshot_"):
+        presets += _SMALL_LOG
+    if nodes == 1 and not sets("timing.", "reads."):
+        presets += _QUICK_ELECTION
+    return [*presets, *given]
+
+
 @contextlib.contextmanager
 def _background_loop() -> Iterator[asyncio.AbstractEventLoop]:
     loop = asyncio.new_event_loop()
@@ -389,10 +411,12 @@ def _background_loop() -> Iterator[asyncio.AbstractEventLoop]:
     try:
         yield loop
     finally:
-        asyncio.run_coroutine_threadsafe(_finish_tasks(), loop).result()
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
+        # A forked child gets here as it exits, without the thread.
+        if thread.is_alive():
+            asyncio.run_coroutine_threadsafe(_finish_tasks(), loop).result()
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            loop.close()
 
 
 async def _finish_tasks() -> None:

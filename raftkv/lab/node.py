@@ -9,6 +9,12 @@ tests/support/chaos/synced_state.py does, pass it to `plant`.
 
 from __future__ import annotations
 
+import gc
+
+if __name__ == "__main__":
+    # Collections take a tenth of the time of the imports. The node schedules its own later.
+    gc.disable()
+
 import argparse
 import os
 import sys

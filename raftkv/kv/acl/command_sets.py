@@ -24,8 +24,12 @@ CATEGORIES_OF: Final[Mapping[str, frozenset[str]]] = {
 NAMES: Final = frozenset(CATEGORIES_OF)
 
 
+_SUBCOMMANDS: Final = [name for name in NAMES if "|" in name]
+
+
 def _with_subcommands(name: str) -> frozenset[str]:
-    return frozenset(one for one in NAMES if one == name or one.startswith(f"{name}|"))
+    prefix = f"{name}|"
+    return frozenset([name, *(one for one in _SUBCOMMANDS if one.startswith(prefix))])
 
 
 # Maps a command to itself and its subcommands.

@@ -141,6 +141,32 @@ def test_reset_removes_whatever_a_test_left():
             assert eventually(cluster.url, *question.split()) == before, change
 
 
+FORKING_OWNER = """
+import os, signal, sys
+from raftkv.testing import LocalCluster
+
+with LocalCluster(nodes=1) as cluster:
+    if os.fork() == 0:
+        signal.alarm(20)
+        sys.exit()
+    assert os.wait()[1] == 0
+    assert cluster.leader() == "n1"
+"""
+
+
+@pytest.mark.long
+def test_a_forked_child_exits_and_leaves_the_cluster_running():
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    subprocess.run([sys.executable, "-c", FORKING_OWNER], env=environment, check=True, timeout=90)
+
+
+@pytest.mark.long
+def test_one_node_takes_the_settings_that_a_config_file_may_have():
+    settings = ["limits.batch_bytes_max=4mb", "timing.heartbeat_ms=100"]
+    with LocalCluster(nodes=1, settings=settings) as cluster:
+        assert eventually(cluster.url, "SET", "a", "1")
+
+
 OWNER = """
 import json, sys
 from raftkv.testing import LocalCluster
