@@ -96,6 +96,13 @@ class _Failover(redis.connection.AbstractConnection):
     def __init__(self, *, retry: Any = None, **options: Any) -> None:
         super().__init__(retry=retry or _Retry(_BACKOFF, _UNLIMITED), **options)
 
+    def connect(self) -> None:
+        # Older versions of redis-py retry opening the socket, but not the login.
+        if isinstance(self.retry, _Retry):
+            self.retry.call_with_retry(super().connect, lambda _error: None)
+        else:
+            super().connect()  # type: ignore[no-untyped-call]
+
     def read_response(self, *args: Any, **options: Any) -> Any:
         try:
             return super().read_response(*args, **options)
@@ -112,6 +119,12 @@ class _AsyncFailover(redis.asyncio.connection.AbstractConnection):
 
     def __init__(self, *, retry: Any = None, **options: Any) -> None:
         super().__init__(retry=retry or _AsyncRetry(_BACKOFF, _UNLIMITED), **options)
+
+    async def connect(self) -> None:
+        if isinstance(self.retry, _AsyncRetry):
+            await self.retry.call_with_retry(super().connect, lambda _error: self.disconnect())
+        else:
+            await super().connect()  # type: ignore[no-untyped-call]
 
     async def read_response(self, *args: Any, **options: Any) -> Any:
         try:
