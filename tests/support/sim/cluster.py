@@ -9,8 +9,9 @@ from __future__ import annotations
 import random
 import zlib
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from itertools import count, islice
 
 from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig, TimingConfig
 from raftkv.encoding import deflate
@@ -18,7 +19,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.replica.ports import Stopped
 from raftkv.replica.replica import Replica
-from raftkv.types import Index, Member, MemberRole, NodeId
+from raftkv.types import VERSION_4_ROLES, Index, Member, MemberRole, NodeId
 from tests.support.sim.checks.early_warnings import Foresight
 from tests.support.sim.checks.invariants import Invariants, Violation
 from tests.support.sim.checks.lease_time import LeaseTimeWatch
@@ -27,9 +28,17 @@ from tests.support.sim.checks.read_floors import Floors
 from tests.support.sim.faults.versions import Versions
 from tests.support.sim.network import SimNetwork
 from tests.support.sim.node import SimNode, SimSlot
-from tests.support.sim.world import WALL_START_MS, World
+from tests.support.sim.world import START_MS, WALL_START_MS, World
 
-__all__ = ["Cluster", "SimNode", "SimSlot", "Violation"]
+__all__ = ["Cluster", "SimNode", "SimSlot", "Violation", "founders"]
+
+
+def founders(roles: Mapping[str, MemberRole]) -> tuple[Member, ...]:
+    """Return the members of a new cluster, as its config files list them."""
+    return tuple(
+        Member(id=NodeId(name), client=f"{name}:1", peer=f"{name}:2", role=role)
+        for name, role in roles.items()
+    )
 
 
 class Cluster:
@@ -47,10 +56,15 @@ class Cluster:
         check_hashes: bool = True,
         heartbeat_ms: int = 50,
         keeps_reserve: bool = False,
+        roles: Mapping[str, MemberRole] | None = None,
+        start_ms: float = START_MS,
     ) -> None:
+        """Create the nodes: one for each of `roles`, or else `size` voters."""
+        roles = roles or {f"n{number}": MemberRole.VOTER for number in range(1, size + 1)}
+        size = len(roles)
         # ISA-L's output depends on the CPU, and a seed must give the same run everywhere.
         deflate.compress = zlib.compress
-        self.world = World(seed)
+        self.world = World(seed, start_ms)
         self.network = SimNetwork(self.world)
         self.verbose = verbose
         self.invariants = Invariants(check_hashes=check_hashes)
@@ -59,7 +73,9 @@ class Cluster:
         self.lease_clock = LogTimeWatch(lambda store: store.lease_time_ms, checks)
         self.lease_time = LeaseTimeWatch()
         self.floors = Floors(self.world)
+        # Called after the turns of data nodes, and of witnesses.
         self.turn_listeners: list[Callable[[SimNode], None]] = []
+        self.witness_listeners: list[Callable[[SimNode], None]] = []
         self.crash_listeners: list[Callable[[SimNode], None]] = []
         self.events: dict[str, int] = {}
         self.noted: Counter[str] = Counter()
@@ -67,11 +83,9 @@ class Cluster:
         # Clients send nothing before this time.
         self.quiet_until_ms = 0.0
         self.stops: list[tuple[str, Stopped]] = []
-        names = [f"n{number}" for number in range(1, size + 1)]
+        unused = (f"n{number}" for number in count(1) if f"n{number}" not in roles)
         self.versions = Versions(seed)
-        members = tuple(
-            Member(id=NodeId(name), client=f"{name}:1", peer=f"{name}:2") for name in names
-        )
+        members = founders(roles)
         limits = limits or Limits(
             wal_segment_bytes=256 * 1024,
             snapshot_log_bytes=24 * 1024,
@@ -89,7 +103,7 @@ class Cluster:
         self.nodes: dict[str, SimNode] = {}
         self._members = members
         self._members_index = 0
-        for name in [*names, *(f"n{size + number}" for number in range(1, spares + 1))]:
+        for name in [*roles, *islice(unused, spares)]:
             config = Config(
                 node=NodeConfig(id=NodeId(name), data_dir=name),
                 listen=ListenConfig(client="", peer="", admin=""),
@@ -99,6 +113,8 @@ class Cluster:
             )
             self.nodes[name] = SimNode(self, config)
             self.nodes[name].core_class = core_class
+        for member in members:
+            self.nodes[member.id].is_witness = member.is_witness
         self.network.nodes = dict(self.nodes)
         for name in list(self.nodes)[size:]:
             del self.nodes[name]
@@ -118,23 +134,37 @@ class Cluster:
     def members_with(self, name: str) -> tuple[Member, ...]:
         """Return the current members plus `name`, as a config file would list them."""
         members = {
-            member.id: replace(member, disk_id="", role=MemberRole.VOTER)
-            for member in self._members
+            one.id: Member(
+                id=one.id,
+                client=one.client,
+                peer=one.peer,
+                role=one.role if one.role in VERSION_4_ROLES else MemberRole.VOTER,
+            )
+            for one in self._members
         }
         node_id = NodeId(name)
-        members.setdefault(node_id, Member(id=node_id, client=f"{name}:1", peer=f"{name}:2"))
+        role = MemberRole.WITNESS if self.network.nodes[name].is_witness else MemberRole.VOTER
+        members.setdefault(
+            node_id, Member(id=node_id, client=f"{name}:1", peer=f"{name}:2", role=role)
+        )
         return tuple(members[node_id] for node_id in sorted(members))
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        """The members of the newest committed configuration."""
+        return self._members
 
     def spares(self) -> list[str]:
         """Return the unused nodes, which may be added."""
         return sorted(set(self.network.nodes) - set(self.nodes))
 
-    def join(self, name: str) -> None:
+    def join(self, name: str, *, is_witness: bool = False) -> None:
         """Start a spare node on an empty directory."""
         node = self.network.nodes[name]
         # A fault may have restarted it after it was retired.
         node.crash(power_cut=False)
         self.nodes[name] = node
+        node.is_witness = is_witness
         node.wipe()
         node.outside_since_ms = self.world.now_ms
         node.start()
@@ -143,7 +173,7 @@ class Cluster:
         """Start members whose addition was committed without a reply."""
         for member in self._members:
             if member.id not in self.nodes:
-                self.join(member.id)
+                self.join(member.id, is_witness=member.is_witness)
 
     def retire(self, node: SimNode) -> None:
         """Wipe a removed node that has stopped, and make it a spare."""
@@ -153,6 +183,10 @@ class Cluster:
     def insiders(self) -> list[SimNode]:
         """Return the members of the newest committed configuration."""
         return [self.nodes[one.id] for one in self._members if one.id in self.nodes]
+
+    def data_nodes(self) -> list[SimNode]:
+        """Return the members that hold the data."""
+        return [node for node in self.insiders() if not node.is_witness]
 
     def outsiders(self) -> list[str]:
         """Return the nodes that are in use but are not members."""
@@ -206,7 +240,7 @@ class Cluster:
             and len({status.leader_id for status in statuses}) == 1
             and statuses[0].leader_id is not None
             and len({status.applied_index for status in statuses}) == 1
-            and len({status.state_hash for status in statuses}) == 1
+            and len({node.replica.store.state_hash for node in self.data_nodes()}) == 1
             and all(status.applied_index == status.last_index for status in statuses)
         )
 
@@ -238,6 +272,10 @@ class Cluster:
         self._note_members(replica)
         self.invariants.turned(node)
         self.foresight.turned(node)
+        if node.is_witness:
+            for listener in self.witness_listeners:
+                listener(node)
+            return
         self.log_time.note(self.world.now_ms, replica.store, leads=replica.is_leader)
         self.lease_clock.note(self.world.now_ms, replica.store, leads=replica.is_leader)
         applied_index = replica.store.applied_index

@@ -130,6 +130,8 @@ class SimNode:
         debts: Completions that this process still owes a reply. Never iterated, because set order
             is not deterministic.
         slow_until_ms: End time of the last job on its slow disk.
+        is_witness: The operator set it up as a witness.
+        is_destroyed: Its machine is gone, and it never starts again.
         keeper: Provides its encryption keys; None without encryption.
         stalled_ms: Upper bound on its total time in long commands
             (`tests.support.sim.faults.stalls`).
@@ -156,6 +158,8 @@ class SimNode:
         self.stalled_ms = 0.0
         self.busy_lost_share = 0.0
         self.retired = False
+        self.is_witness = False
+        self.is_destroyed = False
         self.debts: set[SimSlot] = set()
         self.outside_since_ms = float("inf")
         self.keeper: KeyKeeper | None = None
@@ -173,6 +177,8 @@ class SimNode:
         The node must reject a corrupted disk. The operator then deletes the directory, as the error
         advises, and restarts the node.
         """
+        if self.is_destroyed:
+            return
         rotten = self.disk.rotten
         try:
             self._start()
@@ -227,7 +233,7 @@ class SimNode:
             self.keeper.hand_out(self.disk)
         observer = SimObserver(self)
         source = random_module.Random(self.world.random.getrandbits(64))
-        with _watched_recovery(self.cluster):
+        with contextlib.nullcontext() if self.is_witness else _watched_recovery(self.cluster):
             recovered = recover(
                 self.config,
                 self.disk,

@@ -12,15 +12,16 @@ import zlib
 from collections.abc import Callable
 
 WALL_START_MS = 1_700_000_000_000
+START_MS = 1000.0
 
 
 class World:
     """Simulated time, the random generator and the event queue."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, start_ms: float = START_MS) -> None:
         self.seed = seed
         self.random = random.Random(seed)
-        self.now_ms = 1000.0
+        self.now_ms = start_ms
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
         self.steps = 0

@@ -508,6 +508,4 @@ class Foresight:
 
 def _position(record: DiskRecord) -> tuple[int, int]:
     """Return term and index of the last durable entry, as elections compare logs."""
-    index = record.last_durable()
-    cell = record.cells.get(index)
-    return (record.base_term if cell is None else cell.term, index)
+    return record.last_durable_term(), record.last_durable()

@@ -159,6 +159,11 @@ class DiskRecord:
                 return index
         return self.base_index
 
+    def last_durable_term(self) -> int:
+        """Return the term of the last durable entry."""
+        cell = self.cells.get(self.last_durable())
+        return self.base_term if cell is None else cell.term
+
 
 class Invariants:
     """Records what the nodes of one cluster do, and checks the invariants.
@@ -172,6 +177,7 @@ class Invariants:
         self.checks: Counter[str] = Counter()
         self.leaders: dict[int, str] = {}
         self.message_listeners: list[Callable[[SimNode, NodeId, messages.Message], None]] = []
+        self.step_listeners: list[Callable[[SimNode, Ready], None]] = []
         self.apply_listeners: list[Callable[[KvStore], None]] = []
         self._check_hashes = check_hashes
         self._disks: dict[str, DiskRecord] = {}
@@ -190,6 +196,19 @@ class Invariants:
         return Violation(f"{node.name} {detail}", invariant=invariant)
 
     # ---- -------------------------------------------------------------------- events
+
+    def founded(self, index: int) -> None:
+        """Called before the nodes of a new cluster start from a snapshot at `index`."""
+        self._committed_to = index
+
+    @property
+    def commit_index(self) -> int:
+        """The highest index that any node has committed."""
+        return self._committed_to
+
+    def record_of(self, disk_id: str) -> DiskRecord | None:
+        """Return the record of a disk, even a lost one."""
+        return self._disks.get(disk_id)
 
     def restarted(self, node: SimNode) -> None:
         """Called when a node has recovered from its disk."""
@@ -242,6 +261,8 @@ class Invariants:
         self._note_commit(node, record)
         if ready.install is not None:
             self._applied[node.name] = ready.install.index
+        for listener in self.step_listeners:
+            listener(node, ready)
 
     def _note_commit(self, node: SimNode, record: DiskRecord) -> None:
         core = node.replica._core
@@ -281,7 +302,8 @@ class Invariants:
         self.applied_sequences_are_equal(node, index, state_hash)
         self.histories_are_equal(node, whole=False)
         self._applied[node.name] = index
-        self.seen_applied(node.replica.store)
+        if not node.is_witness:
+            self.seen_applied(node.replica.store)
 
     def seen_applied(self, store: KvStore) -> None:
         """Notify the listeners of an entry applied in a turn or during recovery."""
@@ -292,7 +314,7 @@ class Invariants:
         """Called after each turn of a live node."""
         replica = node.replica
         self.a_failed_disk_stops_the_node(node)
-        if replica.is_leader:
+        if replica._core.is_leader:
             term = replica._core.term
             if self.leaders.get(term) != node.name:
                 self.one_leader_a_term(node, term)
@@ -356,6 +378,10 @@ class Invariants:
         """Return the term of a committed entry; None if it is not known to be committed."""
         known = self._committed.get(index)
         return None if known is None else Term(known[0])
+
+    def committed_in(self, index: int) -> int:
+        """Return the term in which an entry was committed."""
+        return self._committed_in[index]
 
     def committed_entries_never_change(self, node: SimNode, record: DiskRecord, index: int) -> None:
         self.checks["committed_entries_never_change"] += 1
@@ -521,7 +547,7 @@ class Invariants:
         The hash covers everything applied so far. The size is not hashed, but decides which writes
         are rejected.
         """
-        if not self._check_hashes:
+        if not self._check_hashes or node.is_witness:
             return
         self.checks["applied_sequences_are_equal"] += 1
         shown = (state_hash, node.replica.store.dataset_bytes)
@@ -533,7 +559,7 @@ class Invariants:
 
     def histories_are_equal(self, node: SimNode, *, whole: bool) -> None:
         """All nodes have the same changes per revision and have compacted equally far."""
-        if not self._check_hashes:
+        if not self._check_hashes or node.is_witness:
             return
         self.checks["histories_are_equal"] += 1
         difference = self._histories.difference(node.name, node.replica.store, whole=whole)

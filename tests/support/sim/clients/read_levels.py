@@ -214,7 +214,7 @@ class _TokenClient:
             self._write(leader)
         else:
             node = self._cluster.nodes[self._dice.choice(sorted(self._cluster.nodes))]
-            if node.alive and not node.is_frozen:
+            if node.alive and not node.is_frozen and not node.is_witness:
                 self._read(node)
 
     def _learn(self, value: int, node: SimNode) -> None:

@@ -220,7 +220,10 @@ class Workload:
         through_log = has_write or (several and self._world.chance(0.2))
 
         def deliver() -> None:
-            if through_log:
+            if node.is_witness:
+                # Its server redirects every command on keys.
+                slot.fail(NOT_LEADER)
+            elif through_log:
                 node.replica.propose(commands, slot)
             elif len(commands) == 1 and is_sliced(commands[0]):
                 node.replica.read_sliced(commands[0], slot, linearizable=True)
@@ -390,7 +393,7 @@ class Workload:
 
     def judge(self) -> CheckResult:
         """Compare the nodes with each other, and the history with the models."""
-        insiders = self._cluster.insiders()
+        insiders = self._cluster.data_nodes()
         first = _contents(insiders[0].replica.store)
         for node in insiders:
             store = node.replica.store

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from raftkv.types import ChangeKind, MembershipChange, NodeId
+from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
 
 if TYPE_CHECKING:
@@ -99,7 +99,13 @@ class MembershipNemesis:
             self._ask(leader, ChangeKind.MOVE, member.id, done)
 
     def _ask(
-        self, leader: SimNode, kind: ChangeKind, name: str, done: list[str] | None = None
+        self,
+        leader: SimNode,
+        kind: ChangeKind,
+        name: str,
+        done: list[str] | None = None,
+        *,
+        role: MemberRole = MemberRole.LEARNER,
     ) -> None:
         self.fired[f"member_{kind}"] += 1
 
@@ -116,7 +122,7 @@ class MembershipNemesis:
 
         address = f"{name}:{self._cluster.world.random.randrange(1000)}"
         change = MembershipChange(
-            kind=kind, node=NodeId(name), client=f"{address}1", peer=f"{address}2"
+            kind=kind, node=NodeId(name), client=f"{address}1", peer=f"{address}2", role=role
         )
         slot = SimSlot(answered, asked=leader)
         leader.guarded(lambda: leader.replica.change_membership(change, slot))
