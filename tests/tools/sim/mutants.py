@@ -25,7 +25,9 @@ from typing import Any
 
 from tests.support.repo import ROOT
 from tests.support.sim.cluster import Cluster, Violation
+from tests.support.sim.disasters.life import Run
 from tests.support.sim.planted.consensus import HINTS, MUTANTS, patched
+from tests.support.sim.planted.disasters import BUGS
 from tests.support.sim.processes import spread
 from tests.support.sim.run import DURATION_MS, run_seed
 
@@ -98,6 +100,22 @@ def _watched_stops() -> Iterator[list[str]]:
         yield reasons
 
 
+def seed_that_finds(name: str, seeds: Iterable[int]) -> int | None:
+    """Return the first seed with which a bug of `BUGS` breaks the invariant that it names."""
+    bug = BUGS[name]
+    for seed in seeds:
+        gc.disable()
+        try:
+            with bug.plant():
+                bug.story(Run(seed))
+        except Violation as error:
+            if error.invariant == bug.invariant:
+                return seed
+        finally:
+            gc.enable()
+    return None
+
+
 def _hunt(arguments: tuple[str, int, int]) -> Finding:
     name, first, count = arguments
     gc.disable()
@@ -128,6 +146,16 @@ Each bug also fails a test of `python -m pytest`, named in `tests/tools/sim/shor
 |---|---|---|
 """
 
+_DISASTERS_HEAD = """
+## Roles, recovery and backups
+
+These need [other scenarios](simulation.md#roles-restores-and-recoveries).
+`python -m pytest -m long tests/sim/test_disasters.py` plants each, and expects this failure.
+
+| planted bug | rule that it breaks | scenario | invariant that catches it |
+|---|---|---|---|
+"""
+
 
 def caught_by() -> dict[str, str]:
     """Return the recorded invariant for each bug."""
@@ -143,10 +171,15 @@ def record(findings: Iterable[Finding]) -> None:
 
 def page() -> str:
     invariants = {name: f"`{invariant}`" for name, invariant in caught_by().items()}
-    return _HEAD + "".join(
+    rows = [
         f"| {name} | {mutant.rule} | {invariants.get(name, 'none')} |\n"
         for name, mutant in MUTANTS.items()
-    )
+    ]
+    disasters = [
+        f"| {name} | {bug.rule} | `{bug.story.__name__}` | `{bug.invariant}` |\n"
+        for name, bug in BUGS.items()
+    ]
+    return "".join([_HEAD, *rows, _DISASTERS_HEAD, *disasters])
 
 
 def main() -> int:

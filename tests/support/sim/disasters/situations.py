@@ -1,0 +1,278 @@
+"""Directed scenarios: situations that random stories rarely reach, and the manual's table."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from raftkv.kv.catalog.opcodes import OK, Opcode
+from raftkv.types import ChangeKind, MemberRole, MembershipChange, NodeId
+from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.disasters import lost_majority
+from tests.support.sim.disasters.life import Life, Mixture, Run, destroy, start
+from tests.support.sim.disasters.role_checks import MEMBERS_MAX
+from tests.support.sim.disk import PLENTY_BYTES
+from tests.support.sim.faults.scenarios import around, between
+from tests.support.sim.healthy_cluster import leader_of
+
+# Several elections, and a snapshot transfer.
+SERVE_MS = 5000
+
+
+class Loss(NamedTuple):
+    """Which voters are lost.
+
+    Attributes:
+        count: How many.
+        witnesses: How many of them are witnesses.
+        with_leader: Whether the leader is among them.
+    """
+
+    count: int
+    witnesses: int
+    with_leader: bool
+
+
+def losses(mixture: Mixture, count: int) -> list[Loss]:
+    """Return every kind of loss of this many voters."""
+    return [
+        Loss(count, witnesses, with_leader)
+        for witnesses in range(min(count, mixture.witnesses) + 1)
+        for with_leader in (True, False)
+        if with_leader <= count - witnesses <= mixture.data_voters - (not with_leader)
+    ]
+
+
+def _started(run: Run, mixture: Mixture) -> Life:
+    life = Life(run, mixture.roles)
+    start(life.cluster)
+    life.cluster.run(200)
+    return life
+
+
+def _split(cluster: Cluster, loss: Loss) -> tuple[list[SimNode], list[SimNode]]:
+    """Return the voters that will be lost, and the other voters."""
+    leader = leader_of(cluster)
+    voters = [cluster.nodes[one.id] for one in cluster.members if one.voter]
+    data = [leader] * loss.with_leader
+    data += [node for node in voters if node is not leader and not node.is_witness]
+    lost = data[: loss.count - loss.witnesses]
+    lost += [node for node in voters if node.is_witness][: loss.witnesses]
+    return lost, [node for node in voters if node not in lost]
+
+
+def _cut_off(cluster: Cluster, nodes: Iterable[SimNode]) -> None:
+    for node in nodes:
+        cluster.network.stall(around(cluster, {node.name}))
+        cluster.network.node_gone(node.name)
+
+
+def _reconnect(cluster: Cluster) -> None:
+    """Heal the network, dropping the frames that were held back."""
+    for one, other in sorted(cluster.network.stalled):
+        cluster.network.disconnect(one, other)
+    cluster.network.heal()
+
+
+def _write_and_compact(run: Run, cluster: Cluster) -> None:
+    """Let the ledger write while all nodes take snapshots, and stop at a random moment."""
+    for _ in range(2):
+        cluster.run(250)
+        for node in cluster.nodes.values():
+            node.replica.take_snapshot(SimSlot(lambda _results, _failure: None))
+    cluster.run(random.Random(f"moment of seed {run.seed}").uniform(200, 400))
+
+
+def serves_after(run: Run, mixture: Mixture, loss: Loss) -> bool:
+    """Lose voters for good while another lags; return whether the cluster then takes writes."""
+    life = _started(run, mixture)
+    cluster = life.cluster
+    lost, others = _split(cluster, loss)
+    # With two witnesses, one that lags behind the leader's log counts as down.
+    followers = [
+        node
+        for node in others
+        if node is not leader_of(cluster) and not (node.is_witness and mixture.witnesses > 1)
+    ]
+    if followers and mixture.data_voters + mixture.witnesses > 2:
+        _cut_off(cluster, [followers[run.seed % len(followers)]])
+    _write_and_compact(run, cluster)
+    destroy(lost)
+    _reconnect(cluster)
+    life.ledger.running = False
+    if not life.ledger.serves_within(SERVE_MS):
+        return False
+    life.ledger.judge([leader_of(cluster)])
+    return True
+
+
+def writes_lost_after(run: Run, mixture: Mixture, loss: Loss) -> int:
+    """Lose disks that were part of a bare quorum; return how many acknowledged writes are gone."""
+    life = _started(run, mixture)
+    cluster = life.cluster
+    lost, others = _split(cluster, loss)
+    voters = len(lost) + len(others)
+    followers = [node for node in [*others, *lost] if node is not leader_of(cluster)]
+    # Data voters lag first, so that the witnesses hold the only other copies.
+    followers.sort(key=lambda node: (node in lost, node.is_witness))
+    _cut_off(cluster, followers[: voters - (voters // 2 + 1)])
+    _write_and_compact(run, cluster)
+    destroy(cluster.nodes.values())
+    if all(node.is_witness for node in others):
+        return len(life.ledger.receipts)
+    return lost_majority.judge(life, others, lost_majority.rebuild(others), clocks_ok=True)
+
+
+def leader_lost_beside_a_witness(run: Run) -> None:
+    """The leader is lost while the other data voter lags, or with an odd seed the witness."""
+    if not serves_after(run, Mixture(2, 1), Loss(1, 0, with_leader=True)):
+        raise Violation(run.clusters[0].describe(), invariant="a_quorum_serves")
+
+
+def majority_lost_beside_a_witness(run: Run) -> None:
+    """A data voter that lags and a witness survive."""
+    writes_lost_after(run, Mixture(3, 1), Loss(2, 0, with_leader=True))
+
+
+def observer_beside_a_witness(run: Run) -> None:
+    """For a while, the leader reaches only an observer."""
+    life = _started(run, Mixture(2, 1, 1))
+    cluster = life.cluster
+    cluster.network.stall(around(cluster, {leader_of(cluster).name, "n4"}))
+    cluster.run(250)
+    _reconnect(cluster)
+    life.finish()
+
+
+def deposed_leader_survives(run: Run) -> None:
+    """A leader that was cut off has the longest log; it survives alone, or with a follower."""
+    life = _started(run, Mixture(5))
+    cluster, ledger = life.cluster, life.ledger
+    deposed = leader_of(cluster)
+    _cut_off(cluster, [deposed])
+    for _ in range(60):
+        ledger.send(deposed, [ledger.receipt() for _ in range(3)])
+        cluster.run(3)
+    cluster.run_until(lambda: cluster.leader() not in (None, deposed))
+    cluster.run(300)
+    follower = next(one for one in cluster.nodes.values() if one not in (deposed, cluster.leader()))
+    destroy(cluster.nodes.values())
+    for survivors in ([deposed], [deposed, follower]):
+        lost_majority.judge(life, survivors, lost_majority.rebuild(survivors), clocks_ok=True)
+
+
+def _fill(cluster: Cluster, size: int) -> None:
+    """Propose a write of this size that leaves no data."""
+    commands = [(int(Opcode.SET), b"filler", bytes(size)), (int(Opcode.DEL), b"filler")]
+    leader_of(cluster).replica.propose(commands, SimSlot(lambda _results, _failure: None))
+    cluster.run(50)
+
+
+def witness_needs_a_snapshot(run: Run) -> None:
+    """One of two witnesses returns behind the leader's log while a data voter is still down."""
+    life = _started(run, Mixture(3, 2))
+    cluster = life.cluster
+    life.ledger.running = False
+    leader, witness = leader_of(cluster), cluster.nodes["n5"]
+    absent = next(node for node in cluster.data_nodes() if node is not leader)
+    for node in (absent, witness):
+        node.crash(power_cut=False)
+    index = cluster.invariants.commit_index + 1
+    for _ in range(3):
+        _fill(cluster, run.mix.limits.snapshot_log_bytes)
+    cluster.run_until(lambda: leader.replica._core.log.base_index > index)
+    witness.start()
+    cluster.run(500)
+    absent.start()
+    life.finish()
+
+
+def witness_fills_up(run: Run) -> None:
+    """The disk of a witness fills up while a data voter is down; writes go on once it is back."""
+    life = _started(run, Mixture(2, 1))
+    cluster = life.cluster
+    witness = cluster.nodes["n3"]
+    _cut_off(cluster, [node for node in cluster.data_nodes() if node is not leader_of(cluster)])
+    witness.disk.space = witness.disk.used_bytes
+    for _ in range(12):
+        _fill(cluster, run.mix.limits.wal_segment_bytes // 4)
+    if not witness.replica.status().disk_full:
+        raise Violation(f"the disk is not full: {cluster.describe()}")
+    _reconnect(cluster)
+    if not life.ledger.serves_within(SERVE_MS):
+        raise Violation(cluster.describe(), invariant="a_quorum_serves")
+    witness.disk.space = PLENTY_BYTES
+    life.finish()
+
+
+def _change(cluster: Cluster, kind: ChangeKind, name: str, **fields: Any) -> bool:
+    """Ask for a change until it is made or refused for good; return whether it was made."""
+    change = MembershipChange(
+        kind=kind, node=NodeId(name), client=f"{name}:1", peer=f"{name}:2", **fields
+    )
+    for _ in range(10):
+        answers: list[list[Any] | None] = []
+        slot = SimSlot(lambda results, _failure, answers=answers: answers.append(results))
+        leader_of(cluster).replica.change_membership(change, slot)
+        cluster.run_until(answers.__len__)
+        if answers[0] is not None:
+            return answers[0] == [OK]
+        cluster.run(50)
+    return False
+
+
+def shrinking_past_a_laggard(run: Run) -> None:
+    """The data voters that hold what a witness has dropped are removed, while another lags."""
+    life = _started(run, Mixture(4, 1))
+    cluster = life.cluster
+    leader = leader_of(cluster)
+    laggard, *others = (node for node in cluster.data_nodes() if node is not leader)
+    cluster.network.stall(between({leader.name}, {laggard.name}))
+    _write_and_compact(run, cluster)
+    for node in others:
+        _change(cluster, ChangeKind.REMOVE, node.name)
+    _reconnect(cluster)
+    life.finish()
+
+
+def member_commands(run: Run) -> None:
+    """Changes that must be refused, and those that must give the roles of earlier releases."""
+    life = _started(run, Mixture(2, 1, 1))
+    cluster = life.cluster
+    life.ledger.running = False
+    _change(cluster, ChangeKind.ADD, "second", role=MemberRole.WITNESS)
+    for member in cluster.members[2:]:
+        for kind in (ChangeKind.PROMOTE, ChangeKind.DEMOTE):
+            _change(cluster, kind, member.id)
+    name = cluster.spares()[0]
+    cluster.join(name)
+    for kind, votes in (
+        (ChangeKind.ADD, False),
+        (ChangeKind.PROMOTE, True),
+        (ChangeKind.DEMOTE, False),
+    ):
+        _change(cluster, kind, name)
+        cluster.run(300)
+        member = leader_of(cluster).replica.configuration.member(NodeId(name))
+        role = MemberRole.VOTER if votes else MemberRole.LEARNER
+        if member is None or (member.role, member.voter) != (role, votes):
+            raise Violation(
+                f"{kind} gives {member}", invariant="member_commands_keep_their_meaning"
+            )
+    for number in range(MEMBERS_MAX):
+        _change(cluster, ChangeKind.ADD, f"absent{number}", role=MemberRole.OBSERVER)
+    if len(cluster.members) != MEMBERS_MAX:
+        raise Violation(f"{len(cluster.members)} members", invariant="at_most_15_members")
+
+
+SITUATIONS = (
+    leader_lost_beside_a_witness,
+    majority_lost_beside_a_witness,
+    observer_beside_a_witness,
+    deposed_leader_survives,
+    shrinking_past_a_laggard,
+    witness_needs_a_snapshot,
+    witness_fills_up,
+    member_commands,
+)
