@@ -113,7 +113,7 @@ def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator
 def store_chunk(keyspace: Keyspace, command: Command) -> object:
     """Execute PART, which stores one chunk of the large command with the given number.
 
-    Operands: number, bytes of the last argument that are still to come, argument, ...
+    Operands: command number, number of bytes still missing from the last argument, argument, ...
     """
     keep(keyspace, command, keyspace.log_time_ms + KEPT_MS)
     return "OK"
@@ -150,7 +150,7 @@ def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
     def execute(keyspace: Keyspace, command: Command) -> object:
         """Reassemble the chunked command with the given number, and execute it.
 
-        Operands: number.
+        Operands: command number.
         """
         kept = keyspace.system.chunks.get(command[1])
         if kept is None:

@@ -85,7 +85,7 @@ def session_of_user(session_id: int, user: int) -> bytes:
 def execute_once(keyspace: Keyspace, command: Command) -> object:
     """Execute the wrapped write at most once per session and write number (KV ONCE).
 
-    Operands: session, number, lowest unfinished number, opcode, argument, ...
+    Operands: session id, write number, lowest unfinished write number, opcode, argument, ...
     """
     number, lowest = command[2:4]
     inner = command[ONCE_HEAD:]
@@ -170,7 +170,8 @@ def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:
 def outcome(keyspace: Keyspace, command: Command) -> object:
     """Report whether the write with the given number in a session was executed.
 
-    Operands: session, number; from cluster version 4, the client's database unless it is 0.
+    Operands: session id, write number; from cluster version 4, the client's database unless it is
+    0.
     """
     number = command[2]
     if number < 1:
@@ -259,7 +260,7 @@ def open_session(keyspace: Keyspace, command: Command) -> object:
 
 
 def keep_alive(keyspace: Keyspace, command: Command) -> object:
-    """Restart the TTL of an exactly-once session. Operands: session."""
+    """Restart the TTL of an exactly-once session. Operands: session id."""
     session = _own_session(keyspace, command[1])
     if session is None:
         return 0
@@ -268,7 +269,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
 
 
 def close_session(keyspace: Keyspace, command: Command) -> object:
-    """Close an exactly-once session. Operands: session."""
+    """Close an exactly-once session. Operands: session id."""
     session = _own_session(keyspace, command[1])
     if session is None:
         return 0
@@ -279,7 +280,7 @@ def close_session(keyspace: Keyspace, command: Command) -> object:
 def session_info(keyspace: Keyspace, command: Command) -> object:
     """Describe an exactly-once session.
 
-    Operands: session; a plain id means that the user may see all sessions.
+    Operands: session id; a plain id means that the user may see all sessions.
     """
     field = command[1]
     if type(field) is bytes:

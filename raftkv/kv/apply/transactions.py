@@ -98,7 +98,8 @@ def execute(keyspace: Keyspace, command: Command) -> object:
 def execute_branch(keyspace: Keyspace, command: Command) -> object:
     """Execute KV TXN: run the first branch if all comparisons hold, otherwise the second.
 
-    Operands: number of compares, key, CompareTarget, Comparison, operand, ..., commands, commands.
+    Operands: number of comparisons, then for each: key, CompareTarget, Comparison, value to compare
+    with; then the commands of the first branch and of the second.
 
     The commands of each branch are encoded as in `execute`.
     """
@@ -333,7 +334,7 @@ def _opcode_error(opcode: object) -> Exception:
 
 
 def _answer(_keyspace: Keyspace, command: Command) -> object:
-    """Return a precomputed result from inside a transaction. Operands: AnswerKind, bytes."""
+    """Return a precomputed result from inside a transaction. Operands: AnswerKind, reply text."""
     _, kind, text = command
     if kind == AnswerKind.ERROR:
         raise CommandError(text.decode("utf-8", "replace"))

@@ -61,7 +61,7 @@ def parse_setbit(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def setbit(keyspace: Keyspace, command: Command) -> object:
-    """Execute SETBIT. Operands: key, position, 0 or 1."""
+    """Execute SETBIT. Operands: key, bit offset, bit value (0 or 1)."""
     _, key, position, bit = command
     entry = keyspace.find_for_write(key)
     value = bytearray((string_of(entry) or b"").ljust((position >> 3) + 1, b"\0"))
@@ -88,7 +88,7 @@ def _in_bits(arg: bytes) -> int:
 
 
 def getbit(keyspace: Keyspace, command: Command) -> object:
-    """Execute GETBIT. Operands: key, position."""
+    """Execute GETBIT. Operands: key, bit offset."""
     _, key, position = command
     value = string_of(keyspace.find(key)) or b""
     return _get(value, position, 1)
@@ -147,7 +147,8 @@ def parse_bitcount(arguments: list[bytes], limits: Limits) -> Command:
 def bitcount(keyspace: Keyspace, command: Command) -> object:
     """Execute BITCOUNT.
 
-    Operands: key, first or nil, last or nil, 1 for BIT or 0 for BYTE, error text or nil.
+    Operands: key, start offset or nil, end offset or nil, offset unit (1 for BIT, 0 for BYTE),
+    error text or nil.
 
     The error text reports invalid arguments, and is raised only if the key exists.
     """
@@ -189,7 +190,8 @@ def parse_bitpos(arguments: list[bytes], limits: Limits) -> Command:
 def bitpos(keyspace: Keyspace, command: Command) -> object:
     """Execute BITPOS.
 
-    Operands: key, bit, first or nil, last or nil, 1 for BIT or 0 for BYTE, error text or nil.
+    Operands: key, bit value to find, start offset or nil, end offset or nil, offset unit (1 for
+    BIT, 0 for BYTE), error text or nil.
 
     The error text reports invalid arguments, and is raised only if the key exists.
     """
@@ -312,7 +314,8 @@ def parse_bitfield(arguments: list[bytes], limits: Limits) -> Command:
 def bitfield(keyspace: Keyspace, command: Command) -> object:
     """Execute BITFIELD.
 
-    Operands: key, then per operation: BitfieldKind, signed, bits, offset, number, Overflow.
+    Operands: key, then per operation: BitfieldKind, signedness (1 if signed), width in bits, bit
+    offset, value or increment, Overflow.
     """
     key = command[1]
     fields = _fields(command[2:])
@@ -341,7 +344,8 @@ def parse_bitfield_ro(arguments: list[bytes], limits: Limits) -> Command:
 def bitfield_ro(keyspace: Keyspace, command: Command) -> object:
     """Execute BITFIELD_RO.
 
-    Operands: key, then per operation: 0, signed (0 or 1), bits, offset, 0, 0.
+    Operands: key, then per operation: BitfieldKind (always 0), signedness (1 if signed), width in
+    bits, bit offset, two unused zeros.
     """
     value = string_of(keyspace.find(command[1])) or b""
     return [

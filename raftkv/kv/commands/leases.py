@@ -89,7 +89,7 @@ def revoke(keyspace: Keyspace, command: Command) -> object:
 
 
 def describe(keyspace: Keyspace, command: Command) -> object:
-    """Execute KV LEASE TTL. Operands: lease id, 1 to include the keys or else 0."""
+    """Execute KV LEASE TTL. Operands: lease id, KEYS flag (0 or 1)."""
     _, lease_id, with_keys = command
     lease = keyspace.leases.find(lease_id, keyspace.lease_time_ms)
     if lease is None:

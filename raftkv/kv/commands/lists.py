@@ -1,6 +1,6 @@
 """The list type and its commands, with the semantics of Redis 7.
 
-In operands, an "end" is 0 for the left (head) and 1 for the right (tail).
+A variable named `end` is a side of the list: 0 for the left (head), 1 for the right (tail).
 """
 
 from __future__ import annotations
@@ -178,7 +178,10 @@ def _parse_push(end: int, flags: int) -> Parser:
 
 
 def push(keyspace: Keyspace, command: Command) -> object:
-    """Execute LPUSH, RPUSH, LPUSHX or RPUSHX. Operands: key, end, ListFlag bits, element, ..."""
+    """Execute LPUSH, RPUSH, LPUSHX or RPUSHX.
+
+    Operands: key, side (0 for left, 1 for right), ListFlag bits, element, ...
+    """
     _, key, end, flags, *elements = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -209,7 +212,7 @@ def _end(arg: bytes) -> int:
 
 
 def pop(keyspace: Keyspace, command: Command) -> object:
-    """Execute LPOP or RPOP. Operands: key, end, count or nil."""
+    """Execute LPOP or RPOP. Operands: key, side (0 for left, 1 for right), count or nil."""
     _, key, end, count = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
@@ -229,7 +232,7 @@ def parse_lmpop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def lmpop(keyspace: Keyspace, command: Command) -> list[Any]:
-    """Execute LMPOP. Operands: end, count, key, ..."""
+    """Execute LMPOP. Operands: side (0 for left, 1 for right), count, key, ..."""
     _, end, count, *keys = command
     for key in keys:
         entry = keyspace.find_for_write(key)
@@ -242,7 +245,10 @@ def lmpop(keyspace: Keyspace, command: Command) -> list[Any]:
 
 
 def pop_first(keyspace: Keyspace, command: Command) -> object:
-    """Pop from the first non-empty list, for BLPOP and BRPOP. Operands: end, key, ..."""
+    """Pop from the first non-empty list, for BLPOP and BRPOP.
+
+    Operands: side (0 for left, 1 for right), key, ...
+    """
     _, end, *keys = command
     popped = lmpop(keyspace, (command[0], end, 1, *keys))
     return [popped[0], popped[1][0]] if popped else NullArray()
@@ -273,7 +279,10 @@ def _position(text: bytes) -> tuple[int | None, bytes | None]:
 
 
 def lmove(keyspace: Keyspace, command: Command) -> object:
-    """Execute LMOVE. Operands: source, target, end of the source, end of the target."""
+    """Execute LMOVE.
+
+    Operands: source, target, source side, target side (0 for left, 1 for right).
+    """
     _, source, target, source_end, target_end = command
     source_entry = keyspace.find_for_write(source)
     before = list_of(source_entry)
@@ -332,7 +341,7 @@ def parse_linsert(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def linsert(keyspace: Keyspace, command: Command) -> object:
-    """Execute LINSERT. Operands: key, 0 for BEFORE or 1 for AFTER, pivot, element."""
+    """Execute LINSERT. Operands: key, position (0 for BEFORE, 1 for AFTER), pivot, element."""
     _, key, distance, pivot, element = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)

@@ -208,7 +208,9 @@ def _selected(value: SortedSet, command: Command, version: int) -> tuple[int, in
 
 
 def zrange(keyspace: Keyspace, command: Command) -> object:
-    """Execute ZRANGE. Operands: key, RangeKind, RangeFlag bits, low, high, offset, limit or -1.
+    """Execute ZRANGE.
+
+    Operands: key, RangeKind, RangeFlag bits, lower bound, upper bound, offset, limit or -1.
 
     Rank bounds are integers, other bounds are text. With REVERSE, ranks count from the highest.
     """
@@ -229,7 +231,8 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
 def zrangestore(keyspace: Keyspace, command: Command) -> object:
     """Execute ZRANGESTORE.
 
-    Operands: target, source, RangeKind, RangeFlag bits, low, high, offset, limit or -1.
+    Operands: target, source, RangeKind, RangeFlag bits, lower bound, upper bound, offset, limit or
+    -1.
     """
     value = sorted_set_of(keyspace.find(command[2]))
     ranked: list[Ranked] = value.part(*_selected(value, command[3:], keyspace.cluster_version))
@@ -247,7 +250,7 @@ def _parse_plain(opcode: Opcode, kind: RangeKind) -> Parser:
 
 
 def zcount(keyspace: Keyspace, command: Command) -> object:
-    """Execute ZCOUNT or ZLEXCOUNT. Operands: key, RangeKind, low, high."""
+    """Execute ZCOUNT or ZLEXCOUNT. Operands: key, RangeKind, lower bound, upper bound."""
     _, key, kind, low, high = command
     first, end = _ranks(
         sorted_set_of(keyspace.find(key)), kind, low, high, keyspace.cluster_version
@@ -256,7 +259,7 @@ def zcount(keyspace: Keyspace, command: Command) -> object:
 
 
 def zremrange(keyspace: Keyspace, command: Command) -> object:
-    """Remove a range of members. Operands: key, RangeKind, low, high."""
+    """Remove a range of members. Operands: key, RangeKind, lower bound, upper bound."""
     _, key, kind, low, high = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)

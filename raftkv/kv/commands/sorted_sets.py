@@ -345,7 +345,7 @@ def _parse_zpop(end: int) -> Parser:
 
 
 def zpop(keyspace: Keyspace, command: Command) -> object:
-    """Execute ZPOPMIN or ZPOPMAX. Operands: key, 0 for MIN or 1 for MAX, count or nil."""
+    """Execute ZPOPMIN or ZPOPMAX. Operands: key, side (0 for MIN, 1 for MAX), count or nil."""
     _, key, end, count = command
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
@@ -366,7 +366,7 @@ def parse_zmpop(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def zmpop(keyspace: Keyspace, command: Command) -> list[Any]:
-    """Execute ZMPOP. Operands: 0 for MIN or 1 for MAX, count, keys."""
+    """Execute ZMPOP. Operands: side (0 for MIN, 1 for MAX), count, keys."""
     _, end, count, *keys = command
     for key in keys:
         entry = keyspace.find_for_write(key)
@@ -381,7 +381,7 @@ def zmpop(keyspace: Keyspace, command: Command) -> list[Any]:
 def zpop_first(keyspace: Keyspace, command: Command) -> object:
     """Pop from the first non-empty sorted set, for BZPOPMIN and BZPOPMAX.
 
-    Operands: 0 for MIN or 1 for MAX, keys.
+    Operands: side (0 for MIN, 1 for MAX), keys.
     """
     _, end, *keys = command
     popped = zmpop(keyspace, (command[0], end, 1, *keys))
@@ -426,7 +426,7 @@ def _parse_rank(end: int) -> Parser:
 def zrank(keyspace: Keyspace, command: Command) -> object:
     """Execute ZRANK or ZREVRANK.
 
-    Operands: key, 0 to count from the lowest score or 1 from the highest, member.
+    Operands: key, direction (0 for ascending, 1 for descending), member.
     """
     opcode, key, end, member = command
     value = sorted_set_of(keyspace.find(key))

@@ -216,8 +216,8 @@ def _next_id(stream: Stream, ms: int | None, number: int | None, now_ms: int) ->
 def xadd(keyspace: Keyspace, command: Command) -> object:
     """Append an entry and trim the stream.
 
-    Operands: key, 0 for NOMKSTREAM or else 1, TrimKind, threshold, its sequence number, limit or 0,
-    id, field/value pairs.
+    Operands: key, create flag (0 for NOMKSTREAM, else 1), TrimKind, MAXLEN or the time part of
+    MINID, sequence part of MINID, limit or 0, id, field/value pairs.
 
     The id's sequence number, or both of its numbers, may be nil to have them generated.
     """
@@ -256,7 +256,10 @@ def parse_xtrim(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def xtrim(keyspace: Keyspace, command: Command) -> object:
-    """Execute XTRIM. Operands: key, TrimKind, threshold, its sequence number, limit or 0."""
+    """Execute XTRIM.
+
+    Operands: key, TrimKind, MAXLEN or the time part of MINID, sequence part of MINID, limit or 0.
+    """
     _, key, *trimming = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
@@ -391,7 +394,7 @@ def _parse_range(*, reverse: bool) -> Parser:
 
 
 def xrange(keyspace: Keyspace, command: Command) -> object:
-    """Execute XRANGE. Operands: key, lowest id, highest id, count or -1, reverse (0 or 1)."""
+    """Execute XRANGE. Operands: key, lowest id, highest id, count or -1, reverse flag (0 or 1)."""
     _, key, low_ms, low_number, high_ms, high_number, max_count, reverse = command
     stream = stream_of(keyspace.find(key))
     if stream is None:

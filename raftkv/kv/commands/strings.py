@@ -392,7 +392,8 @@ def parse_lcs(arguments: list[bytes], limits: Limits) -> Command:
 def lcs(keyspace: Keyspace, command: Command) -> object:
     """Execute LCS.
 
-    Operands: key, key, LEN, IDX, WITHMATCHLEN (each 0 or 1), MINMATCHLEN, error text or nil.
+    Operands: first key, second key, the flags LEN, IDX and WITHMATCHLEN (each 0 or 1), MINMATCHLEN,
+    error text or nil.
     """
     _, first_key, second_key, wants_length, wants_ranges, with_lengths, min_length, error_text = (
         command

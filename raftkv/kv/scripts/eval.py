@@ -49,7 +49,9 @@ class Budget(NamedTuple):
 
 
 def run(keyspace: Keyspace, command: Command) -> object:
-    """Run a script. Operands: ScriptKind, text or digest, number of keys, key, ..., argument, ...
+    """Run a script.
+
+    Operands: ScriptKind, script text or digest, number of keys, key, ..., argument, ...
 
     Raises:
         TypeError: The script is in the log, where no node may run it.
@@ -60,7 +62,7 @@ def run(keyspace: Keyspace, command: Command) -> object:
 
 
 def load(keyspace: Keyspace, command: Command) -> object:
-    """Add a script to the cache. Operands: text, 1 for SCRIPT LOAD or 0 for EVAL."""
+    """Add a script to the cache. Operands: script text, origin (1 for SCRIPT LOAD, 0 for EVAL)."""
     _, text, is_loaded = command
     digest = digest_of(text)
     scripts = keyspace.system.scripts
