@@ -47,10 +47,7 @@ def _grant(args: list[bytes], limits: Limits) -> Command:
     """Parse `KV LEASE GRANT ttl-ms [ID id]`."""
     ttl_ms = parse_integer(args[1])
     if ttl_ms is None or not TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
-        raise CommandError(
-            f"ERR lease TTL must be from {TTL_MS_MIN} to {TTL_MS_MAX} ms, got "
-            f"'{printable(args[1])}'"
-        )
+        raise CommandError(f"ERR a lease lives for {TTL_MS_MIN} to {TTL_MS_MAX} milliseconds")
     lease_id = None
     if len(args) > 2:
         if len(args) != 4 or args[2].upper() != b"ID":

@@ -16,16 +16,16 @@ from tests.support.differential.redis_process import Failed, RedisConnection, ru
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 
 ID_RANGE = "ERR lease id must be from 1 to 9007199254740991, got '{}'"
-TTL_RANGE = "ERR lease TTL must be from 100 to 31536000000 ms, got '{}'"
+TTL_RANGE = "ERR a lease lives for 100 to 31536000000 milliseconds"
 WRONG = [
     ("KV LEASE", "ERR wrong number of arguments for 'kv|lease' command"),
     ("KV LEASE FOO", "ERR unknown subcommand 'FOO'. Try KV HELP."),
     ("KV LEASE GRANT", "ERR wrong number of arguments for 'kv|lease|grant' command"),
-    ("KV LEASE GRANT x", TTL_RANGE.format("x")),
-    ("KV LEASE GRANT 99", TTL_RANGE.format("99")),
-    ("KV LEASE GRANT -1", TTL_RANGE.format("-1")),
-    ("KV LEASE GRANT 31536000001", TTL_RANGE.format("31536000001")),
-    ("KV LEASE GRANT 99999999999999999999", TTL_RANGE.format("99999999999999999999")),
+    ("KV LEASE GRANT x", TTL_RANGE),
+    ("KV LEASE GRANT 99", TTL_RANGE),
+    ("KV LEASE GRANT -1", TTL_RANGE),
+    ("KV LEASE GRANT 31536000001", TTL_RANGE),
+    ("KV LEASE GRANT 99999999999999999999", TTL_RANGE),
     ("KV LEASE GRANT 100 ID", "ERR syntax error"),
     ("KV LEASE GRANT 100 NAME 5", "ERR syntax error"),
     ("KV LEASE GRANT 100 ID 0", ID_RANGE.format("0")),
