@@ -356,9 +356,9 @@ def _copy_keys(
             importer.run()
         except (RaftKvError, KeyboardInterrupt) as error:
             is_unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
-            done = terminal.count_of(importer.counts.keys, "key")
+            done = f"keys known to be copied: {importer.counts.keys}"
             raise (IndefiniteError if is_unknown else RaftKvError)(
-                f"{str(error) or 'interrupted'}\nat least {done} copied; run the command again"
+                f"{str(error) or 'interrupted'}\n{done}; the command can be repeated"
             ) from None
     counts = importer.counts
     facts |= {

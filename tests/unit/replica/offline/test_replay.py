@@ -73,6 +73,12 @@ def test_expiry_is_split_into_revisions_as_it_was_in_the_cluster():
     assert counts == [len(keys), 0, 1, 1, 2, 3]
 
 
+def test_a_switch_of_the_cluster_version_takes_effect_where_it_is_in_the_entry():
+    three, four = ((int(Opcode.SET_LEVEL), version) for version in (3, 4))
+    log = log_of((1, [three]), (2, [command("INCR", "n"), four, command("INCR", "n")]))
+    assert [replayed(log, revision=one).cluster_version for one in (0, 1, 2)] == [3, 4, 4]
+
+
 def test_a_chunked_command_is_whole_or_absent():
     parts = cut(command("SET", "large", b"x" * 100), 1, lambda: 30)
     log = log_of(*((1, [part, command("INCR", "n")]) for part in parts))
