@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import json
 import os
 import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from types import FrameType
 from typing import Any, NoReturn
@@ -33,6 +35,7 @@ from raftkv.cli.commands.local_cluster import (
     open_cluster,
 )
 from raftkv.cli.commands.node import OBSERVERS, ROUTING_HELP, ROUTINGS, WITNESSES, refuse
+from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
 from raftkv.deploy.restore_marker import unfinished_restore
 from raftkv.errors import ConfigError
@@ -303,10 +306,14 @@ class _View:
             leader = max(leaders, key=lambda status: status.term)
             if leader.node_id != self._leader:
                 self._leader = leader.node_id
-                say(f"{leader.node_id} leads in term {leader.term} at {leader.address}")
+                term = f" in term {leader.term}" if leader.term else ""
+                say(f"{leader.node_id} leads{term} at {leader.address}")
 
     def _ask(self, node: LocalNode) -> NodeStatus:
-        return self._client.node_status(node.client)
+        status = self._client.node_status(node.client)
+        if status.error.startswith(("NOAUTH", "NOPERM")):
+            return _public_status(node) or status
+        return status
 
     def _report_exit(self, node: LocalNode, code: int | None, say: Reporter) -> None:
         colour = "green" if code == 0 else "red"
@@ -335,6 +342,8 @@ class _View:
             row[0] = node.node_id
             if status.error:
                 row[1] = ("stopped", "red") if node.has_ended() else ("starting", "yellow")
+            elif not status.term:
+                row[2:6] = ["-"] * 4
             process: terminal.Cell = "by hand"
             known = node.process or node.adopted
             if known is not None and not node.has_ended():
@@ -343,6 +352,25 @@ class _View:
                 process = ("ended" if code is None else _exit_label(code), "red")
             row.append(process)
         return rows
+
+
+def _public_status(node: LocalNode) -> NodeStatus | None:
+    """Ask the admin port, which tells the role and the leader without a login, but no term."""
+    try:
+        with contextlib.closing(
+            HTTPConnection(*split_address(node.addresses[-1]), 1.0)
+        ) as admin_port:
+            admin_port.request("GET", "/readyz")
+            document = json.load(admin_port.getresponse())
+        return NodeStatus(
+            address=node.client,
+            node_id=document["node"],
+            role=document["role"],
+            leader_id=document["leader"] or "",
+            fields={"member_role": document.get("member_role")},
+        )
+    except (OSError, HTTPException, ValueError, KeyError):
+        return None
 
 
 def _hints(cluster: LocalCluster) -> list[str]:
