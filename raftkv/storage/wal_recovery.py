@@ -229,12 +229,27 @@ class Recovery:
 
     # ------------------------------------------------------------- reading
 
+    def _read_start(self, number: int, count: int | None) -> tuple[bytes, int]:
+        """Return the first `count` bytes of a segment, or all, and the size of its file.
+
+        The file is closed again: a witness may have more segments than a process may open.
+        """
+        file = self._disk.open(segment_name(number))
+        try:
+            size = file.size()
+            return file.read(0, size if count is None else count), size
+        finally:
+            file.close()
+
+    def _file(self, number: int) -> DiskFile:
+        """Return a segment's file for writing; it stays open until recovery ends."""
+        if number not in self._files:
+            self._files[number] = self._disk.open(segment_name(number))
+        return self._files[number]
+
     def _read_header(self, number: int) -> _Header | None:
         name = segment_name(number)
-        file = self._disk.open(name)
-        self._files[number] = file
-        data = file.read(0, SEGMENT_HEADER_SIZE_MAX)
-        size = file.size()
+        data, size = self._read_start(number, SEGMENT_HEADER_SIZE_MAX)
         try:
             decoded = decode_segment_header(data)
         except UnknownVersionError as error:
@@ -314,7 +329,7 @@ class Recovery:
         header, position, tag, cipher = found
         number = header.number
         self._note(header.synced)
-        data = self._files[number].read(0, header.size)
+        data, _ = self._read_start(number, header.size)
         limit = len(data) if following is None else following.previous_end
         segment = Segment(number, header.size, tag, header.base_index, position, cipher=cipher)
         self._segments.append(segment)
@@ -412,8 +427,7 @@ class Recovery:
             position = point.position + 1 if number == point.segment else 0
             if found is not None and number > point.segment:
                 self._note(found.header.synced)
-            file = self._files[number]
-            data = file.read(0, found.header.size if found else file.size())
+            data, _ = self._read_start(number, found.header.size if found else None)
             while (position := data.find(MAGIC, position)) >= 0:
                 frame = decode_frame(data, position, len(data), found.tag if found else None)
                 position += 1
@@ -428,7 +442,6 @@ class Recovery:
         last = self._segments[-1]
         dropped = sorted(number for number in self._headers if number > last.number)
         for number in reversed(dropped):
-            self._files.pop(number).close()
             self._disk.remove(segment_name(number))
         size = self._zero(last)
         last.marked = False
@@ -447,7 +460,7 @@ class Recovery:
         Stale bytes must not remain: a new frame that ends where a stale frame starts would
         resurrect it.
         """
-        file = self._files[segment.number]
+        file = self._file(segment.number)
         rest = file.read(segment.end, segment.size - segment.end).rstrip(b"\0")
         for position in range(0, len(rest), len(_ZEROS)):
             piece = _ZEROS[: len(rest) - position]
@@ -466,7 +479,7 @@ class Recovery:
         for segment in self._segments:
             if segment.number >= self._proof.segment:
                 self._rewrite_unproven(segment)
-                self._files[segment.number].sync()
+                self._file(segment.number).sync()
         self._disk.sync_directory(DIRECTORY)
         # Oldest first, and each mark claims only the next segment: a mark must not claim a segment
         # until the marks of all earlier segments are durable.
@@ -479,7 +492,7 @@ class Recovery:
             elif self._claimed.segment <= segment.number:
                 # The mark may be only in the page cache, if the process was killed during its sync.
                 self._rewrite(segment, segment.end, MARK_SIZE)
-                self._files[segment.number].sync()
+                self._file(segment.number).sync()
         proven_to = self._proof.position if self._proof.segment == last.number else 0
         covered = self._last_mark >= 0 and proven_to >= self._last_mark
         if not covered and last.end + 2 * MARK_SIZE <= last.size:
@@ -501,14 +514,14 @@ class Recovery:
             position += size
 
     def _rewrite(self, segment: Segment, position: int, size: int) -> None:
-        file = self._files[segment.number]
+        file = self._file(segment.number)
         write_preallocated(file, file.read(position, size), position)
 
     def _write_mark(self, segment: Segment, replay: _Replay, synced: SyncedEnd) -> bytes:
         """Write and sync a mark after the last frame of a segment."""
         hint = replay.state.commit_hint
         frame = encode_mark(segment.tag, segment.end, replay.sequence, synced, hint)
-        file = self._files[segment.number]
+        file = self._file(segment.number)
         write_preallocated(file, frame, segment.end)
         file.sync()
         return frame

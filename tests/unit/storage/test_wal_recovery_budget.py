@@ -99,3 +99,24 @@ def test_entries_before_the_oldest_segment_that_were_written_again_can_be_read()
     assert again.retained_from() == log.base_index + 1
     first = Index(log.base_index + 1)
     assert again.read(first, Index(again.last_index), 1 << 30) == log.entries
+
+
+def test_a_log_of_many_segments_needs_few_open_files(monkeypatch):
+    disk = CrashingDisk()
+    wal, _ = recover(disk)
+    for index in range(1, 201):
+        wal.append(WriteSequence(wal.last_sequence + 1), [entry(index)], Index(index))
+        sync(wal)
+    open_file, opened, counts = disk.open, set(), []
+
+    def counted(name, **arguments):
+        file = open_file(name, **arguments)
+        close = file.close
+        opened.add(file)
+        counts.append(len(opened))
+        file.close = lambda: (opened.discard(file), close())
+        return file
+
+    monkeypatch.setattr(disk, "open", counted)
+    recover_within(disk, 0)
+    assert max(counts) <= 3 < len(segments(disk)) // 2
