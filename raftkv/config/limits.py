@@ -351,7 +351,8 @@ class Limits:
             64 * KIB,
             2 * GIB,
             "bytes",
-            "Size of a WAL segment file, which is preallocated. Must fit one batch.",
+            "Size of a WAL segment file, which is preallocated. Must fit one batch. "
+            "A witness uses at most 4 MiB.",
         ),
     ] = 16 * MIB
     snapshot_log_bytes: Annotated[

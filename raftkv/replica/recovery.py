@@ -41,6 +41,9 @@ from raftkv.types import Configuration, Index, SnapshotMeta, WriteSequence
 APPLY_BYTES = 1 << 20
 # Limit: unacknowledged bytes that an elected witness sends to a peer; its memory must stay small.
 WITNESS_INFLIGHT_BYTES_MAX = 2 << 20
+# Limit: size of a witness's WAL segments, because recovery holds a whole one in memory. A larger
+# write still gets a segment that it fits in.
+WITNESS_SEGMENT_BYTES_MAX = 4 << 20
 
 
 class RandomSource(Protocol):
@@ -118,11 +121,13 @@ def recover(
     )
     newest = snapshots.newest()
     store = KvStore() if newest is None else load_store(disk, snapshots, newest)
+    segment_bytes = config.limits.wal_segment_bytes
     if identity.witness:
         store = WitnessStore.of(store)
+        segment_bytes = min(segment_bytes, WITNESS_SEGMENT_BYTES_MAX)
     wal, log = Wal.recover(
         disk,
-        segment_bytes=config.limits.wal_segment_bytes,
+        segment_bytes=segment_bytes,
         observer=observer,
         cluster_id=identity.cluster_id,
         disk_id=identity.disk_id,
