@@ -427,7 +427,7 @@ def test_a_hello_made_from_the_documentation_passes() -> None:
     proven_hello(accepting, FIXED + names(b"n2", b"n1", CLUSTER.encode(), b"d"))
     assert accepting.state is HandshakeState.PROVEN
     assert accepting.peer is not None
-    assert accepting.peer.hello == ("d", 7, 9, False, True, 0, 0, "", False, ())
+    assert accepting.peer.hello == ("d", 7, 9, False, True, 0, 0, "", False, (), False)
 
 
 @pytest.mark.parametrize(

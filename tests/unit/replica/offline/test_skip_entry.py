@@ -13,7 +13,6 @@ from raftkv.replica.offline.skip_entry import commands_of
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.storage.identity import Identity, save_identity
-from tests.support.engine.harness import recovered
 from tests.support.kv.commands import command, multi
 from tests.support.planted import assert_catches
 
@@ -49,8 +48,8 @@ def test_only_a_witness_skips_an_entry_before_its_snapshot(tmp_path, monkeypatch
     identity = Identity(cluster_id="c", node_id="n1", disk_id="d", witness=witness)
     save_identity(RealDisk(str(tmp_path)), identity)
     write, user = command("SET", "k", "v"), (int(Opcode.ACL_SETUSER), b"app", b"on")
-    log = recovered([(record(write), 1), (record(user), 1)], base=(5, 1))
-    monkeypatch.setattr(skip_entry, "read_log", lambda directory, keys: (7, log))
+    log = {(6, 1): record(write), (7, 1): record(user)}
+    monkeypatch.setattr(skip_entry, "read_entry", lambda _, keys, entry: (7, log.get(entry)))
     if witness:
         assert skip_entry.lost_commands(str(tmp_path), NO_KEYS, (6, 1)) == [write]
     for index in (5, 7) if witness else (5, 6, 7):
