@@ -21,6 +21,7 @@ from raftkv.errors import (
     ConfigError,
     DamagedDataError,
     DirectoryInUseError,
+    ProtocolError,
     RaftKvError,
     StorageError,
 )
@@ -118,7 +119,7 @@ def _open(path: str, keys: Sequence[DataKeys], locks: contextlib.ExitStack) -> _
         if not is_too_new(error) and not replacement.unfinished_token(disk):
             return _Found(path, problem=f"damaged: {error}")
         problem = f"{error.detail}. {error.advice}"
-    except StorageError as error:
+    except (StorageError, ProtocolError) as error:
         problem = str(error)
     except RaftKvError as error:
         return _Found(path, problem=str(error))

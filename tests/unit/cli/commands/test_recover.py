@@ -5,6 +5,7 @@ import os
 import shlex
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from raftkv.errors import ConfigError
@@ -13,6 +14,7 @@ from raftkv.replica.offline.data_dir_reader import read_data_dir
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.cli.runner import run_command
+from tests.support.replica import directories
 from tests.support.replica.directories import terms_in, write_directory
 
 
@@ -108,6 +110,17 @@ def test_no_token_is_offered_while_a_node_runs():
     assert f"is in use by process {os.getpid()}" in text
     assert "b may hold the newest writes" in text
     assert "--token" not in text
+
+
+def test_no_token_is_offered_if_a_later_release_wrote_a_directory(monkeypatch):
+    node("a", "11")
+    with monkeypatch.context() as patch:
+        later = msgspec.msgpack.encode((99, "", []))
+        patch.setattr(directories, "encode_configuration", lambda _configuration: later)
+        node("b", "111")
+    text = recover("a", "b", code=1)
+    assert "version 99" in text
+    assert "b may hold the newest writes" in text
 
 
 @pytest.mark.long
