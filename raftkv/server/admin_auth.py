@@ -98,7 +98,7 @@ class AdminLogins:
 
         Raises:
             CommandError: The password is wrong, the permission is missing, or there is no leader to
-                confirm the current users.
+                confirm that this node's ACL is up to date.
         """
         user, secret = (text.encode("utf-8", "surrogateescape") for text in (name, password))
         now_ms = self._service.clock.now_ms()

@@ -107,7 +107,9 @@ def _send_reset(config: Config, known: Sequence[bytes], user: bytes, password: b
         connection = open_connection(address, connect_s_max=_CONNECT_S_MAX, tls=tls)
     except OSError as error:
         why = error.strerror or error
-        raise click.ClickException(f"the node must be running; {address}: {why}") from None
+        raise click.ClickException(
+            f"cannot connect to {address}: {why}; the node must be running"
+        ) from None
     try:
         challenge = _exchange(connection, b"RAFT", b"RESETUSER")
         # Try each peer secret: a node on an older version may know only the last one.

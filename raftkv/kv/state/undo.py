@@ -57,7 +57,7 @@ def move_to_history(
     lookup: Callable[[bytes], Entry | None],
     dataset_bytes: int,
 ) -> bool:
-    """Empty `undo` into the history; several writes to one key become one change.
+    """Move the undo records to the history, merging several writes to a key into one change.
 
     Args:
         undo: Records of one command, oldest first.
@@ -67,8 +67,8 @@ def move_to_history(
         dataset_bytes: Size of the dataset after the command.
 
     Returns:
-        False if the command flushed keys. The caller must then truncate the history, because a
-        change per flushed key would keep them all in memory.
+        False if the command flushed keys. The caller must then truncate the history, because
+        recording each deletion would keep all the flushed keys in memory.
     """
     written: dict[bytes, Entry | None] = {}
     flushed = False
