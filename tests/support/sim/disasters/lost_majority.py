@@ -124,6 +124,7 @@ def _carry_out(
     dice: random.Random,
 ) -> None:
     """Repeat the command with its token until it is not interrupted."""
+    old_id = survey(disk).cluster_id
     for chance in (0.03, 0.03, 0.0):
 
         def effect(_kind: str, chance: float = chance) -> None:
@@ -134,7 +135,7 @@ def _carry_out(
         try:
             if replacement.unfinished_token(disk) == token:
                 lost_majority.finish(disk)
-            elif survey(disk).cluster_id == survivors[0].replica.cluster_id:
+            elif survey(disk).cluster_id == old_id:
                 rebuilt = rebuild(survivors)
                 if rebuilt.token != token:
                     raise Violation("the token has changed", invariant="recover_can_be_repeated")

@@ -51,14 +51,20 @@ def _is_within(moment: Moment, first: State, last: State) -> bool:
 
 
 def _state_at(old: Life, backups: Sequence[Backup], moment: Moment) -> State:
+    """Return the state at a moment that the archive claims to cover."""
     timeline = old.ledger.timeline
     state = timeline.state(revision=moment.revision, time_ms=moment.time_ms)
-    # Where a span ends, changes of users that take no revision may be missing.
-    for backup in reversed(backups):
-        end = timeline.state(index=backup.last_index)
-        if moment == Moment() or (moment.revision == end.revision and end.index < state.index):
-            return end
-    return state
+    backup = [one for one in backups if one.header.meta.index <= state.index][-1]
+    until_ms = max(backup.until_ms, timeline.state(index=backup.last_index).time_ms)
+    if moment.revision is not None and state.revision == moment.revision:
+        # A span may end before some changes that take no revision.
+        held = timeline.state(index=backup.last_index, revision=moment.revision)
+        if held.revision == moment.revision:
+            return held
+    elif moment.revision is None and (moment.time_ms or 0) <= until_ms:
+        # A span may end before some entries that were stamped, but not yet committed.
+        return timeline.state(index=backup.last_index, time_ms=moment.time_ms)
+    raise Violation(f"{moment} is not in the archive", invariant="missing_moments_are_refused")
 
 
 def restore_cluster(

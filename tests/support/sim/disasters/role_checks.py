@@ -137,7 +137,8 @@ class RoleChecks:
     def _disks_of(self, member: Member) -> list[str]:
         """Return the id of a member's configured disk, and of one that is to replace it."""
         node = self._cluster.nodes.get(member.id)
-        return [member.disk_id, node.replica.disk_id] if node and node.life else [member.disk_id]
+        replica = getattr(node, "replica", None)
+        return [member.disk_id, replica.disk_id] if replica else [member.disk_id]
 
     def _holds(self, member: Member, index: int) -> bool:
         invariants = self._cluster.invariants

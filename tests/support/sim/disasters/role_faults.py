@@ -16,14 +16,20 @@ from tests.support.sim.mix import Mix
 _FILLER_BYTES = 16 * 1024
 
 
+def has_its_disk(node: SimNode) -> bool:
+    """Whether a node still has the disk with which it last ran."""
+    if node.disk.rotten or not hasattr(node, "replica"):
+        return False
+    record = node.cluster.invariants.record_of(node.replica.disk_id)
+    return record is not None and not record.is_lost
+
+
 def all_disks_are_admitted(cluster: Cluster) -> bool:
     """Whether the committed configuration names every node's disk, so one may be lost."""
     named = {member.id: member.disk_id for member in cluster.members}
     return all(
-        node.life
-        and not node.disk.is_blank
-        and not node.disk.rotten
-        and node.replica._core.admitted
+        has_its_disk(node)
+        and node.replica._admission.identity.admitted
         and named.get(name) == node.replica.disk_id
         for name, node in cluster.nodes.items()
     )

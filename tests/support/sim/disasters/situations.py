@@ -80,7 +80,8 @@ def _write_and_compact(run: Run, cluster: Cluster) -> None:
     for _ in range(2):
         cluster.run(250)
         for node in cluster.nodes.values():
-            node.replica.take_snapshot(SimSlot(lambda _results, _failure: None))
+            if node.alive:
+                node.replica.take_snapshot(SimSlot(lambda _results, _failure: None))
     cluster.run(random.Random(f"moment of seed {run.seed}").uniform(200, 400))
 
 
@@ -236,6 +237,24 @@ def shrinking_past_a_laggard(run: Run) -> None:
     life.finish()
 
 
+def dead_data_voter_replaced(run: Run) -> None:
+    """One of two data voters is replaced, as the manual says; then the other loses its disk."""
+    life = _started(run, Mixture(2, 1))
+    cluster = life.cluster
+    _write_and_compact(run, cluster)
+    leader = leader_of(cluster)
+    (dead,) = (node for node in cluster.data_nodes() if node is not leader)
+    destroy([dead])
+    _write_and_compact(run, cluster)
+    lost_majority.add_member(life, MemberRole.VOTER)
+    if not _change(cluster, ChangeKind.REMOVE, dead.name):
+        raise Violation(cluster.describe(), invariant="a_dead_voter_can_be_replaced")
+    leader.crash(power_cut=True)
+    leader.wipe()
+    leader.start()
+    life.finish()
+
+
 def member_commands(run: Run) -> None:
     """Changes that must be refused, and those that must give the roles of earlier releases."""
     life = _started(run, Mixture(2, 1, 1))
@@ -274,5 +293,6 @@ SITUATIONS = (
     shrinking_past_a_laggard,
     witness_needs_a_snapshot,
     witness_fills_up,
+    dead_data_voter_replaced,
     member_commands,
 )

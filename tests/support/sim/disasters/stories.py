@@ -26,7 +26,12 @@ from tests.support.sim.disasters.life import (
     start,
 )
 from tests.support.sim.disasters.role_checks import RoleChecks
-from tests.support.sim.disasters.role_faults import RoleChanges, RoleNemesis, lose_disk
+from tests.support.sim.disasters.role_faults import (
+    RoleChanges,
+    RoleNemesis,
+    has_its_disk,
+    lose_disk,
+)
 from tests.support.sim.disasters.successor import check_successor
 from tests.support.sim.faults.encryption_keys import hand_out_keys
 from tests.support.sim.faults.hardware import HardwareNemesis
@@ -122,7 +127,7 @@ def lose_majority(run: Run) -> None:
     nemesis.stop()
     check_stops(cluster)
     run.counts += nemesis.fired
-    survivors = [node for node in survivors if not node.disk.is_blank]
+    survivors = [node for node in survivors if has_its_disk(node)]
     if all(node.is_witness or not node.replica.cluster_id for node in survivors):
         return
     rebuilt = lost_majority.rebuild(survivors)
