@@ -79,6 +79,9 @@ class WitnessOverrides(TransferOverrides):
         """
         if index <= self.data_quorum_index:
             return True
+        if not self.has_witnesses:
+            # It was added in another role, and never counts. The snapshot tells it so.
+            return self.is_member(node_id)
         return self.counts(node_id, self.peers[node_id]) and all(
             [voter.id for voter in configuration.voters if voter.is_witness] == [node_id]
             for configuration in self.configurations.since(index)

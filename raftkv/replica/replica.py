@@ -693,8 +693,7 @@ class Replica(ReadLevels):
                     self.propose((command,), kind)
         for node in self._version_upgrade.take_outdated(store.cluster_version):
             self._network.drop(node, RefusalReason.TOO_OLD.text)
-        if not core.admitted:
-            self._membership.check_role()
+        self._membership.check_role()
         if core.is_witness:
             # Its log is also compacted between snapshots, and it has no hashes to compare.
             self._snapshots.snapshotter.cut_wal()

@@ -174,8 +174,7 @@ class Membership:
             IdentityRefusedError: They do not.
         """
         core = self._core
-        member = core.configuration.member(core.node_id)
-        if member is not None and core.has_wrong_role:
+        if core.has_wrong_role and (member := core.configuration.member(core.node_id)):
             raise IdentityRefusedError(
                 f"{member.id} is a member with the role {member.role}, but its config file "
                 f"{'makes' if core.is_witness else 'does not make'} it a witness: correct the "

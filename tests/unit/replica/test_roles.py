@@ -229,3 +229,40 @@ def test_an_observer_serves_linearizable_and_bounded_reads():
     cluster.run(300)
     assert replica.can_read_by_index
     assert replica.read_local(get, 500, 0) == VALUE
+
+
+def change(cluster, kind, **fields):
+    request = MembershipChange(kind=kind, node="n3", **fields)
+    assert call(cluster, cluster.leader().replica.change_membership, request) == ["OK"]
+
+
+def refusal(cluster):
+    """Run until a node stops, and return its reason."""
+    stops = []
+    cluster.note_stop = lambda _node, stopped: stops.append(stopped.reason)
+    cluster.run_until(lambda: bool(stops))
+    return stops[0]
+
+
+@pytest.mark.long
+def test_a_witness_that_was_added_as_a_learner_stops_although_the_log_is_compacted():
+    cluster = founded(VOTER, VOTER, spares=1)
+    write(cluster, 60)
+    cluster.network.nodes["n3"].is_witness = True
+    listed = cluster.members_with("n3")
+    cluster.members_with = lambda _name: listed
+    change(cluster, ChangeKind.ADD, client="n3:1", peer="n3:2")
+    cluster.join("n3", is_witness=True)
+    assert "role learner, but its config file makes it a witness" in refusal(cluster)
+
+
+@pytest.mark.long
+def test_a_former_voter_that_is_added_as_a_witness_stops_on_its_old_directory():
+    cluster = founded(VOTER, VOTER, VOTER)
+    node = cluster.nodes["n3"]
+    node.crash(power_cut=False)
+    cluster.run(3000)
+    change(cluster, ChangeKind.REMOVE)
+    change(cluster, ChangeKind.ADD, client="n3:1", peer="n3:2", role=WITNESS)
+    node.start()
+    assert "role witness, but its config file does not make it" in refusal(cluster)
