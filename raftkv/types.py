@@ -381,6 +381,12 @@ class Status:
         return self.configuration.member(self.leader_id) if self.leader_id else None
 
     @property
+    def has_leader(self) -> bool:
+        """Whether a leader that serves clients is known; an elected witness only hands over."""
+        leader = self.leader
+        return self.leader_id is not None and not (leader and leader.is_witness)
+
+    @property
     def member_role(self) -> MemberRole:
         """This node's role in the configuration; a node that is not in it counts as a learner."""
         member = self.configuration.member(self.node_id)

@@ -35,7 +35,7 @@ from raftkv.observe.pages import LivePages
 from raftkv.observe.prometheus_metrics import CONTENT_TYPE
 from raftkv.seams import Observer
 from raftkv.transport.listener import SocketListener
-from raftkv.types import Status
+from raftkv.types import MemberRole, Status
 
 # Limit: concurrent connections.
 CONNECTIONS_MAX: Final = 128
@@ -54,13 +54,18 @@ _PATHS: Final = ("/livez", "/readyz", "/metrics", "/api/status")
 
 
 def unready_reasons(
-    status: Status, *, draining: bool, lag_entries_max: int = READY_LAG_ENTRIES_MAX
+    status: Status,
+    *,
+    draining: bool,
+    allow_witness: bool = False,
+    lag_entries_max: int = READY_LAG_ENTRIES_MAX,
 ) -> list[str]:
     """Return the reasons why a node is not ready for clients; empty if it is ready.
 
     Args:
         status: The node's current status.
         draining: The node is shutting down.
+        allow_witness: The caller asks about health, and will send no clients to a witness.
         lag_entries_max: Maximum number of committed but unapplied entries.
     """
     reasons = []
@@ -77,6 +82,11 @@ def unready_reasons(
         reasons.append(f"another address: {status.address_warning}")
     if status.leader_id is None:
         reasons.append("no leader: none is known")
+    elif not status.has_leader:
+        witness = status.leader_id
+        reasons.append(f"no leader: the witness {witness} is bringing a data voter up to date")
+    if status.member_role is MemberRole.WITNESS and not allow_witness:
+        reasons.append("witness: it holds no data; check its health with /readyz?allow_witness")
     if status.lag_entries > lag_entries_max:
         reasons.append(f"behind: {status.lag_entries} committed entries are not applied yet")
     return reasons
@@ -245,7 +255,9 @@ class AdminServer:
         status = self._status()
         failure = self._failure()
         reasons = [failure] if failure else []
-        reasons += unready_reasons(status, draining=self._is_draining())
+        reasons += unready_reasons(
+            status, draining=self._is_draining(), allow_witness="allow_witness" in request.query
+        )
         document = {
             "ready": not reasons,
             "reasons": reasons,

@@ -74,7 +74,10 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
         lambda status: status.disk_full,
     ),
     "raftkv_first_index": ("First log index still kept", lambda status: status.first_index),
-    "raftkv_has_leader": ("1 when a leader is known", lambda status: status.leader_id is not None),
+    "raftkv_has_leader": (
+        "1 when a leader that holds the data is known",
+        lambda status: status.has_leader,
+    ),
     "raftkv_history_bytes": (
         "Accounted size of the keys and replaced values in the history",
         lambda status: status.history_bytes,

@@ -56,6 +56,12 @@ LEADER = Status(
 )
 
 
+def beside_witness(**changes: Any) -> Status:
+    """Return the same as `status` for a cluster in which n3 is a witness."""
+    members = (*MEMBERS[:2], dataclasses.replace(MEMBERS[2], role=MemberRole.WITNESS))
+    return status(configuration=Configuration("c" * 32, members), **changes)
+
+
 def status(**changes: Any) -> Status:
     """Return the leader's status with some fields changed."""
     return dataclasses.replace(LEADER, **changes)

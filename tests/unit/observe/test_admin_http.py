@@ -20,7 +20,7 @@ from raftkv.observe.admin_http import (
 )
 from raftkv.types import NodeId, Role, Status
 from tests.support.free_ports import free_port
-from tests.support.observe.statuses import LEADER, status
+from tests.support.observe.statuses import LEADER, beside_witness, status
 from tests.support.server.admin_port import raw_reply
 
 
@@ -153,6 +153,29 @@ def test_reasons_not_to_be_ready(changes: dict, draining: bool, words: list[str]
     assert len(reasons) == len(words)
     for reason, word in zip(reasons, words, strict=True):
         assert reason.startswith(word)
+
+
+def test_a_witness_is_ready_only_for_a_check_that_allows_one() -> None:
+    async def scenario(admin: Admin) -> None:
+        assert (await admin.get("/readyz?allow_witness"))[0] == 200
+        admin.status = beside_witness(node_id="n3", role=Role.FOLLOWER)
+        code, document = await admin.get_json("/readyz")
+        assert (code, [reason.split(":")[0] for reason in document["reasons"]]) == (
+            503,
+            ["witness"],
+        )
+        assert (await admin.get("/readyz?allow_witness"))[0] == 200
+        admin.draining = True
+        assert (await admin.get("/readyz?allow_witness"))[0] == 503
+
+    run(scenario)
+
+
+def test_no_node_is_ready_while_a_witness_is_the_leader() -> None:
+    following = beside_witness(role=Role.FOLLOWER, leader_id="n3")
+    assert unready_reasons(following, draining=False) == [
+        "no leader: the witness n3 is bringing a data voter up to date"
+    ]
 
 
 def test_metrics() -> None:

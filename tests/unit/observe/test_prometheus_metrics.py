@@ -16,7 +16,7 @@ from raftkv.observe.prometheus_metrics import (
 from raftkv.transport.credential_reload import TLS_METRICS
 from raftkv.transport.statistics import PEER_METRICS
 from raftkv.types import Role
-from tests.support.observe.statuses import LEADER, status
+from tests.support.observe.statuses import LEADER, beside_witness, status
 from tests.support.repo import ROOT
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
@@ -106,6 +106,12 @@ def test_a_follower_does_not_guess_what_its_peers_have() -> None:
     assert samples["raftkv_has_leader", ()] == 0
     assert samples["raftkv_peer_connected", (("peer", "n2"),)] == 1
     assert ("raftkv_peer_match_index", (("peer", "n2"),)) not in samples
+
+
+@pytest.mark.parametrize(("leader", "expected"), [("n2", 1), ("n3", 0), ("not listed yet", 1)])
+def test_an_elected_witness_does_not_silence_the_alert_for_no_leader(leader, expected) -> None:
+    samples = scrape(node_metrics(beside_witness(role=Role.FOLLOWER, leader_id=leader)))
+    assert samples["raftkv_has_leader", ()] == expected
 
 
 def test_groups_are_read_at_each_scrape_and_typed_by_their_names() -> None:
