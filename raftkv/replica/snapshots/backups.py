@@ -4,8 +4,8 @@ A reader asks for one block at a time, so a slow one costs no memory. It holds a
 and a part of the log that the snapshotter bounds. Both are released when it falls silent.
 
 Invariants: a backup or a read of the log starts only once this node has applied everything that
-was committed when it was requested; no entry is served before it is applied; a failed read fails
-its request, never the node.
+was committed when it was requested; no entry or snapshot is served before it is applied; a failed
+read fails its request, never the node.
 """
 
 from __future__ import annotations
@@ -144,6 +144,11 @@ class Backups:
 
     def read(self, reader: str, index: int, offset: int, completion: Completion) -> None:
         """Complete with the block at `offset` of the unencrypted snapshot file at `index`."""
+        if index > self._store().applied_index:
+            # While a snapshot from the leader is being loaded, its users are not in force: on a new
+            # node, anyone would pass the permission check.
+            _refuse(completion, RaftKvError(f"this node has not applied entry {index}"))
+            return
         job = partial(self._files.read, index, offset, self._block_bytes)
         self._background.submit(job, partial(self._block_read, reader, index, completion))
 

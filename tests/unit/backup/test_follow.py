@@ -18,7 +18,7 @@ from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import KIND_NOOP
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.replica.snapshots import backups
 from raftkv.replica.snapshots.snapshotter import PINNED_SHARE
 from raftkv.storage.encryption_keys import NO_KEYS
@@ -248,3 +248,21 @@ def test_another_cluster_or_history_is_refused_and_nothing_changes(writer):
         with pytest.raises(BackupError, match="is not in the cluster's log"):
             follow_once(SimulatedNodes(cluster), writer)
     assert {path: path.read_bytes() for path in writer.directory.iterdir()} == before
+
+
+def test_a_received_snapshot_is_not_served_before_its_users_are_in_force():
+    cluster = started()
+    name = follower_of(cluster)
+    node = cluster.nodes[name]
+    node.crash(power_cut=False)
+    write(cluster, b"v" * 8192, count=24)
+    (index,) = answered(cluster, cluster.leader().replica.take_snapshot)
+    node.start()
+    file = f"{index:020d}-"
+    cluster.run_until(lambda: any(one.startswith(file) for one in node.disk.names("snapshots")))
+    (reply,) = answered(cluster, lambda slot: node.replica.backups.read("reader", index, 0, slot))
+    assert node.replica.store.applied_index < index
+    assert isinstance(reply, ErrorReply)
+    cluster.run_until(cluster.converged)
+    (reply,) = answered(cluster, lambda slot: node.replica.backups.read("reader", index, 0, slot))
+    assert isinstance(reply, bytes)
