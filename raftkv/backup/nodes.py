@@ -84,6 +84,7 @@ class Nodes:
         self._login = login
         self._tls = tls
         self._connection: Connection | None = None
+        self._refused_login: set[str] = set()
 
     def close(self) -> None:
         connection, self._connection = self._connection, None
@@ -137,9 +138,19 @@ class Nodes:
         if self._connection is None:
             self._connection = self._connect()
             if self._login is not None:
-                self._check(self._call("AUTH", *self._login))
+                self._log_in(self._login)
             self.learn_members()
         return self._check(self._call("RAFT", "BACKUP", *arguments))
+
+    def _log_in(self, login: Login) -> None:
+        """Log in. Only a majority's refusal is final: a node with an empty disk knows no users."""
+        reply = self._call("AUTH", *login)
+        if isinstance(reply, CommandError) and reply.code == "WRONGPASS":
+            self._refused_login.add(self.addresses[0])
+            if 2 * len(self._refused_login.intersection(self.addresses)) <= len(self.addresses):
+                raise self._failed(str(reply))
+        self._check(reply)
+        self._refused_login.clear()
 
     def _connect(self) -> Connection:
         address = self.addresses[0]

@@ -154,6 +154,20 @@ def test_only_an_administrator_who_may_read_all_keys_gets_anything(cluster, clie
     assert store.execute(command_of("MGET before after")) == [b"1", None]
 
 
+def test_a_node_that_does_not_know_the_users_yet_is_passed_over(cluster, client, tmp_path):
+    client.execute("ACL", "SETUSER", "nightly", "on", ">secret", "+@admin", "%R~*")
+    (tmp_path / "empty").mkdir()
+    with Cluster(tmp_path / "empty") as unfounded:
+        empty = unfounded.nodes[0]
+        empty.start()
+        words = ("create", tmp_path / "b", "--user", "nightly")
+        nodes = ",".join([empty.client, *cluster.addresses])
+        refused = backup(*words, nodes=nodes, RAFTKV_PASSWORD="wrong")
+        result = backup(*words, nodes=nodes, RAFTKV_PASSWORD="secret")
+    assert (refused.exit_code, refused.stderr.count("WRONGPASS")) == (1, 1)
+    assert result.exit_code == 0, result.stderr
+
+
 def test_follow_survives_kills_and_inspect_finds_the_moment_before_a_flush(
     cluster, client, tmp_path
 ):
