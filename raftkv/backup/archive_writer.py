@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from raftkv.backup import archive
 from raftkv.backup.archive import Block, LogHeader, Manifest, Span
-from raftkv.backup.backup_file import BackupHeader, Origin, write_backup
+from raftkv.backup.backup_file import BackupHeader, BackupReader, Origin, write_backup
 from raftkv.backup.new_file import PARTIAL_SUFFIX, new_file, sync_directory, sync_file
 from raftkv.backup.records import BackupError, FileKind, RecordWriter
 from raftkv.file_writing import create_file
@@ -37,8 +37,9 @@ class ArchiveWriter:
         manifest: What the archive durably holds; None until its cluster is known.
 
     Raises:
-        BackupError: The directory is in use, has other files, or its key is missing.
-        DamagedDataError: The manifest is damaged.
+        BackupError: The directory is in use, has other files, or lacks its newest backup, or a key
+            is missing.
+        DamagedDataError: The manifest, or the start of that backup, is damaged.
     """
 
     def __init__(
@@ -49,11 +50,14 @@ class ArchiveWriter:
         self._log_file_bytes = log_file_bytes
         self._log: tuple[BinaryIO, RecordWriter] | None = None
         self._blocks = 0
+        self._backup: Path | None = None
         directory.mkdir(0o700, parents=True, exist_ok=True)
         sync_directory(directory.parent)
         self._lock = os.open(directory, os.O_RDONLY)
         try:
             self.manifest = self._open()
+            if self.span is not None:
+                self._check_backup(self.span)
         except BaseException:
             os.close(self._lock)
             raise
@@ -69,6 +73,23 @@ class ArchiveWriter:
         for path in partial:
             path.unlink()
         return manifest
+
+    def _check_backup(self, span: Span) -> None:
+        """Raise unless the span has a backup that the keys open; its log is useless without one."""
+        if self._backup is not None and self._backup.exists():
+            return
+        indexes = archive.indexes_of(self.directory, archive.BACKUP_PREFIX)
+        within = (one for one in indexes if span.base_index <= one <= span.last_index)
+        index = max(within, default=span.base_index)
+        path = self.directory / archive.file_name(archive.BACKUP_PREFIX, index)
+        if not path.exists():
+            raise BackupError(
+                f"{path} is missing, so the log after it cannot be restored; put it back, or use a "
+                "new directory"
+            )
+        with archive.open_file(path) as stream:
+            BackupReader(stream, str(path), self._keys)
+        self._backup = path
 
     @property
     def span(self) -> Span | None:
@@ -99,6 +120,7 @@ class ArchiveWriter:
         """Continue the log after a stored backup, which must be beyond the last entry."""
         assert self.manifest is not None
         self._close_log()
+        self._backup = None
         meta = header.meta
         span = Span(
             base_index=meta.index,
@@ -114,6 +136,7 @@ class ArchiveWriter:
         span = self.span
         assert self.manifest is not None
         assert span is not None
+        self._check_backup(span)
         if block is not None:
             if block.entries[0][1] != span.last_index + 1:
                 raise AssertionError(
