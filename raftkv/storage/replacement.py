@@ -24,7 +24,7 @@ STAGING = "recovering"
 _TOKEN_NAME = f"{STAGING}/token"
 _SMALL_FILE_BYTES_MAX = 1 << 16
 # The other files in these directories are preallocated space or unfinished, and stay.
-_DATA_SUFFIXES = {SNAPSHOTS: ".snapshot", WAL: ".segment"}
+DATA_SUFFIXES = {SNAPSHOTS: ".snapshot", WAL: ".segment"}
 
 
 class Subdirectory:
@@ -95,7 +95,7 @@ def begin(disk: Disk) -> Disk:
         # First, because a token without an identity means that the replacement is committed.
         disk.remove(_TOKEN_NAME)
         staging.sync_directory("")
-    for directory in (*_DATA_SUFFIXES, ""):
+    for directory in (*DATA_SUFFIXES, ""):
         staging.make_directory(directory)
         for name in staging.names(directory):
             staging.remove(f"{directory}/{name}".lstrip("/"))
@@ -106,7 +106,7 @@ def begin(disk: Disk) -> Disk:
 def commit(disk: Disk, token: str) -> None:
     """Commit to the complete, durable data in the directory from `begin`; then call `finish`."""
     kept = kept_name(token)
-    for directory in ("", *_DATA_SUFFIXES):
+    for directory in ("", *DATA_SUFFIXES):
         Subdirectory(disk, kept).make_directory(directory)
     _write(disk, f"{kept}/{IDENTITY_NAME}", _read(disk, IDENTITY_NAME))
     _write(disk, _TOKEN_NAME, token.encode())
@@ -127,12 +127,12 @@ def finish(disk: Disk, also_kept: tuple[str, ...] = ()) -> None:
     if disk.names(f"{STAGING}/{SNAPSHOTS}"):
         for name in (*filter(disk.exists, also_kept), *_data_files(disk)):
             _move(disk, name, f"{kept}/{name}")
-    for directory in _DATA_SUFFIXES:
+    for directory in DATA_SUFFIXES:
         disk.make_directory(directory)
         disk.sync_directory(f"{kept}/{directory}")
     for name in _data_files(Subdirectory(disk, STAGING)):
         _move(disk, f"{STAGING}/{name}", name)
-    for directory in _DATA_SUFFIXES:
+    for directory in DATA_SUFFIXES:
         disk.sync_directory(directory)
     disk.remove(_TOKEN_NAME)
     disk.sync_directory(STAGING)
@@ -141,7 +141,7 @@ def finish(disk: Disk, also_kept: tuple[str, ...] = ()) -> None:
 def _data_files(disk: Disk) -> list[str]:
     return [
         f"{directory}/{name}"
-        for directory, suffix in _DATA_SUFFIXES.items()
+        for directory, suffix in DATA_SUFFIXES.items()
         for name in disk.names(directory)
         if name.endswith(suffix)
     ]

@@ -213,6 +213,13 @@ def _writable(path: str) -> RealDisk:
             f"this command must run as the owner of the files in {path}, user {owner}, but runs "
             f"as user {os.geteuid()}"
         )
+    for name in replacement.DATA_SUFFIXES:
+        inner = os.path.join(path, name)
+        if os.path.exists(inner) and os.stat(inner).st_dev != os.stat(path).st_dev:
+            raise RaftKvError(
+                f"{inner} must be on the same file system as {path}, because its files are "
+                f"renamed. Recover a copy of the directory: cp -RLp {shlex.quote(path)} COPY"
+            )
     return RealDisk(path)
 
 

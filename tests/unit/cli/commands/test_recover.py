@@ -3,6 +3,8 @@
 import json
 import os
 import shlex
+import shutil
+import tempfile
 from pathlib import Path
 
 import msgspec
@@ -154,3 +156,15 @@ def test_files_of_another_user_are_not_replaced(monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: user + 1)
     assert f"as the owner of the files in a, user {user}" in recover(*arguments, code=1)
     assert everything() == before
+
+
+def test_a_log_on_another_file_system_is_refused_before_anything_is_moved():
+    if not os.access("/dev/shm", os.W_OK) or os.stat("/dev/shm").st_dev == os.stat(".").st_dev:
+        pytest.skip("there is no second file system")
+    node("a", "111")
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as other:
+        os.symlink(shutil.move("a/wal", other), "a/wal")
+        arguments, before = printed_arguments(recover("a")), everything()
+        text = recover(*arguments, code=1)
+        assert everything() == before
+    assert "a/wal must be on the same file system" in text
