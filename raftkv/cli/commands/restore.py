@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -97,10 +97,11 @@ def restore(
     with _nothing_restored():
         if directory is not None:
             members = _local_members(size, observers, witnesses, base_port)
-            _restore_cluster(load, changes, directory, members, data_key_file, target)
+            restored = _restore_cluster(load, changes, directory, members, data_key_file)
         else:
             assert config_path is not None
-            _restore_node(load, changes, config_path, overrides, token, target)
+            restored = _restore_node(load, changes, config_path, overrides, token)
+    _report(*restored, target)
 
 
 def _check_options() -> None:
@@ -158,12 +159,22 @@ def _loader(source: str, at: str | None, keys: DataKeys) -> Callable[[], PastSta
     from raftkv.backup.restore import state_at
     from raftkv.backup.source import open_backups
     from raftkv.replica.offline.replay import NEWEST
+    from raftkv.storage.encryption_keys import NO_KEYS, PLAIN
 
     try:
         moment = NEWEST if at is None else parse_moment(at)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--at") from None
-    return lambda: state_at(open_backups(source, keys), moment)
+
+    def load() -> PastState:
+        state = state_at(open_backups(source, keys), moment)
+        if state.header.key_id == PLAIN and keys is not NO_KEYS:
+            terminal.echo_warning(
+                f"{source} is not encrypted, so --key-file does not show that it is authentic"
+            )
+        return state
+
+    return load
 
 
 @contextlib.contextmanager
@@ -181,6 +192,14 @@ def _nothing_restored() -> Iterator[None]:
 
 
 # ------------------------------------------------------------ a new cluster
+
+
+class _Restored(NamedTuple):
+    """What to report about a new cluster: its facts, its directory, and what to do next."""
+
+    facts: dict[str, Any]
+    place: str
+    steps: list[str]
 
 
 def _local_members(
@@ -201,8 +220,8 @@ def _local_members(
 
 def _restore_cluster(
     load: Callable[[], PastState], changes: Changes, directory: Path, members: Sequence[Member],
-    key_file: str, target: Target,
-) -> None:  # fmt: skip
+    key_file: str,
+) -> _Restored:  # fmt: skip
     from raftkv.backup.restored_files import check_empty, write_local_cluster
 
     keys = _keys_of("--data-key-file", key_file)
@@ -213,13 +232,13 @@ def _restore_cluster(
     write_local_cluster(directory, cluster, base_port=base_port, keys=keys, key_file=key_file)
     _warn_if_plain(state, keys, "--data-key-file")
     start = f"Start it with: raftkv up --dir {shlex.quote(str(directory))}"
-    _report(facts, str(directory), [start], target)
+    return _Restored(facts, str(directory), [start])
 
 
 def _restore_node(
     load: Callable[[], PastState], changes: Changes, path: str, overrides: tuple[str, ...],
-    given_token: str | None, target: Target,
-) -> None:  # fmt: skip
+    given_token: str | None,
+) -> _Restored:  # fmt: skip
     from raftkv.backup.restored_files import check_empty, write_member
 
     config = load_file(path, overrides).config
@@ -236,14 +255,15 @@ def _restore_node(
         terminal.echo_warning(
             "security.password_file has no effect: `default` has the passwords of the backup"
         )
-    steps = [f"Start it with: raftkv start --config {shlex.quote(path)}"]
+    words = ["--config", path, *(word for one in overrides for word in ("--set", one))]
+    steps = [f"Start it with: raftkv start {shlex.join(words)}"]
     if given_token is None and len(config.members) > 1:
         steps += [
             "For each other node, run the same command with its own config and the same backup, "
             f"and add:\n  --token {token}",
             "Once a majority runs, the others may instead start with empty directories.",
         ]
-    _report(facts | {"token": str(token)}, config.node.data_dir, steps, target)
+    return _Restored(facts | {"token": str(token)}, config.node.data_dir, steps)
 
 
 def _begin(

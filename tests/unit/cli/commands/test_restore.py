@@ -1,11 +1,13 @@
 """`raftkv restore` into directories: what it writes, and what it refuses."""
 
+import errno
 import json
 import os
 
 import pytest
 
 from raftkv.backup import restored_files
+from raftkv.cli import terminal
 from raftkv.config.loader import load_config
 from raftkv.deploy.cluster_files import write_cluster
 from raftkv.errors import ConfigError, DiskFullError
@@ -84,6 +86,31 @@ def test_nodes_with_one_token_get_the_same_state_with_the_new_password(tmp_path)
     assert "made for others" in run(f"file --config node3.toml --token {first['token']}", 1)
     assert "no 'eve'" in run("file --config node3.toml --new-password eve=secret", 1)
     assert not os.path.exists("data/n3")
+
+
+def test_the_printed_command_starts_the_directory_that_was_restored():
+    write_cluster(".")
+    output = run("file --config node1.toml --set node.data_dir=other")
+    assert "raftkv start --config node1.toml --set node.data_dir=other\n" in output
+
+
+def test_a_summary_that_cannot_be_printed_does_not_deny_the_restore(monkeypatch):
+    def fail(_facts):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    write_cluster(".")
+    monkeypatch.setattr(terminal, "echo_json", fail)
+    result = run_command(["restore", "file", "--config", "node1.toml", "--json"], env=SMALL)
+    assert read_data_dir("data/n1").store.key_count == 4
+    assert result.exit_code == 1
+    assert "nothing was restored" not in result.stderr
+
+
+def test_a_backup_that_the_given_key_does_not_protect_is_named():
+    add_data_key("backup.keys")
+    write_cluster(".")
+    words = ["restore", "file", "--config", "node1.toml", "--key-file", "backup.keys"]
+    assert "file is not encrypted" in run_command(words, env=SMALL).stderr
 
 
 @pytest.mark.parametrize("destination", ["--dir used", "--config node1.toml"])
