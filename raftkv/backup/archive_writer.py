@@ -19,9 +19,9 @@ from msgspec.structs import replace
 from raftkv.backup import archive
 from raftkv.backup.archive import Block, LogHeader, Manifest, Span
 from raftkv.backup.backup_file import BackupHeader, BackupReader, Origin, write_backup
-from raftkv.backup.new_file import PARTIAL_SUFFIX, new_file, sync_directory, sync_file
+from raftkv.backup.new_file import PARTIAL_SUFFIX, new_file, sync_file
 from raftkv.backup.records import BackupError, FileKind, RecordWriter
-from raftkv.file_writing import create_file
+from raftkv.file_writing import create_file, sync_directory
 from raftkv.seams import DataKeys
 
 # A log file is closed once it has this size, and never changes again.

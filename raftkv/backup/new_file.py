@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raftkv.file_writing import create_file
+from raftkv.file_writing import create_file, sync_directory
 from raftkv.storage.disk import sync_data
 
 PARTIAL_SUFFIX: Final = ".partial"
@@ -49,11 +49,3 @@ def _link(source: Path, target: Path) -> None:
 def sync_file(file: BinaryIO) -> None:
     file.flush()
     sync_data(file.fileno())
-
-
-def sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -14,13 +14,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from raftkv.backup.new_file import sync_directory, sync_file
+from raftkv.backup.new_file import sync_file
 from raftkv.backup.records import BackupError
 from raftkv.config.schema import Config
 from raftkv.config.writer import quoted
 from raftkv.deploy.cluster_files import DATA_DIRECTORY, RoleCounts, write_cluster
 from raftkv.deploy.restore_marker import RESTORE_MARKER, unfinished_restore
-from raftkv.file_writing import create_file
+from raftkv.file_writing import create_file, sync_directory
 from raftkv.replica.offline.new_cluster import NewCluster, write_node
 from raftkv.seams import DataKeys
 from raftkv.storage.disk import LOCK_NAME, RealDisk

@@ -214,6 +214,11 @@ def load_data_keys(path: str) -> DataKeys:
     return DataKeys(keys, path=path, writes_plain=writes_plain)
 
 
+def option_problem(error: ConfigError, option: str = "--data-key-file") -> str:
+    """Return the problem with a key file, naming a command line option instead of the setting."""
+    return error.problems[0].replace(f"{_SETTING}:", f"{option}:")
+
+
 def add_data_key(path: str) -> str:
     """Durably add a new key as the newest, creating the key file if needed.
 

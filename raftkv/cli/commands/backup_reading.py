@@ -27,7 +27,7 @@ def key_file_option(text: str) -> Callable[[Any], Any]:
     """Return the option `--key-file`, which passes a command the loaded `keys`."""
 
     def load(_context: click.Context, _parameter: click.Parameter, path: str | None) -> DataKeys:
-        from raftkv.storage.encryption_keys import load_data_keys
+        from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
         if path == "":
             # An unset shell variable must not turn encryption off.
@@ -35,8 +35,7 @@ def key_file_option(text: str) -> Callable[[Any], Any]:
         try:
             return load_data_keys(path or "")
         except ConfigError as error:
-            problem = error.problems[0].replace("security.data_key_file:", "--key-file:")
-            raise click.UsageError(problem) from error
+            raise click.UsageError(option_problem(error, "--key-file")) from error
 
     return click.option("--key-file", "keys", metavar="KEYS", callback=load, help=text)
 

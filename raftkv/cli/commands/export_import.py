@@ -237,13 +237,12 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
         return
     from raftkv.cli.migrate.offline_client import StoreClient
     from raftkv.replica.offline.data_dir_reader import read_data_dir
-    from raftkv.storage.encryption_keys import load_data_keys
+    from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
     try:
         found = read_data_dir(data_dir, load_data_keys(key_file))
     except ConfigError as error:
-        problem = error.problems[0].replace("security.data_key_file:", "--data-key-file:")
-        raise click.UsageError(problem) from error
+        raise click.UsageError(option_problem(error)) from error
     if found.damage:
         warning = f"the directory is damaged, so the newest writes may be missing: {found.damage}"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)

@@ -33,7 +33,7 @@ from raftkv.replica.offline.survey import Survey, survey
 from raftkv.storage import replacement
 from raftkv.storage.damage import is_too_new
 from raftkv.storage.disk import RealDisk
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, load_data_keys
+from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, load_data_keys, option_problem
 from raftkv.storage.identity import IDENTITY_NAME, read_identity
 from raftkv.storage.read_only import ReadOnlyDisk
 
@@ -82,7 +82,7 @@ def recover(
     try:
         keys = [NO_KEYS, *map(load_data_keys, key_files)]
     except ConfigError as error:
-        raise click.UsageError(_key_problem(error)) from error
+        raise click.UsageError(option_problem(error)) from error
     paths = list({os.path.realpath(path): path for path in data_dirs}.values())
     report: dict[str, Any] = {}
     try:
@@ -112,7 +112,7 @@ def _open(path: str, keys: Sequence[DataKeys], locks: contextlib.ExitStack) -> _
             try:
                 return _Found(path, survey(disk))
             except ConfigError as error:
-                problem = f"encrypted; {_key_problem(error)}"
+                problem = f"encrypted; {option_problem(error)}"
     except DirectoryInUseError as error:
         problem = f"its node must be stopped: {error}"
     except DamagedDataError as error:
@@ -124,10 +124,6 @@ def _open(path: str, keys: Sequence[DataKeys], locks: contextlib.ExitStack) -> _
     except RaftKvError as error:
         return _Found(path, problem=str(error))
     return _Found(path, problem=problem, blocks=True)
-
-
-def _key_problem(error: ConfigError) -> str:
-    return error.problems[0].replace("security.data_key_file:", "--data-key-file:")
 
 
 def _directory_facts(found: _Found) -> dict[str, Any]:

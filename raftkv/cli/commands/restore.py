@@ -126,13 +126,12 @@ def _check_options() -> None:
 
 
 def _keys_of(option: str, path: str) -> DataKeys:
-    from raftkv.storage.encryption_keys import load_data_keys
+    from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
     try:
         return load_data_keys(path)
     except ConfigError as error:
-        problem = error.problems[0].replace("security.data_key_file:", f"{option}:")
-        raise click.UsageError(problem) from error
+        raise click.UsageError(option_problem(error, option)) from error
 
 
 def _password_of(argument: str) -> tuple[bytes, bytes]:

@@ -42,7 +42,7 @@ def skip(data_dir: str, index: int, term: int, data_key_file: str, *, yes: bool)
     The command lists what will be lost, and changes nothing until you confirm.
     """
     from raftkv.replica.offline.skip_entry import lost_commands, record_skip
-    from raftkv.storage.encryption_keys import load_data_keys
+    from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
     entry = (index, term)
     try:
@@ -59,8 +59,7 @@ def skip(data_dir: str, index: int, term: int, data_key_file: str, *, yes: bool)
             click.confirm(f"Skip entry {index}?", abort=True)
         record_skip(data_dir, entry)
     except ConfigError as error:
-        problem = error.problems[0].replace("security.data_key_file:", "--data-key-file:")
-        raise click.UsageError(problem) from error
+        raise click.UsageError(option_problem(error)) from error
     except RaftKvError as error:
         raise click.ClickException(str(error)) from error
     click.echo(f"{data_dir}: entry {index} will be skipped")
