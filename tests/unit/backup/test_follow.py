@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+from functools import partial
 from io import BytesIO
 
 import msgspec
@@ -250,12 +251,16 @@ def test_another_cluster_or_history_is_refused_and_nothing_changes(writer):
     assert {path: path.read_bytes() for path in writer.directory.iterdir()} == before
 
 
+@pytest.mark.long
 def test_a_received_snapshot_is_not_served_before_its_users_are_in_force():
     cluster = started()
     name = follower_of(cluster)
     node = cluster.nodes[name]
     node.crash(power_cut=False)
-    write(cluster, b"v" * 8192, count=24)
+    # Enough keys for loading to take several steps.
+    for batch in range(3):
+        commands = [(int(Opcode.SET), b"%d/%d" % (batch, at), b"v" * 1000) for at in range(50)]
+        answered(cluster, partial(cluster.leader().replica.propose, commands))
     (index,) = answered(cluster, cluster.leader().replica.take_snapshot)
     node.start()
     file = f"{index:020d}-"
