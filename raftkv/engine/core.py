@@ -11,6 +11,7 @@ committed entries and queues messages. It performs no I/O; see `engine.ready`.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 
 from raftkv.engine.configuration import ConfigurationHistory, decode_configuration
 from raftkv.engine.inbox import take
@@ -182,8 +183,9 @@ class RaftCore:
         """Every node to keep a link with, including this one, ordered by id.
 
         These are the members of the current and the committed configuration, and removed members
-        that the leader is still notifying. Until this node is admitted they also include the
-        members in its config file, because the early log may name other nodes.
+        that the leader is still notifying, and a removed leader until it has handed over. Until
+        this node is admitted they also include the members in its config file, because the early
+        log may name other nodes.
         """
         in_force, committed, admitted, removed_members = self._contacts_source()
         members = {} if admitted else {member.id: member for member in self._first_members}
@@ -197,6 +199,10 @@ class RaftCore:
         engine = self._engine
         history = engine.configurations
         removed_members = tuple(member for member, _ in engine.removed_members.values())
+        leader = engine.leader_id
+        if leader and leader != engine.node_id and history.in_force.member(leader) is None:
+            earlier = (one.member(leader) for one in reversed(history.since(Index(0))))
+            removed_members += tuple(islice(filter(None, earlier), 1))
         return history.in_force, history.at(engine.commit_index), engine.admitted, removed_members
 
     @property
@@ -575,7 +581,7 @@ class RaftCore:
         if engine.configurations.in_force is not self._configuration_seen:
             self._configuration_seen = engine.configurations.in_force
             ready.configuration = self._configuration_seen
-        if engine.members_version != self._members_version:
+        if engine.members_version != self._members_version or ready.leader_changed:
             self._members_version = engine.members_version
             contacts_key = self._contacts_source()
             if contacts_key != self._contacts_key:

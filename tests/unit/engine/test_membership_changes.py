@@ -13,6 +13,7 @@ from raftkv.engine.ready import (
     KIND_CONFIGURATION,
     ChangeRequest,
     PeerHello,
+    PeerMessage,
     PeerUp,
     SnapshotReceived,
     SnapshotTaken,
@@ -372,6 +373,23 @@ class TestRemoving:
         assert cluster["A"].core.commit_index < index
         cluster.settle()
         assert cluster["A"].core.commit_index >= index
+
+    def test_followers_keep_their_link_to_a_removed_leader_until_it_has_handed_over(self) -> None:
+        cluster = Cluster.led_by_first("ABC")
+        ask(cluster, "A", ("remove", "A"))
+        for name in "BC":
+            cluster.deliver("A", name)
+        cluster.deliver("B", "A")
+        # A write takes the commit index to the followers before the transfer begins.
+        cluster["A"].inbox.append(PeerMessage(NodeId("C"), cluster.queues["C", "A"].popleft()))
+        cluster.propose("A", b"write")
+        cluster.deliver("A", "B")
+        assert cluster["B"].core.committed_configuration.member("A") is None
+        assert [member.id for member in cluster["B"].core.contacts] == list("ABC")
+        assert all(len(one.contacts or "ABC") == 3 for one in cluster["B"].readies)
+        cluster.settle()
+        announced = [one.contacts for one in cluster["B"].readies if one.contacts]
+        assert [member.id for member in announced[-1]] == list("BC")
 
     def test_a_leader_that_removed_itself_hands_over_and_ends(self) -> None:
         cluster = Cluster.led_by_first("ABC")
