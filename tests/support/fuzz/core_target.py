@@ -68,6 +68,7 @@ def core_messages() -> list[messages.Message]:
         messages.ReadIndexReply(1, 1, 2),
         messages.ReadIndexReply(1, 1, 0),
         messages.Freshness(1, 2, 2),
+        messages.DataQuorum(1, 2),
         messages.TimeoutNow(1),
     ]
 

@@ -141,6 +141,7 @@ def raft_messages() -> list[messages.Message]:
         messages.ReadIndexRequest(4, 12),
         messages.ReadIndexReply(4, 12, 7),
         messages.Freshness(4, 9, 7),
+        messages.DataQuorum(4, 7),
     ]
 
 
