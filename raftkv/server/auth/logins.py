@@ -205,9 +205,11 @@ class Logins:
         self._is_checking = True
         user = self._accounts.find(login.name)
         job = partial(_find, user, login.password)
-        self.worker.submit(job, partial(self._checked, login))
+        self.worker.submit(job, partial(self._checked, login, user))
 
-    def _checked(self, login: Login, record: bytes | BaseException | None) -> None:
+    def _checked(
+        self, login: Login, checked: User | None, record: bytes | BaseException | None
+    ) -> None:
         self._accounts.follow()
         user = self._accounts.find(login.name)
         if user is not None and user.is_on and record in user.passwords:
@@ -217,6 +219,11 @@ class Logins:
                 self._verified.popitem(last=False)
             self._end_check()
             self._answer(login, user.number)
+            return
+        if isinstance(record, bytes) and user and checked and user.passwords != checked.passwords:
+            # The same password may have a new salt, as when the leader logs the initial one.
+            self._end_check()
+            self.look_up(login)
             return
         # Pause before the next check, to bound the CPU spent on wrong passwords.
         self._later(_REST_S, self._end_check)

@@ -430,6 +430,18 @@ class TestPasswords:
         assert node.client().ask("ACL SETUSER ann resetpass >other") == b"OK"
         assert node.client().ask("AUTH ann pw") == WRONG_PASSWORD
 
+    @pytest.mark.parametrize(("new", "reply"), [("pw", b"OK"), ("other", WRONG_PASSWORD)])
+    def test_one_that_is_set_during_the_check_counts(self, node, monkeypatch, new, reply):
+        admin, find = node.client(), logins_module._find
+
+        def find_while_it_changes(user, password):
+            monkeypatch.setattr(logins_module, "_find", find)
+            assert admin.ask(f"ACL SETUSER ann resetpass >{new}") == b"OK"
+            return find(user, password)
+
+        monkeypatch.setattr(logins_module, "_find", find_while_it_changes)
+        assert node.client().ask("AUTH ann pw") == reply
+
     def test_wrong_ones_are_answered_later_and_later(self, node: Node) -> None:
         waits: list[float] = []
 
