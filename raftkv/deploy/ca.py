@@ -48,6 +48,20 @@ def node_uri(cluster: str, node_id: str) -> str:
     return f"{NODE_URI}{cluster}/{node_id}"
 
 
+def cluster_of(directory: Path) -> str | None:
+    """Return the cluster name in the first node's certificate; None if there is no valid one."""
+    try:
+        pem = files_of(directory, "node1").certificate.read_bytes()
+        extensions = x509.load_pem_x509_certificate(pem).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (OSError, ValueError, x509.ExtensionNotFound):
+        return None
+    for uri in names.get_values_for_type(x509.UniformResourceIdentifier):
+        if uri.startswith(NODE_URI):
+            return uri.removeprefix(NODE_URI).partition("/")[0]
+    return None
+
+
 class CertificateAuthority:
     """A CA certificate and its signing key."""
 

@@ -20,17 +20,22 @@ from raftkv.errors import ConfigError
               help="Host of each node, in the same order as for `raftkv init`.")  # fmt: skip
 @click.option("--client", "clients", multiple=True, metavar="NAME",
               help="Also create a client certificate for NAME; may be repeated.")  # fmt: skip
-@click.option("--cluster", default="raftkv", show_default=True, metavar="NAME",
-              help="Cluster name; nodes reject peer certificates of other clusters.")  # fmt: skip
+@click.option("--cluster", metavar="NAME",
+              help="Cluster name; nodes reject peer certificates of other clusters. "
+                   "[default: that of the certificates in DIR, or raftkv]")  # fmt: skip
 @click.option("--days", type=click.IntRange(1, 3650), default=365, show_default=True,
               metavar="N", help="How long the certificates are valid.")  # fmt: skip
-def certs(directory: Path, hosts: str, clients: tuple[str, ...], cluster: str, days: int) -> None:
+def certs(
+    directory: Path, hosts: str, clients: tuple[str, ...], cluster: str | None, days: int
+) -> None:
     """Create a CA and a certificate for each node.
 
     An existing CA is kept, so running the command again renews the certificates.
     """
-    from raftkv.deploy.ca import write_certificates
+    from raftkv.deploy.ca import cluster_of, write_certificates
 
+    if cluster is None:
+        cluster = cluster_of(directory) or "raftkv"
     names = [host.strip() for host in hosts.split(",") if host.strip()]
     try:
         authority, *others = write_certificates(

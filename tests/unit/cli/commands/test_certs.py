@@ -66,6 +66,13 @@ def test_the_same_command_renews_the_certificates_and_keeps_the_ca(
     shown_to_a_client(tmp_path, "node1", "localhost")
 
 
+def test_certificates_for_an_added_node_keep_the_cluster_name(run: Run, tmp_path: Path) -> None:
+    for words, cluster in (((), "raftkv"), (("--cluster", "prod"), "prod"), ((), "prod")):
+        assert run("certs", "--dir", str(tmp_path), "--hosts", "a,b,c,d", *words).exit_code == 0
+        names = shown_to_a_client(tmp_path, "node4", "d")["subjectAltName"]
+        assert ("URI", f"raftkv://{cluster}/n4") in names
+
+
 @pytest.mark.parametrize(
     ("words", "problem"),
     [
