@@ -113,7 +113,7 @@ class RecordReader:
         self.key_id = key_id(label)
         if not keys.has(label):
             raise BackupError(
-                f"{name} is encrypted with key {self.key_id}; name a key file that has this key"
+                f"{name} is encrypted with key {self.key_id}; give its key file with --key-file"
             )
         self._cipher: Cipher | None = keys.cipher_of(label, name)
 
