@@ -303,6 +303,11 @@ class ClientControl:
     def user_exists(self, name: bytes) -> bool:
         return self._services.accounts.find(name) is not None
 
+    def user_is_enabled(self, name: bytes) -> bool:
+        """Whether the user exists and may log in."""
+        user = self._services.accounts.find(name)
+        return user is not None and user.is_on
+
     @property
     def default_needs_password(self) -> bool:
         """Whether the `default` user needs a password, according to this node's applied state."""

@@ -1,7 +1,7 @@
 """RAFT BACKUP, with which `raftkv backup` fetches this node's snapshot and log.
 
-They hold every key and password hash. So the user must also be allowed to read all keys and to list
-the users, both when a request arrives and when its reply is ready.
+They hold every key and password hash. So the user must be enabled, and also be allowed to read all
+keys and to list the users, both when a request arrives and when its reply is ready.
 """
 
 from __future__ import annotations
@@ -21,12 +21,15 @@ from raftkv.server.commands.context import CommandContext
 from raftkv.types import Pairs
 
 NOT_ALLOWED: Final = "NOPERM a backup needs a user with @admin who may read all keys"
+DISABLED: Final = "NOPERM a backup needs a user that is enabled"
 _NEEDED: Final = ([b"RAFT", b"BACKUP", b"BEGIN"], [b"ACL", b"LIST"])
 
 
 def _denial(context: CommandContext) -> CommandError | None:
-    """Return the error for a user who may not take backups, and record it in the ACL log."""
+    """Return the error for a user who may not take backups; log a missing permission."""
     client = context.client
+    if not context.node.clients.user_is_enabled(client.session.user):
+        return CommandError(DISABLED)
     acl_checker = client.session.acl_checker
     if acl_checker is None:
         return None

@@ -154,6 +154,17 @@ def test_only_an_administrator_who_may_read_all_keys_gets_anything(cluster, clie
     assert store.execute(command_of("MGET before after")) == [b"1", None]
 
 
+def test_a_user_who_is_switched_off_gets_nothing_more(cluster, client):
+    client.execute("ACL", "SETUSER", "leaver", "on", ">secret", "+@all", "~*", "&*")
+    cluster.wait_until_converged()
+    with Wire(cluster.addresses[0]) as wire:
+        assert wire.call("AUTH", "leaver", "secret") == b"OK"
+        assert "NOPERM" not in str(wire.call("RAFT", "BACKUP", "LOG", 1))
+        client.execute("ACL", "SETUSER", "leaver", "off")
+        cluster.wait_until_converged()
+        assert "NOPERM" in str(wire.call("RAFT", "BACKUP", "LOG", 1))
+
+
 def test_a_node_that_does_not_know_the_users_yet_is_passed_over(cluster, client, tmp_path):
     client.execute("ACL", "SETUSER", "nightly", "on", ">secret", "+@admin", "%R~*")
     (tmp_path / "empty").mkdir()
