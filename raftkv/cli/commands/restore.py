@@ -42,6 +42,10 @@ _OPTIONS_OF: Final = {
     "--keys": ("--replace", "--db", "--nodes", "--host", "--port"),
 }
 _USERS_SHOWN: Final = 10
+_FIRST_START_ONLY: Final = (
+    "A token is only for a node's first start. If this node has already run in the restored "
+    "cluster, empty this directory before you start it, or acknowledged writes may be lost."
+)
 
 
 @click.command()
@@ -262,6 +266,8 @@ def _restore_node(
             f"and add:\n  --token {token}",
             "Once a majority runs, the others may instead start with empty directories.",
         ]
+    if given_token is not None:
+        steps.insert(0, _FIRST_START_ONLY)
     return _Restored(facts | {"token": str(token)}, config.node.data_dir, steps)
 
 

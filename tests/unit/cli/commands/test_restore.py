@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import shutil
 
 import pytest
 
@@ -84,6 +85,10 @@ def test_nodes_with_one_token_get_the_same_state_with_the_new_password(tmp_path)
     assert ada.passwords == (find_password(ada, redis_hash(b"new")),)
     assert one.execute(command_of("EXISTS soon")) == 1
     assert "made for others" in run(f"file --config node3.toml --token {first['token']}", 1)
+    assert "only for a node's first start" in run(
+        f"{line.replace('--json', '')} node3.toml --token {first['token']}"
+    )
+    shutil.rmtree("data/n3")
     assert "no 'eve'" in run("file --config node3.toml --new-password eve=secret", 1)
     assert not os.path.exists("data/n3")
 
