@@ -40,7 +40,8 @@ def table() -> list[Row]:
     return [Row(*map(int, re.findall(r"[^| ]+", line))) for line in lines]
 
 
-@pytest.mark.parametrize("seed", first_short([2, 0, 1, *range(3, 15)]))
+# In seed 205, one step commits entries and then promotes a witness.
+@pytest.mark.parametrize("seed", first_short([2, 0, 1, *range(3, 15), 205]))
 def test_no_rule_is_broken(seed: int) -> None:
     outcome = outcome_of(seed)
     assert not outcome.failure

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import zlib
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raftkv.engine import messages
@@ -258,13 +258,15 @@ class Invariants:
                 record.set_hard_state(ready.sequence, one.term, one.vote)
             elif type(one) is SnapshotRecord:
                 record.restart_behind(one.index, one.term)
-        self._note_commit(node, record)
+        self._note_commit(node, record, ready.records)
         if ready.install is not None:
             self._applied[node.name] = ready.install.index
         for listener in self.step_listeners:
             listener(node, ready)
 
-    def _note_commit(self, node: SimNode, record: DiskRecord) -> None:
+    def _note_commit(
+        self, node: SimNode, record: DiskRecord, written: Sequence[object] = ()
+    ) -> None:
         core = node.replica._core
         commit, before = core.commit_index, self._commits[node.name]
         if commit == before:
@@ -275,7 +277,7 @@ class Invariants:
         if commit > self._committed_to:
             self.only_leaders_commit_first(node, commit)
         if core.is_leader:
-            self.committed_means_durable_on_a_quorum(node, commit)
+            self.committed_means_durable_on_a_quorum(node, commit, written)
         self._commits[node.name] = commit
         self._committed_to = max(self._committed_to, commit)
 
@@ -425,10 +427,21 @@ class Invariants:
                 f"follows and commits {index}; nobody had more than {self._committed_to}",
             )
 
-    def committed_means_durable_on_a_quorum(self, node: SimNode, index: int) -> None:
+    def committed_means_durable_on_a_quorum(
+        self, node: SimNode, index: int, written: Sequence[object]
+    ) -> None:
         """Verify the leader's count of copies against the disks."""
         self.checks["committed_means_durable_on_a_quorum"] += 1
-        configuration = node.replica._core.configuration
+        history = node.replica._core._engine.configurations
+        configuration = history.in_force
+        if any(type(one) is EntryRecord and one.index == history.last_index for one in written):
+            # A leader promotes a witness after it has counted the copies in that step.
+            earlier = history.at(history.last_index - 1)
+            if any(
+                one.joining and configuration.member(one.id) in configuration.voters
+                for one in earlier.members
+            ):
+                configuration = earlier
         term = self._committed[index][0] if index in self._committed else None
         holders = []
         for voter in configuration.voters:
