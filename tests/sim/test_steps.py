@@ -13,8 +13,8 @@ import pytest
 
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.kv.commands.stream_groups import NO_STREAM
-from raftkv.kv.commands.streams import ID_IS_SMALL, SETID_IS_SMALL
+from raftkv.kv.commands.streams.entries import ID_IS_SMALL, SETID_IS_SMALL
+from raftkv.kv.commands.streams.groups import NO_STREAM
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply_scripts, scripting

@@ -33,12 +33,11 @@ from raftkv.kv.commands import (
     sorted_set_algebra,
     sorted_set_ranges,
     sorted_sets,
-    stream_groups,
-    stream_value,
     strings,
 )
-from raftkv.kv.commands import streams as stream_commands
 from raftkv.kv.commands.scan import SlicedHandler
+from raftkv.kv.commands.streams import claims, delivery, entries, groups, info
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.rdb import dump_restore
 from raftkv.kv.scripts import eval as scripts
@@ -54,7 +53,7 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
         lists.List,
         sets.Set,
         sorted_sets.SortedSet,
-        stream_value.Stream,
+        Stream,
     )
 }
 
@@ -62,7 +61,7 @@ COLLECTIONS: Final[dict[int, type[Collection]]] = {
 _DATA: Final = (
     strings, counters, generic, expire, scan, hashes, hash_expire, sets, lists,
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
-    stream_commands, stream_groups, dump_restore, scripts, functions, acl,
+    entries, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
 )  # fmt: skip
 _ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings)
 

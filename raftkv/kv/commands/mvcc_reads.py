@@ -15,8 +15,8 @@ from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
-from raftkv.kv.commands.stream_value import Stream
-from raftkv.kv.commands.streams import entries_result
+from raftkv.kv.commands.streams.entries import entries_result
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import Handler, string_of
 from raftkv.kv.state.collection import Collection, charge
 from raftkv.kv.state.entries import VALUE, Entry, Value

@@ -29,7 +29,7 @@ from raftkv.kv.commands.hashes import Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
-from raftkv.kv.commands.stream_value import Stream
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import Handler, deadline_after
 from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash

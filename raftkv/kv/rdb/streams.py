@@ -18,7 +18,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.numbers import INT64_MAX
-from raftkv.kv.commands.stream_value import (
+from raftkv.kv.commands.streams.value import (
     LOWEST,
     Consumer,
     Delivery,
@@ -61,7 +61,7 @@ class StoredGroup(NamedTuple):
 
 
 class StoredStream(NamedTuple):
-    """A stream; see `commands.stream_value.Stream`."""
+    """A stream; see `commands.streams.value.Stream`."""
 
     last: Id
     added: int

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.commands.hash_expire_value import ExpiringHash
-from raftkv.kv.commands.stream_value import LOWEST, Group, Stream, StreamEntry
+from raftkv.kv.commands.streams.value import LOWEST, Group, Stream, StreamEntry
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, TIME_BYTES
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STRING, VERY_LONG, ZSET

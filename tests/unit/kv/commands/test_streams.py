@@ -11,7 +11,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.commands.stream_value import Stream
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, parts_of
 from raftkv.kv.store import KvStore
 from tests.support.differential.draw import Draw

@@ -1,10 +1,7 @@
 """Commands on stream entries (XADD, XRANGE, XREAD, ...), with the semantics of Redis 7.
 
 Generated ids are derived from log time, so every node assigns the same one. Trimming is always
-exact, even with `~`, which allows Redis to keep extra entries. Consumer groups are in
-`stream_groups`.
-
-In operands, an id takes two numbers: milliseconds and sequence number.
+exact, even with `~`, which allows Redis to keep extra entries.
 """
 
 from __future__ import annotations
@@ -27,7 +24,7 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode, TrimKind
 from raftkv.kv.commands.generic import NO_SUCH_KEY
-from raftkv.kv.commands.stream_value import HIGHEST, LOWEST, Id, Stream, StreamEntry, stream_of
+from raftkv.kv.commands.streams.value import HIGHEST, LOWEST, Id, Stream, StreamEntry, stream_of
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change, charge
 from raftkv.kv.state.keyspace import Keyspace

@@ -2,8 +2,6 @@
 
 Values are immutable. The entries and the pending entry lists of groups and consumers are persistent
 sequences that share structure with earlier versions. An id is a pair of 64-bit numbers.
-
-The commands are in `streams` and `stream_groups`.
 """
 
 from __future__ import annotations

@@ -1,0 +1,251 @@
+"""XCLAIM and XAUTOCLAIM: moving pending entries to another consumer."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftkv.config.schema import Limits
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.algorithms.interruptible import in_order
+from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.catalog.arguments import (
+    SYNTAX_ERROR,
+    Parser,
+    check_key,
+    check_value,
+    integer_argument,
+)
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.catalog.utf8 import quoted
+from raftkv.kv.commands.streams.entries import (
+    entries_result,
+    format_id,
+    paired,
+    parse_bound,
+    parse_id,
+)
+from raftkv.kv.commands.streams.group_rules import (
+    charge_each,
+    group_of,
+    is_before_4,
+    pages,
+    pending_among,
+    store_group,
+    updater,
+    with_attempt,
+    with_seen,
+)
+from raftkv.kv.commands.streams.value import (
+    LOWEST,
+    Delivery,
+    Group,
+    Id,
+    Stream,
+    StreamEntry,
+)
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.keyspace import Keyspace
+
+COUNT_TOO_SMALL: Final = "ERR COUNT must be > 0"
+
+
+class _Claim(NamedTuple):
+    """The operands of XCLAIM between the consumer and the ids.
+
+    Attributes:
+        idle_ms: Claim only entries that have been idle for at least this long.
+        since_ms: TIME, the new delivery time in log time; or nil.
+        ago_ms: IDLE, the new delivery time as ms before now; or nil.
+        times: RETRYCOUNT, the new delivery count; or nil.
+        is_forced: 1 to claim entries that are not pending.
+        only_ids: 1 to return only ids.
+        last_ms, last_number: LASTID, which advances the group's last delivered id; 0 for none.
+    """
+
+    idle_ms: int = 0
+    since_ms: int | None = None
+    ago_ms: int | None = None
+    times: int | None = None
+    is_forced: int = 0
+    only_ids: int = 0
+    last_ms: int = 0
+    last_number: int = 0
+
+
+def _idle(text: bytes, name: str) -> int:
+    idle_ms = parse_integer(text)
+    if idle_ms is None:
+        raise CommandError(f"ERR Invalid min-idle-time argument for {name}")
+    return max(idle_ms, 0)
+
+
+def parse_xclaim(arguments: list[bytes], limits: Limits) -> Command:
+    """XCLAIM key group consumer milliseconds id [id ...] [option ...]"""
+    _, key, name, consumer, idle, *args = arguments
+    check_key(key, limits)
+    check_value(consumer, limits)
+    claim = _Claim(_idle(idle, "XCLAIM"))
+    ids: list[int] = []
+    position = 0
+    while position < len(args):
+        try:
+            ids += parse_id(args[position])
+        except CommandError:
+            break
+        position += 1
+    while position < len(args):
+        option, rest = args[position].upper(), args[position + 1 : position + 2]
+        if option == b"FORCE":
+            claim = claim._replace(is_forced=1)
+        elif option == b"JUSTID":
+            claim = claim._replace(only_ids=1)
+        elif option == b"LASTID" and rest:
+            ms, number = parse_id(rest[0])
+            claim = claim._replace(last_ms=ms, last_number=number)
+            position += 1
+        elif option in (b"IDLE", b"TIME", b"RETRYCOUNT") and rest:
+            number_given = parse_integer(rest[0])
+            if number_given is None or (option == b"RETRYCOUNT" and number_given < 0):
+                raise CommandError(f"ERR Invalid {option.decode()} option argument for XCLAIM")
+            field = {b"IDLE": "ago_ms", b"TIME": "since_ms", b"RETRYCOUNT": "times"}[option]
+            claim = claim._replace(**{field: number_given})
+            position += 1
+        else:
+            raise CommandError(f"ERR Unrecognized XCLAIM option '{quoted(args[position])}'")
+        position += 1
+    return (int(Opcode.XCLAIM), key, name, consumer, *claim, *ids)
+
+
+def xclaim(keyspace: Keyspace, command: Command) -> object:
+    """Execute XCLAIM. Operands: key, group, consumer, the fields of `_Claim`, ids."""
+    _, key, name, consumer, *fields = command
+    claim = _Claim(*fields[:8])
+    stream, group = group_of(keyspace, key, name)
+    now_ms = keyspace.log_time_ms
+    since_ms = now_ms if claim.since_ms is None else claim.since_ms
+    if claim.ago_ms is not None:
+        since_ms = now_ms - claim.ago_ms
+    if not 0 <= since_ms <= now_ms:
+        since_ms = now_ms
+    last = (claim.last_ms, claim.last_number)
+    ids = paired(fields[8:])
+    ascending = in_order(ids)
+    entries, before = stream.entries(ascending), group.deliveries(ascending)
+    claimed: dict[Id, Delivery] = {}
+    given: list[StreamEntry] = []
+    for id_ in ids:
+        held = claimed.get(id_) or before.get(id_)
+        if id_ not in entries or (held is None and not claim.is_forced):
+            continue
+        if held is not None and claim.idle_ms and now_ms - held.since_ms < claim.idle_ms:
+            continue
+        times = claim.times
+        if times is None:
+            times = (1 if held is None else held.times) + (not claim.only_ids)
+        claimed[id_] = Delivery(id_[0], id_[1], consumer, since_ms, times)
+        given.append(entries[id_])
+    charge_each(keyspace, given)
+    gone = pending_among(group, [id_ for id_ in ids if id_ not in entries])
+    gone += [before[id_] for id_ in claimed if id_ in before]
+    added = list(claimed.values())
+    changed = group._replace(last=max(group.last, last))
+    if not added:
+        changed = with_attempt(keyspace, changed, consumer)
+    elif consumer not in group.consumers or not is_before_4(keyspace):
+        changed = with_seen(keyspace, changed, consumer, is_active=True)
+    if gone != added or is_before_4(keyspace):
+        changed = changed.updated(gone, added, updater(keyspace))
+    if changed != group:
+        store_group(keyspace, key, name, changed)
+    return _claimed(given, only_ids=claim.only_ids)
+
+
+def _claimed(entries: list[StreamEntry], *, only_ids: int) -> object:
+    """Convert claimed entries to their reply format."""
+    return [format_id(entry) for entry in entries] if only_ids else entries_result(entries)
+
+
+def parse_xautoclaim(arguments: list[bytes], limits: Limits) -> Command:
+    """XAUTOCLAIM key group consumer milliseconds start [COUNT count] [JUSTID]"""
+    _, key, name, consumer, idle, start, *args = arguments
+    check_key(key, limits)
+    check_value(consumer, limits)
+    idle_ms = _idle(idle, "XAUTOCLAIM")
+    first = parse_bound(start, is_end=False)
+    max_count, only_ids = 100, 0
+    position = 0
+    while position < len(args):
+        option = args[position].upper()
+        if option == b"COUNT" and position + 1 < len(args):
+            position += 1
+            max_count = integer_argument(args[position])
+            if max_count <= 0:
+                raise CommandError(COUNT_TOO_SMALL)
+        elif option == b"JUSTID":
+            only_ids = 1
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        position += 1
+    return (int(Opcode.XAUTOCLAIM), key, name, consumer, idle_ms, *first, max_count, only_ids)
+
+
+# Limit: XAUTOCLAIM examines at most this many times COUNT entries, as in Redis.
+_TRIES: Final = 10
+
+
+def xautoclaim(keyspace: Keyspace, command: Command) -> object:
+    """Execute XAUTOCLAIM.
+
+    Operands: key, group, consumer, minimum idle ms, start id, count, JUSTID (0 or 1).
+    """
+    _, key, name, consumer, idle_ms, ms, number, max_count, only_ids = command
+    stream, group = group_of(keyspace, key, name)
+    now_ms = keyspace.log_time_ms
+    index = persistent_list.rank_of(group.pending, (ms, number))
+    gone: list[Delivery] = []
+    taken: list[Delivery] = []
+    given: list[StreamEntry] = []
+    following = LOWEST
+    for tries, (held, entry) in enumerate(_pending_entries(stream, group, index, max_count)):
+        if tries == max_count * _TRIES or len(taken) + len(gone) == max_count:
+            following = held[:2]
+            break
+        if entry is None:
+            gone.append(held)
+        elif not idle_ms or now_ms - held.since_ms >= idle_ms:
+            taken.append(held)
+            given.append(entry)
+    charge_each(keyspace, given)
+    if taken:
+        changed = with_seen(keyspace, group, consumer, is_active=True)
+    else:
+        changed = with_attempt(keyspace, group, consumer)
+    if gone or changed is not group:
+        more = int(not only_ids)
+        added = [Delivery(one.ms, one.number, consumer, now_ms, one.times + more) for one in taken]
+        store_group(keyspace, key, name, changed.updated(gone + taken, added, updater(keyspace)))
+    deleted = [format_id(one[:2]) for one in gone]
+    return [format_id(following), _claimed(given, only_ids=only_ids), deleted]
+
+
+def _pending_entries(
+    stream: Stream, group: Group, first: int, wanted: int
+) -> Iterator[tuple[Delivery, StreamEntry | None]]:
+    """Yield deliveries from position `first`, each with its entry, or None if that was deleted."""
+    for page in pages(group.pending, first, wanted):
+        entries = stream.entries(held[:2] for held in page)
+        for held in page:
+            yield held, entries.get(held[:2])
+
+
+PARSERS: Final[dict[bytes, Parser]] = {
+    b"XCLAIM": parse_xclaim,
+    b"XAUTOCLAIM": parse_xautoclaim,
+}
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.XCLAIM: xclaim,
+    Opcode.XAUTOCLAIM: xautoclaim,
+}

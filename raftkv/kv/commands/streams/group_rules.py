@@ -1,0 +1,140 @@
+"""Rules that the consumer group commands share: lookups, consumer times and the read counter."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms import legacy_persistent_list, persistent_list
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.utf8 import quoted, quoted_key
+from raftkv.kv.commands.streams.value import (
+    LOWEST,
+    NEVER,
+    Delivery,
+    Group,
+    Id,
+    Stream,
+    StreamEntry,
+    stream_of,
+)
+from raftkv.kv.state.collection import change, charge
+from raftkv.kv.state.keyspace import Keyspace
+
+NO_GROUP: Final = "NOGROUP No such key '{key}' or consumer group '{group}'"
+NO_GROUP_OF_KEY: Final = "NOGROUP No such consumer group '{group}' for key name '{key}'"
+
+# Limit: a read or claim that finds nothing updates the consumer's seen time at most this often.
+# Each update is a revision, so a polling consumer would otherwise flood the history.
+_SEEN_INTERVAL_MS: Final = 50
+
+
+def no_group(text: str, keyspace: Keyspace, key: bytes, name: bytes) -> CommandError:
+    version = keyspace.cluster_version
+    return CommandError(text.format(key=quoted_key(key, version), group=quoted(name, version)))
+
+
+def unknown_option(arguments: list[bytes]) -> CommandError:
+    """Return the error for an unknown option of a subcommand."""
+    return CommandError(
+        f"ERR unknown subcommand or wrong number of arguments for '{quoted(arguments[1])}'. "
+        f"Try {quoted(arguments[0].upper())} HELP."
+    )
+
+
+def group_of(keyspace: Keyspace, key: bytes, name: bytes) -> tuple[Stream, Group]:
+    """Return a stream and one of its groups, or raise NOGROUP."""
+    stream = stream_of(keyspace.find(key))
+    if stream is None or name not in stream.groups:
+        raise no_group(NO_GROUP, keyspace, key, name)
+    return stream, stream.groups[name]
+
+
+def named_group(keyspace: Keyspace, stream: Stream, key: bytes, name: bytes) -> Group:
+    group = stream.groups.get(name)
+    if group is None:
+        raise no_group(NO_GROUP_OF_KEY, keyspace, key, name)
+    return group
+
+
+def store_group(keyspace: Keyspace, key: bytes, name: bytes, group: Group) -> None:
+    """Store a changed group in its stream."""
+    entry = keyspace.find_for_write(key)
+    stream = stream_of(entry)
+    assert stream is not None
+    change(keyspace, key, entry, stream.with_group(name, group))
+
+
+def updater(keyspace: Keyspace) -> persistent_list.Update:
+    """Return the function that updates pending entry lists in the current cluster version."""
+    return (
+        legacy_persistent_list.updated_singly if is_before_4(keyspace) else persistent_list.updated
+    )
+
+
+def is_before_4(keyspace: Keyspace) -> bool:
+    return keyspace.cluster_version < cluster_version.VERSION_4
+
+
+def with_seen(keyspace: Keyspace, group: Group, consumer: bytes, *, is_active: bool) -> Group:
+    """Return the group with a consumer's seen time, and active time if `is_active`, set to now."""
+    now_ms = keyspace.log_time_ms
+    if is_before_4(keyspace):
+        return group.with_seen(consumer, now_ms, None)
+    before = group.consumers.get(consumer)
+    active_ms = NEVER if before is None else before.last_active_ms
+    return group.with_seen(consumer, now_ms, now_ms if is_active else active_ms)
+
+
+def with_attempt(keyspace: Keyspace, group: Group, consumer: bytes) -> Group:
+    """Update a consumer's seen time after an empty read or claim; return `group` if unchanged."""
+    before = group.consumers.get(consumer)
+    is_recent = before is not None and keyspace.log_time_ms - before.seen_ms < _SEEN_INTERVAL_MS
+    if is_recent or is_before_4(keyspace):
+        return group
+    return with_seen(keyspace, group, consumer, is_active=False)
+
+
+def has_gaps(stream: Stream, start: Id) -> bool:
+    """Whether XDEL may have left a gap between entries at or after `start`."""
+    removed = stream.removed
+    if not stream.length or removed == LOWEST or start > removed:
+        return False
+    return stream.first <= removed
+
+
+def entries_until(stream: Stream, id_: Id) -> int | None:
+    """Return the number of entries ever added up to `id_`, or None if unknown.
+
+    Source: streamEstimateDistanceFromFirstEverEntry() of Redis 7.
+    """
+    if not stream.added:
+        return 0
+    if id_ == stream.last or (not stream.length and id_ < stream.last):
+        return stream.added
+    if id_ > stream.last or not stream.length:
+        return None
+    first = stream.first
+    if (stream.removed == LOWEST or stream.removed < first) and id_ <= first:
+        return stream.added - stream.length + (id_ == first)
+    return None
+
+
+def charge_each(keyspace: Keyspace, entries: Iterable[StreamEntry]) -> None:
+    """Count entries against the result size limit one by one, so no single result exceeds it."""
+    for entry in entries:
+        charge(keyspace, 1, sum(map(len, entry[2])))
+
+
+def pending_among(group: Group, ids: list[Id]) -> list[Delivery]:
+    """Return the pending entries for `ids`, without duplicates, in request order."""
+    held = group.deliveries(ids)
+    return [held.pop(id_) for id_ in ids if id_ in held]
+
+
+def pages(source: persistent_list.Node, first: int, wanted: int) -> Iterator[list[Any]]:
+    """Yield the elements from position `first`, in pages of about `wanted` elements."""
+    size, step = persistent_list.size_of(source), min(wanted + 1, persistent_list.LEAF_MAX)
+    for index in range(first, size, step):
+        yield persistent_list.part(source, index, min(index + step, size))
