@@ -8,6 +8,7 @@ Invariants:
 
 * A leaf or branch is never mutated once it is visible.
 * No child of a branch is empty.
+* `replaced` gives the same shape whether or not it takes its shortcut, `_spliced`.
 
 The shape of the tree depends on its history, so no result may depend on the shape (but see
 `legacy_persistent_list`).
@@ -27,20 +28,28 @@ FAN_MAX: Final = 64
 
 Leaf: TypeAlias = list[Any]
 
+_allocate: Final = object.__new__
+
 
 class Branch:
     """A node that has too many elements for one leaf.
 
     Attributes:
         children: The child nodes, in order.
-        ends: The cumulative number of elements at the end of each child.
+        size: The number of elements.
+        starts: The position at which each child but the first starts, minus `shift`.
+        shift: Lets versions that differ only in their first child share `starts`.
+        separators: The first element of each child but the first.
     """
 
-    __slots__ = ("children", "ends")
+    __slots__ = ("children", "separators", "shift", "size", "starts")
 
     def __init__(self, children: list[Node]) -> None:
         self.children = children
-        self.ends = list(accumulate(map(size_of, children)))
+        self.starts = list(accumulate(map(size_of, children)))
+        self.size = self.starts.pop()
+        self.shift = 0
+        self.separators = list(map(_first_of, children[1:]))
 
 
 Node: TypeAlias = "Leaf | Branch"
@@ -50,15 +59,26 @@ Update: TypeAlias = Callable[[Node, Sequence[Any], Sequence[Any]], Node]
 
 def size_of(node: Node) -> int:
     """Return the number of elements."""
-    return len(node) if type(node) is list else node.ends[-1]  # type: ignore[union-attr]
+    return len(node) if type(node) is list else node.size  # type: ignore[union-attr]
+
+
+def _first_of(node: Node) -> Any:
+    while type(node) is Branch:
+        node = node.children[0]
+    return node[0]  # type: ignore[index]
+
+
+def _start_of(node: Branch, number: int) -> int:
+    """Return the position at which a child starts."""
+    return node.starts[number - 1] + node.shift if number else 0
 
 
 def element_at(node: Node, position: int) -> Any:
     """Return the element at a zero-based position."""
     while type(node) is Branch:
-        number = bisect_right(node.ends, position)
+        number = bisect_right(node.starts, position - node.shift)
         if number:
-            position -= node.ends[number - 1]
+            position -= node.starts[number - 1] + node.shift
         node = node.children[number]
     return node[position]  # type: ignore[index]
 
@@ -72,28 +92,91 @@ def leaves(node: Node) -> Iterator[Leaf]:
         yield node  # type: ignore[misc]
 
 
+def leaves_backward(node: Node) -> Iterator[Leaf]:
+    """Yield the leaves from the last to the first."""
+    if type(node) is Branch:
+        for child in reversed(node.children):
+            yield from leaves_backward(child)
+    else:
+        yield node  # type: ignore[misc]
+
+
 def part(node: Node, first: int, end: int) -> list[Any]:
     """Return the elements from `first` to `end - 1`, which must be in range."""
-    found: list[Any] = []
-    _collect(node, first, end, found)
-    return found
-
-
-def _collect(node: Node, first: int, end: int, found: list[Any]) -> None:
     if type(node) is not Branch:
-        found += node[first:end]  # type: ignore[index]
-        return
-    start = 0
-    for number in range(bisect_right(node.ends, first), len(node.children)):
-        start = node.ends[number - 1] if number else 0
-        if start >= end:
-            break
-        _collect(node.children[number], max(first - start, 0), end - start, found)
+        return node[first:end]  # type: ignore[index]
+    number = bisect_right(node.starts, first - node.shift)
+    start = _start_of(node, number)
+    found = part(node.children[number], first - start, end - start)
+    while len(found) < end - first and (number := number + 1) < len(node.children):
+        found += part(node.children[number], 0, end - first - len(found))
+    return found
 
 
 def replaced(node: Node, first: int, end: int, elements: list[Any]) -> Node:
     """Return the sequence with positions `first` to `end - 1` replaced by `elements`."""
+    grown = len(elements) - (end - first)
+    if type(node) is list:
+        if len(node) + grown <= LEAF_MAX:
+            leaf = node.copy()
+            leaf[first:end] = elements
+            return leaf
+    elif grown < LEAF_MAX and (root := _spliced(node, first, end, elements, grown)):  # type: ignore[arg-type]
+        return root
     return _root_of(_replaced(node, first, end, elements))
+
+
+def _spliced(node: Branch, first: int, end: int, elements: list[Any], grown: int) -> Branch | None:
+    """Replace a range within one leaf; None if it spans several, or the tree needs rebalancing."""
+    number = bisect_right(node.starts, first - node.shift)
+    if number:
+        start = node.starts[number - 1] + node.shift
+        first -= start
+        end -= start
+    child: Any = node.children[number]
+    if type(child) is Branch:
+        child = _spliced(child, first, end, elements, grown)
+    elif end <= len(child):
+        child = child.copy()
+        child[first:end] = elements
+    else:
+        return None
+    branch = _with_child(node, number, child, grown)
+    if number and not first and branch:
+        branch.separators = node.separators.copy()
+        branch.separators[number - 1] = _first_of(child)
+    return branch
+
+
+def _with_child(node: Branch, number: int, child: Any, grown: int) -> Branch | None:
+    """Return a branch with the same separators and a new child, which has `grown` more elements.
+
+    Returns None if `child` is None, or if `_replaced` would split or merge it.
+    """
+    children: list[Any] = node.children
+    if type(child) is list:
+        least = LEAF_MAX // 4
+        if not least <= len(child) <= LEAF_MAX or (number and len(children[number - 1]) < least):
+            return None
+    elif child is None:
+        return None
+    else:
+        least = FAN_MAX // 4
+        if len(child.children) < least or (number and len(children[number - 1].children) < least):
+            return None
+    branch = _allocate(Branch)
+    branch.children = children = children.copy()
+    children[number] = child
+    branch.size = node.size + grown
+    branch.separators = node.separators
+    branch.shift = node.shift if number else node.shift + grown
+    starts = node.starts
+    branch.starts = _moved(starts, number, grown) if 0 < number < len(starts) else starts
+    return branch
+
+
+def _moved(starts: list[int], first: int, distance: int) -> list[int]:
+    return starts[:first] + [start + distance for start in starts[first:]]
 
 
 def _root_of(parts: list[Node]) -> Node:
@@ -112,15 +195,15 @@ def _replaced(node: Node, first: int, end: int, elements: list[Any]) -> list[Nod
     """Replace a range in a subtree; return the resulting non-empty nodes, of the same height."""
     if type(node) is not Branch:
         return _cut(node[:first] + elements + node[end:])  # type: ignore[index]
-    ends, children = node.ends, node.children
-    left = min(bisect_right(ends, first), len(children) - 1)
-    right = max(left, min(bisect_left(ends, end), len(children) - 1))
-    start = ends[left - 1] if left else 0
+    children = node.children
+    left = bisect_right(node.starts, first - node.shift)
+    right = max(left, bisect_left(node.starts, end - node.shift))
+    start = _start_of(node, left)
     if left == right:
         parts = _replaced(children[left], first - start, end - start, elements)
     else:
-        parts = _replaced(children[left], first - start, ends[left] - start, elements)
-        parts += _replaced(children[right], 0, end - ends[right - 1], [])
+        parts = _replaced(children[left], first - start, size_of(children[left]), elements)
+        parts += _replaced(children[right], 0, end - _start_of(node, right), [])
     return _branches(_rebalanced(children[:left], parts, children[right + 1 :]))
 
 
@@ -170,29 +253,30 @@ def _joined(first: Node, second: Node) -> list[Node]:
 # --------------------------------------------------------------- sorted sequences
 
 
-def _first_of(node: Node) -> Any:
-    while type(node) is Branch:
-        node = node.children[0]
-    return node[0]  # type: ignore[index]
-
-
 def rank_of(node: Node, bound: Any, key: Callable[[Any], Any] | None = None) -> int:
     """Return the number of elements below `bound` in an ascending sequence.
 
     If `key` is given, it is applied to the elements but not to `bound`, as in `bisect`.
     """
-
-    def first_key(child: Node) -> Any:
-        first = _first_of(child)
-        return first if key is None else key(first)
-
     rank = 0
     while type(node) is Branch:
-        number = max(bisect_left(node.children, bound, key=first_key) - 1, 0)
+        number = bisect_left(node.separators, bound, key=key)
         if number:
-            rank += node.ends[number - 1]
+            rank += node.starts[number - 1] + node.shift
         node = node.children[number]
     return rank + bisect_left(node, bound, key=key)  # type: ignore[arg-type]
+
+
+def first_from(node: Node, bound: Any) -> Any:
+    """Return the first element of an ascending sequence that is not below `bound`, or None."""
+    following = None
+    while type(node) is Branch:
+        number = bisect_left(node.separators, bound)
+        if number < len(node.separators):
+            following = node.separators[number]
+        node = node.children[number]
+    position = bisect_left(node, bound)  # type: ignore[arg-type]
+    return node[position] if position < len(node) else following  # type: ignore[arg-type, index]
 
 
 def starting_with(node: Node, prefixes: Iterable[tuple[Any, ...]]) -> dict[Any, Any]:
@@ -221,11 +305,53 @@ def starting_with(node: Node, prefixes: Iterable[tuple[Any, ...]]) -> dict[Any, 
 
 def _leaf_at(node: Node, position: int) -> Leaf:
     while type(node) is Branch:
-        number = bisect_right(node.ends, position)
-        if number:
-            position -= node.ends[number - 1]
+        number = bisect_right(node.starts, position - node.shift)
+        position -= _start_of(node, number)
         node = node.children[number]
     return node  # type: ignore[return-value]
+
+
+def inserted(node: Node, element: Any) -> Node:
+    """Return an ascending sequence with one more element, which must be absent."""
+    root = _inserted(node, element)
+    if root is None:
+        rank = rank_of(node, element)
+        return replaced(node, rank, rank, [element])
+    return root
+
+
+def _inserted(node: Any, element: Any) -> Node | None:
+    """Insert in one descent; None if the tree needs rebalancing."""
+    if type(node) is Branch:
+        number = bisect_left(node.separators, element)
+        return _with_child(node, number, _inserted(node.children[number], element), 1)
+    if len(node) >= LEAF_MAX:
+        return None
+    leaf: Leaf = node.copy()
+    insort(leaf, element)
+    return leaf
+
+
+def removed(node: Node, bound: Any) -> Node:
+    """Return an ascending sequence without the element `first_from` finds, which must exist."""
+    root = _removed(node, bound)
+    if root is None:
+        rank = rank_of(node, bound)
+        return replaced(node, rank, rank + 1, [])
+    return root
+
+
+def _removed(node: Any, bound: Any) -> Node | None:
+    """Remove in one descent; None if the element is a separator or the tree needs rebalancing."""
+    if type(node) is Branch:
+        number = bisect_left(node.separators, bound)
+        return _with_child(node, number, _removed(node.children[number], bound), -1)
+    position = bisect_left(node, bound)
+    if position == len(node):
+        return None
+    leaf: Leaf = node.copy()
+    del leaf[position]
+    return leaf
 
 
 def updated(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
@@ -238,13 +364,18 @@ def updated(node: Node, gone: Sequence[Any], added: Sequence[Any]) -> Node:
         gone: Distinct elements to remove, in any order; all must be present.
         added: Distinct elements to insert, in any order; each is absent or in `gone`.
     """
-    if not gone and not added:
-        return node
-    if len(gone) + len(added) == 1:
-        # Fast path for the usual case.
-        rank = rank_of(node, (gone or added)[0])
-        return replaced(node, rank, rank + len(gone), list(added))
-    return _root_of(_updated(node, in_order(gone), in_order(added)))
+    if len(gone) <= 1 and len(added) <= 1:
+        if gone:
+            node = removed(node, gone[0])
+        return inserted(node, added[0]) if added else node
+    gone, added = in_order(gone), in_order(added)
+    # A run of neighbors, such as the deliveries of one read, takes a single splice.
+    if not gone or not added:
+        run = gone or added
+        first, last = rank_of(node, run[0]), rank_of(node, run[-1])
+        if last - first == max(len(gone) - 1, 0):
+            return replaced(node, first, first + len(gone), added)
+    return _root_of(_updated(node, gone, added))
 
 
 def _updated(node: Node, gone: list[Any], added: list[Any]) -> list[Node]:
@@ -258,10 +389,10 @@ def _updated(node: Node, gone: list[Any], added: list[Any]) -> list[Node]:
     parts: list[Node] = []
     passed = gone_first = added_first = 0
     while heads := gone[gone_first : gone_first + 1] + added[added_first : added_first + 1]:
-        following = bisect_right(children, min(heads), passed + 1, key=_first_of)
+        following = bisect_right(node.separators, min(heads), passed) + 1
         gone_end, added_end = len(gone), len(added)
         if following < len(children):
-            bound = _first_of(children[following])
+            bound = node.separators[following - 1]
             gone_end = bisect_left(gone, bound, gone_first)
             added_end = bisect_left(added, bound, added_first)
         changed = _updated(

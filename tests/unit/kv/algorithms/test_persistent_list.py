@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from bisect import bisect_left
+from itertools import accumulate
 from typing import Any
 
 import pytest
@@ -35,7 +36,9 @@ def _check_shape(node: persistent_list.Node) -> int:
     assert 0 < len(node.children) <= FAN_MAX
     heights = {_check_shape(child) for child in node.children}
     assert len(heights) == 1
-    assert node.ends[-1] == sum(map(persistent_list.size_of, node.children))
+    ends = [start + node.shift for start in node.starts] + [node.size]
+    assert ends == list(accumulate(map(persistent_list.size_of, node.children)))
+    assert node.separators == [persistent_list.element_at(one, 0) for one in node.children[1:]]
     return heights.pop() + 1
 
 
@@ -134,3 +137,71 @@ def test_updates_of_a_tall_tree(
         wanted = [(number,) for number in chooser.choices(range(-5, 2005), k=100)]
         found = [(one[:1], one) for one in model if one[:1] in wanted]
         assert list(persistent_list.starting_with(node, wanted).items()) == found
+
+
+def shape_of(node: persistent_list.Node) -> Any:
+    return list(map(shape_of, node.children)) if isinstance(node, Branch) else len(node)
+
+
+@pytest.fixture
+def tall(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(persistent_list, "LEAF_MAX", 8)
+    monkeypatch.setattr(persistent_list, "FAN_MAX", 8)
+
+
+@pytest.mark.usefixtures("tall")
+@pytest.mark.parametrize("seed", first_short(range(8)))
+def test_the_shortcut_keeps_the_shape_that_old_log_entries_depend_on(seed: int) -> None:
+    chooser = random.Random(seed)
+    model: list[int] = []
+    node: persistent_list.Node = []
+    for step in range(400):
+        if len(model) < 100:
+            model = list(range(-700, 0))
+            node = build(model.copy())
+        first = chooser.choice([0, len(model) - 1, len(model), chooser.randint(0, len(model))])
+        if step % 10:
+            end, elements = first + chooser.choice([0, 1, 2]), [step] * chooser.choice([0, 1, 2])
+        else:
+            # Long removals leave small nodes behind.
+            first = chooser.randrange(len(model))
+            end, elements = first + chooser.randrange(150), []
+        for _ in range(2):
+            end = min(end, len(model))
+            first = min(first, end)
+            rebalanced = persistent_list._replaced(node, first, end, elements)
+            node = persistent_list.replaced(node, first, end, elements)
+            assert shape_of(node) == shape_of(persistent_list._root_of(rebalanced))
+            model[first:end] = elements
+            first = min(len(model), first + chooser.randrange(12))
+            end, elements = first, [step]
+        if step % 10 == 0:
+            check(node, model)
+
+
+@pytest.mark.usefixtures("tall")
+@pytest.mark.parametrize("seed", first_short(range(4)))
+def test_single_elements_and_runs_of_an_ascending_sequence(seed: int) -> None:
+    chooser = random.Random(seed)
+    model = [(number, 0) for number in range(0, 600, 4)]
+    node = build(model.copy())
+    for step in range(250):
+        before, held = node, model.copy()
+        number = chooser.randrange(-5, 605)
+        rank = bisect_left(model, (number,))
+        assert persistent_list.first_from(node, (number,)) == [*model, None][rank]
+        kind = chooser.randrange(10)
+        if kind < 5:
+            added = [(number, step + 1, part) for part in range(1 if kind else 12)]
+            node = persistent_list.updated(node, [], added[::-1])
+            model = sorted(model + added)
+        elif kind == 5:
+            node = persistent_list.updated(node, model[rank : rank + 12][::-1], [])
+            del model[rank : rank + 12]
+        elif rank < len(model):
+            node = persistent_list.removed(node, chooser.choice([(number,), model[rank]]))
+            del model[rank]
+        check(node, model)
+    check(before, held)
+    backward = list(persistent_list.leaves_backward(node))
+    assert backward[::-1] == list(persistent_list.leaves(node))

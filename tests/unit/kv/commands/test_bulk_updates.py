@@ -78,8 +78,12 @@ def test_a_bulk_command_copies_each_part_of_a_tree_once(filled, line, monkeypatc
     source = {"X": "s", "Z": "z", "H": "h"}[line[0]]
     run(filled, f"COPY {source} k REPLACE")
     revision, copies = filled.revision, []
-    cut = persistent_list._cut
-    monkeypatch.setattr(persistent_list, "_cut", lambda leaf: copies.append(leaf) or cut(leaf))
+
+    def counted(function):
+        return lambda *arguments: copies.append(function) or function(*arguments)
+
+    for name in ("_cut", "replaced", "inserted", "removed"):
+        monkeypatch.setattr(persistent_list, name, counted(getattr(persistent_list, name)))
     run(filled, line)
     assert filled.revision == revision + 1
     # At most three trees, whose lists are at least half full.
