@@ -19,6 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
@@ -43,9 +44,9 @@ class Branch:
 
     __slots__ = ("children", "size")
 
-    def __init__(self, children: list[Node]) -> None:
+    def __init__(self, children: list[Node], size: int) -> None:
         self.children = children
-        self.size = sum(map(size_of, children))
+        self.size = size
 
 
 Node: TypeAlias = "Leaf | Branch"
@@ -67,6 +68,30 @@ def leaf_of(node: Node, key: bytes) -> Leaf:
     return node  # type: ignore[return-value]
 
 
+def with_entry(node: Node, key: bytes, value: Any) -> tuple[Node, Any]:
+    """Like `updated` for one entry; also return the value that it replaces, or None."""
+    path = []
+    shift = _TOP_SHIFT
+    if type(node) is Branch:
+        position = crc32(key)
+        while type(node) is Branch:
+            number = position >> shift & _FAN_MASK
+            path.append((node, number))
+            node = node.children[number]
+            shift -= _FAN_BITS
+    leaf: Leaf = node.copy()  # type: ignore[union-attr]
+    before = leaf.get(key)
+    added = 0 if key in leaf else 1
+    leaf[key] = value
+    node = leaf if len(leaf) <= LEAF_MAX or shift < 0 else _split(leaf, shift)
+    while path:
+        parent, number = path.pop()
+        children = parent.children.copy()
+        children[number] = node
+        node = Branch(children, parent.size + added)
+    return node, before
+
+
 def updated(node: Node, entries: Leaf) -> Node:
     """Return the map with entries added or replaced; new entries go at the end of their leaf."""
     return _updated(node, entries, _TOP_SHIFT)
@@ -74,10 +99,12 @@ def updated(node: Node, entries: Leaf) -> Node:
 
 def _updated(node: Node, entries: Leaf, shift: int) -> Node:
     if type(node) is Branch:
-        children = node.children.copy()
+        children, size = node.children.copy(), node.size
         for number, share in _partition(entries, shift):
-            children[number] = _updated(children[number], share, shift - _FAN_BITS)
-        return Branch(children)
+            child = children[number]
+            children[number] = larger = _updated(child, share, shift - _FAN_BITS)
+            size += size_of(larger) - size_of(child)
+        return Branch(children, size)
     if not node and len(entries) > LEAF_MAX and shift >= 0:
         return _split(entries, shift)
     leaf = node | entries  # type: ignore[operator]
@@ -109,7 +136,7 @@ def _split(entries: Leaf, shift: int) -> Node:
     for number, share in _partition(entries, shift):
         is_leaf = len(share) <= LEAF_MAX or shift < _FAN_BITS
         children[number] = share if is_leaf else _split(share, shift - _FAN_BITS)
-    return Branch(children)
+    return Branch(children, len(entries))
 
 
 def _partition(entries: Leaf, shift: int) -> Iterable[tuple[int, Leaf]]:
@@ -123,6 +150,31 @@ def _partition(entries: Leaf, shift: int) -> Iterable[tuple[int, Leaf]]:
     return shares.items()
 
 
+def without_key(node: Node, key: bytes) -> Node:
+    """Like `without` for one key, which must be present."""
+    path = []
+    if type(node) is Branch:
+        position = crc32(key)
+        shift = _TOP_SHIFT
+        while type(node) is Branch:
+            if node.size == LEAF_MAX + 1:
+                node = _merged(node)
+                break
+            number = position >> shift & _FAN_MASK
+            path.append((node, number))
+            node = node.children[number]
+            shift -= _FAN_BITS
+    leaf: Leaf = node.copy()  # type: ignore[union-attr]
+    del leaf[key]
+    node = leaf
+    while path:
+        parent, number = path.pop()
+        children = parent.children.copy()
+        children[number] = node
+        node = Branch(children, parent.size - 1)
+    return node
+
+
 def without(node: Node, keys: Iterable[bytes]) -> Node:
     """Return the map without `keys`, all of which must be present."""
     return _without(node, dict_from_keys(keys), _TOP_SHIFT)
@@ -133,14 +185,20 @@ def _without(node: Node, keys: Leaf, shift: int) -> Node:
         children = node.children.copy()
         for number, share in _partition(keys, shift):
             children[number] = _without(children[number], share, shift - _FAN_BITS)
-        branch = Branch(children)
-        if branch.size > LEAF_MAX:
-            return branch
-        return {key: value for leaf in leaves(branch) for key, value in leaf.items()}
+        branch = Branch(children, node.size - len(keys))
+        return branch if branch.size > LEAF_MAX else _merged(branch)
     leaf: Leaf = node.copy()  # type: ignore[union-attr]
     for key in keys:
         del leaf[key]
     return leaf
+
+
+def _merged(branch: Branch) -> Leaf:
+    """Return the entries of a branch as one leaf."""
+    merged: Leaf = {}
+    for leaf in leaves(branch):
+        merged.update(leaf)
+    return merged
 
 
 def leaves(node: Node) -> Iterator[Leaf]:
@@ -165,6 +223,12 @@ def keys(node: Node) -> list[bytes]:
     return [key for leaf in leaves(node) for key in leaf]
 
 
+def key_at(node: Node, position: int) -> bytes:
+    """Return the key at a position in iteration order."""
+    leaf, position = _leaf_at(node, position)
+    return next(islice(leaf, position, None))
+
+
 def keys_at(node: Node, positions: list[int]) -> list[bytes]:
     """Return the keys at the given positions in iteration order."""
     if type(node) is not Branch or len(positions) * _FAN > node.size:
@@ -174,17 +238,22 @@ def keys_at(node: Node, positions: list[int]) -> list[bytes]:
     seen: dict[int, list[bytes]] = {}
     found = []
     for position in positions:
-        part: Node = node
-        while type(part) is Branch:
-            for child in part.children:
-                size = size_of(child)
-                if position < size:
-                    part = child
-                    break
-                position -= size
-        ordered = seen.get(id(part)) or seen.setdefault(id(part), list(part))  # type: ignore[arg-type]
-        found.append(ordered[position])
+        leaf, place = _leaf_at(node, position)
+        ordered = seen.get(id(leaf)) or seen.setdefault(id(leaf), list(leaf))
+        found.append(ordered[place])
     return found
+
+
+def _leaf_at(node: Node, position: int) -> tuple[Leaf, int]:
+    """Return the leaf that holds a position, and the position within that leaf."""
+    while type(node) is Branch:
+        for child in node.children:
+            size = child.size if type(child) is Branch else len(child)  # type: ignore[arg-type]
+            if position < size:
+                break
+            position -= size
+        node = child
+    return node, position  # type: ignore[return-value]
 
 
 def page(node: Node, cursor: int, count: int) -> tuple[int, list[bytes]]:

@@ -27,6 +27,7 @@ def check(node: persistent_map.Node, expected: dict[bytes, int], shift: int = 28
 
 def _check_shape(node: persistent_map.Node, shift: int) -> None:
     if isinstance(node, persistent_map.Branch):
+        assert node.size == sum(map(persistent_map.size_of, node.children))
         assert node.size > persistent_map.LEAF_MAX
         for number, child in enumerate(node.children):
             assert all(crc32(key) >> shift & 15 == number for key, _ in persistent_map.items(child))
@@ -56,6 +57,28 @@ def test_a_map_is_what_a_dict_is(seed: int) -> None:
         check(before, held)
         for name in names:
             assert persistent_map.leaf_of(node, name).get(name) == model.get(name)
+
+
+@pytest.mark.parametrize("leaf_max", [2, 20])
+def test_changing_one_entry_is_changing_several(leaf_max, monkeypatch):
+    monkeypatch.setattr(persistent_map, "LEAF_MAX", leaf_max)
+    chooser, node = random.Random(leaf_max), {}
+    for step in range(400):
+        before, held = node, dict(persistent_map.items(node))
+        if not held or chooser.random() < (0.7 if step < 200 else 0.3):
+            name, value = b"%d" % chooser.randrange(80), chooser.choice([None, step])
+            node, replaced = persistent_map.with_entry(before, name, value)
+            assert replaced == held.get(name)
+            expected = persistent_map.updated(before, {name: value})
+        else:
+            position = chooser.randrange(len(held))
+            name = persistent_map.key_at(before, position)
+            assert name == list(held)[position]
+            node = persistent_map.without_key(before, name)
+            expected = persistent_map.without(before, [name])
+        assert persistent_map.keys(node) == persistent_map.keys(expected)
+        check(node, dict(persistent_map.items(expected)))
+        assert dict(persistent_map.items(before)) == held
 
 
 def test_a_small_map_keeps_the_order_of_arrival() -> None:
@@ -98,6 +121,8 @@ def test_the_longest_way_down_ends_in_a_dict_of_any_size() -> None:
     assert persistent_map.size_of(persistent_map.without(node, list(names)[:300])) == 212
     cursor, page = persistent_map.page(node, 0, 10)
     assert (cursor, len(page)) == (0, 512)
+    name = next(iter(names))
+    check(persistent_map.with_entry(persistent_map.without_key(node, name), name, 0)[0], names)
 
 
 def test_a_change_shares_all_but_the_way_to_it() -> None:
