@@ -219,7 +219,7 @@ def _lists(keyspace: Keyspace, past: _Past) -> Generator[None, None, list[list[b
         newest = keyspace.revision
         lists = yield from key_order.follow(keyspace, check_revision, spare)
         yield from past.follow(spare)
-        if key_order.is_current(keyspace):
+        if key_order.is_current(keyspace, lists):
             return [*lists, *past.gone]
         # The index and `past` each fell behind while the other caught up. Allow both to finish in
         # one step next time.

@@ -121,6 +121,8 @@ class History:
         dropped: Dropped chunks that await lazy free.
         dropped_plain: Dropped chunks in which no previous value is a collection.
         dropped_bytes: Bytes dropped or flushed since memory was last freed; not replicated.
+        dropped_keys: Keys that dropped changes created or deleted, for `sorted_keys` to replay.
+            None if there is no such index, or after a gap; not replicated.
     """
 
     __slots__ = (
@@ -136,6 +138,7 @@ class History:
         "compacted",
         "dropped",
         "dropped_bytes",
+        "dropped_keys",
         "dropped_plain",
         "recent",
         "revision",
@@ -153,6 +156,7 @@ class History:
         self.dropped: list[Chunk] = []
         self.dropped_plain: list[Chunk] = []
         self.dropped_bytes = 0
+        self.dropped_keys: list[bytes] | None = None
         self._is_cut_back = False
         # Sealed chunks, oldest first and never empty; their sizes; whether each is plain.
         self._chunks: list[Chunk] = []
@@ -352,11 +356,16 @@ class History:
         self.change_count -= len(chunk)
         self.byte_count -= size
         self.dropped_bytes += size
+        if self.dropped_keys is not None:
+            self.dropped_keys += [
+                key for _, kind, key, before, _ in chunk if before is None or kind != PUT
+            ]
 
     def cut(self, revision: int) -> None:
         """Discard the whole history, because a command such as a flush left a gap at `revision`."""
         self.revision = revision
         self._is_cut_back = False
+        self.dropped_keys = None
         self.compact(revision)
 
 

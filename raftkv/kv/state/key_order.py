@@ -1,22 +1,21 @@
-"""Sorted index of the keys, for range reads.
+"""Builds the sorted index of the keys (`sorted_keys`) for range reads, and brings it up to date.
 
-The index is one sorted list per bucket. It is built incrementally on the first range read and kept
-for the next. Writes do not maintain it: each reader replays the keys that the history shows as
-created or deleted since. If that history has been compacted, the index is rebuilt;
-`Keyspace.free_slice` frees the stale one.
+The index is built incrementally on the first range read and kept for the next. Each reader replays
+the keys that were created or deleted since. It is built again only after a flush, or after
+`Keyspace.free_slice` has discarded an index that nobody reads.
 
 During a build, an open view of the keyspace reports changes to the buckets already sorted.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
-from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
+from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.entries import Bucket, Entry
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.sorted_keys import SortedKeys, look_up, set_presence
 from raftkv.kv.state.views import View
 
 # Limit: keys sorted per slice, rounded up to the end of a bucket; about 1 ms.
@@ -45,41 +44,32 @@ def follow(
     newest = keyspace.revision
     while True:
         check_revision(keyspace, keyspace.revision)
-        order = keyspace.key_order
-        if order is None or order[0] < history.compacted:
-            keyspace.key_order = None
-            keyspace.key_order = yield from _build(keyspace)
+        order, dropped_keys = keyspace.key_order, history.dropped_keys
+        if order is None or dropped_keys is None:
+            keyspace.key_order = history.dropped_keys = None
+            yield from _build(keyspace)
             continue
-        revision, lists = order
         # Add twice the revisions since the last slice, so that writes cannot outrun this loop.
         limit = FOLLOWED_SLICE_KEYS + spare + 2 * (keyspace.revision - newest)
         newest = keyspace.revision
-        changes = history.changes_after(revision, limit)
-        for _, _, key, before, after in changes:
-            if before is None or after is None:
-                _set_presence(lists, key, exists=after is not None)
-        if len(changes) < limit:
-            keyspace.key_order = (keyspace.revision, lists)
-            return lists
-        keyspace.key_order = (changes[-1][0], lists)
+        order.unread_keys = 0
+        limit -= order.replay_dropped(dropped_keys, keyspace.buckets, limit)
+        if limit:
+            changes = history.changes_after(max(order.revision, history.compacted), limit)
+            for _, _, key, before, after in changes:
+                if before is None or after is None:
+                    set_presence(order.lists, key, exists=after is not None)
+            if len(changes) < limit:
+                order.revision = keyspace.revision
+                return order.lists
+            order.revision = changes[-1][0]
         yield
 
 
-def is_current(keyspace: Keyspace) -> bool:
-    """Whether the sorted key index reflects the current revision."""
-    return keyspace.key_order is not None and keyspace.key_order[0] == keyspace.revision
-
-
-def _set_presence(lists: list[list[bytes]], key: bytes, *, exists: bool) -> None:
-    """Insert `key` into its bucket's list or remove it. Idempotent."""
-    keys = lists[bucket_of(key)]
-    position = bisect_left(keys, key)
-    if (position < len(keys) and keys[position] == key) == exists:
-        return
-    if exists:
-        keys.insert(position, key)
-    else:
-        del keys[position]
+def is_current(keyspace: Keyspace, lists: list[list[bytes]]) -> bool:
+    """Whether lists that `follow` returned still reflect the current revision."""
+    order = keyspace.key_order
+    return order is not None and order.lists is lists and order.revision == keyspace.revision
 
 
 class _SortingView(View):
@@ -110,12 +100,8 @@ class _SortingView(View):
         return keys
 
 
-def _build(keyspace: Keyspace) -> Generator[None, None, tuple[int, list[list[bytes]]] | None]:
-    """Build the index from scratch.
-
-    Returns:
-        Its revision and the index; None if the keyspace was flushed meanwhile.
-    """
+def _build(keyspace: Keyspace) -> Generator[None, None, None]:
+    """Build the index and give it to the keyspace, unless that is flushed meanwhile."""
     buckets = keyspace.buckets
     view = keyspace.open_view(_SortingView)
     try:
@@ -133,12 +119,12 @@ def _build(keyspace: Keyspace) -> Generator[None, None, tuple[int, list[list[byt
             touched = view.touched[:limit]
             del view.touched[:limit]
             left = len(view.touched)
-            for key in touched:
-                _set_presence(lists, key, exists=key in buckets[bucket_of(key)])
+            look_up(lists, touched, buckets)
             if buckets is not keyspace.buckets:
-                return None
+                return
             if not view.touched:
-                return keyspace.revision, lists
+                keyspace.key_order = SortedKeys(lists, keyspace.history, keyspace.revision)
+                return
             yield
     finally:
         view.close()

@@ -43,6 +43,7 @@ from raftkv.kv.state.lazyfree import LazyFree
 from raftkv.kv.state.leases import Leases
 from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.state.node_local import NodeLocal
+from raftkv.kv.state.sorted_keys import SortedKeys
 from raftkv.kv.state.system import SystemState
 from raftkv.kv.state.undo import BeforeFlush, UndoRecord, drop_intermediate, move_to_history
 from raftkv.kv.state.views import View
@@ -90,7 +91,7 @@ class Keyspace:
         "deadlines",
         "expiring_hashes",  # len(field_deadlines); 0 in most stores
         "field_deadlines",  # the hash field items of `deadlines`, for counting
-        "key_order",  # cache of `key_order`: its revision, and the sorted keys of each bucket
+        "key_order",  # None until a range is read
         "orders",  # cache of `scan_order`
         "undo_intervals",  # how often `undo` was due for `drop_intermediate`
         "views",
@@ -135,7 +136,7 @@ class Keyspace:
         self.deadlines: Deadlines = SortedList()
         self.field_deadlines: Deadlines = SortedList()
         self.expiring_hashes = 0
-        self.key_order: tuple[int, list[list[bytes]]] | None = None
+        self.key_order: SortedKeys | None = None
         self.orders: dict[int, tuple[list[int], list[bytes]]] = {}
         self.views: list[View] = []
         self.undo_intervals = 0
@@ -738,18 +739,15 @@ class Keyspace:
 
     def free_slice(self) -> bool:
         """Free a bounded amount of memory; return whether more is waiting."""
-        order = self.key_order
-        if order is not None and order[0] < self.history.compacted:
-            # The history can no longer bring this order up to date.
-            self.key_order = None
-            self.lazy_free.nodes += order[1]
-        # Lazy free skips objects that are still referenced.
-        del order
         history = self.history
+        if self.key_order is not None and not self.key_order.keep_up(history, self.buckets):
+            self.lazy_free.nodes += self.key_order.lists
+            self.key_order = history.dropped_keys = None
         history.dropped_bytes = 0
-        return self.lazy_free.free_slice(
+        more = self.lazy_free.free_slice(
             history.dropped, history.dropped_plain, is_viewed=bool(self.views)
         )
+        return more or bool(history.dropped_keys)
 
     def free_now(self, *, everything: bool) -> None:
         """Free the changes trimmed from the history immediately instead of lazily.

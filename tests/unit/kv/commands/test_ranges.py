@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.commands import ranges
-from raftkv.kv.state import key_order
+from raftkv.kv.state import key_order, sorted_keys
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants
@@ -148,6 +148,8 @@ def test_any_range_under_writes_is_that_of_its_revision(
         (ranges, "SLICE_CHANGES"),
         (key_order, "SORTED_SLICE_KEYS"),
         (key_order, "FOLLOWED_SLICE_KEYS"),
+        (sorted_keys, "KEPT_UP_SLICE_KEYS"),
+        (sorted_keys, "UNREAD_KEYS_MIN"),
     ):
         monkeypatch.setattr(module, name, chooser.choice([3, 17, 200]))
     store = KvStore()
@@ -158,7 +160,7 @@ def test_any_range_under_writes_is_that_of_its_revision(
         past[store.revision] = state(store)
         if chooser.random() < 0.2:
             store._keyspace.key_order = None
-        if chooser.random() < 0.1:
+        if chooser.random() < 0.3:
             apply(store, [(int(Opcode.COMPACT), store.revision - 100, 1000, 10**6)])
         if chooser.random() < 0.2:
             store.free_slice()
@@ -208,15 +210,54 @@ def test_any_range_under_writes_is_that_of_its_revision(
     assert not store._keyspace.views
 
 
-def test_an_order_that_cannot_be_followed_is_given_back() -> None:
+def forget_history(store: KvStore) -> None:
+    apply(store, [(int(Opcode.COMPACT), store.revision, 0, 10**6)])
+    assert store.history.compacted == store.revision
+
+
+@pytest.mark.parametrize("frees", [False, True])
+def test_keys_are_not_sorted_again_after_writes_have_left_the_history(frees: bool) -> None:
     store = KvStore()
     apply(store, [(SET, b"%d" % n, b"v") for n in range(2000)])
+    forget_history(store)
+    assert store.history.dropped_keys is None
     assert read(store, flags=COUNT) == 2000
-    apply(store, [(SET, b"1", b"v"), (int(Opcode.COMPACT), 2000, 0, 10**6)])
-    assert store._keyspace.key_order is not None
-    apply(store, [(SET, b"1", b"v"), (int(Opcode.COMPACT), 2002, 0, 10**6)])
+    order = store._keyspace.key_order
+    apply(store, [(SET, b"%d" % n, b"w") for n in range(1000, 4500)])
+    apply(store, [(int(Opcode.DEL), b"%d" % n) for n in range(0, 4500, 3)])
+    forget_history(store)
+    apply(store, [(SET, b"3", b"back"), (int(Opcode.DEL), b"4")])
+    while frees and store.free_slice():
+        pass
+    assert bool(store.history.dropped_keys) != frees
+    assert read(store)[b"items"] == sorted(state(store))
+    assert store._keyspace.key_order is order
+
+
+def test_a_flush_frees_the_order() -> None:
+    store = KvStore()
+    apply(store, [(SET, b"%d" % n, b"v") for n in range(20)])
+    assert read(store, flags=COUNT) == 20
+    apply(store, [(int(Opcode.FLUSH),), (SET, b"new", b"v")])
     while store.free_slice():
         pass
     assert store._keyspace.key_order is None
+    assert read(store)[b"items"] == [b"new"]
+
+
+def test_an_order_that_nobody_reads_is_given_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sorted_keys, "UNREAD_KEYS_MIN", 100)
+    store = KvStore()
+    apply(store, [(SET, b"%d" % n, b"v") for n in range(500)])
+    forget_history(store)
+    assert read(store, flags=COUNT) == 500
+    for first in range(500, 2000, 250):
+        assert store._keyspace.key_order is not None or first > 750
+        apply(store, [(SET, b"%d" % n, b"v") for n in range(first, first + 250)])
+        forget_history(store)
+        while store.free_slice():
+            pass
+    assert store._keyspace.key_order is None
+    assert store.history.dropped_keys is None
     assert not store._keyspace.lazy_free.nodes
     assert read(store, flags=COUNT) == 2000

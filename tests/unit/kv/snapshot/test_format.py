@@ -93,7 +93,7 @@ HISTORY_DERIVED = {
     "_recent_bytes",  # from the changes
     "_chunk_is_plain",  # from the changes
     "_recent_is_plain",  # from the changes
-    *("dropped", "dropped_bytes", "dropped_plain"),  # memory to be freed
+    *("dropped", "dropped_bytes", "dropped_keys", "dropped_plain"),  # memory to be freed
     "_is_cut_back",  # false between entries
 }
 
