@@ -15,11 +15,12 @@ import pytest
 
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT
-from tests.tools.bench import large_cases, large_commands, turns
+from tests.tools.bench import costs, large_cases, large_commands, turns
 from tests.tools.bench.fsyncs import verdict
 from tests.tools.bench.goals import Goal, ratio_goals
 from tests.tools.bench.harness import loads, report
 from tests.tools.bench.harness.contenders import RaftKv, RawSyncObj, Redis
+from tests.tools.bench.harness.cost_workloads import SHAPES, WORKS
 from tests.tools.bench.harness.loads import Measurement
 from tests.tools.bench.harness.report import Spread
 
@@ -114,6 +115,27 @@ def test_a_short_run(tmp_path: Path) -> None:
     assert {name for name, _ in measured} >= {"raftkv-3", "redis-always", "redis-wait", "echo"}
     assert len({workload for name, workload in measured if name == "raftkv-3"}) == 4
     assert all(one["rate"] > 0 for one in facts["measurements"])
+
+
+def test_a_cost_is_compared_within_a_round() -> None:
+    def turns_at(*processor_us):
+        return [costs.Cost(1.0, 1.0, 1.0, one, one) for one in processor_us]
+
+    measured = {costs.OURS: turns_at(10, 90, 300), costs.REDIS: turns_at(20, 100, 200)}
+    assert costs.ratio(measured, costs.REDIS, "processor_us") == Spread(0.9, 0.5, 1.5)
+    assert costs.ratio(measured, costs.ETCD, "processor_us") is None
+
+
+@pytest.mark.long
+@pytest.mark.slow
+def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
+    require_tool("redis-benchmark")
+    facts = run_bench("costs", tmp_path)
+    assert set(facts["costs"]) == {work.name for work in WORKS if not work.missing()}
+    for by_server in facts["costs"].values():
+        assert set(by_server) == {costs.OURS, costs.REDIS}
+        assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
+    assert set(facts["bytes"]) == {shape.name for shape in SHAPES}
 
 
 @pytest.mark.long

@@ -185,8 +185,8 @@ class Redis(Contender):
         self._spawn(directory, self._port)
 
     def close(self) -> None:
-        for process in self._processes:
-            end(process)
+        while self._processes:
+            end(self._processes.pop(0))
 
     @property
     def address(self) -> str:

@@ -1,0 +1,251 @@
+"""The workloads and data shapes of `tests.tools.bench.costs`.
+
+Every server gets the same number of requests, so their collections have the same sizes.
+"""
+
+from __future__ import annotations
+
+import abc
+import contextlib
+import json
+import os
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from tests.support.cluster.wire import Wire, encode
+from tests.support.programs import has_node_package, node_path
+from tests.support.repo import ROOT
+from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S, VALUE_BYTES, run_program
+
+Request = tuple[str | bytes | int, ...]
+
+RANDOM = "__rand_int__"  # redis-benchmark replaces it with a number below KEYS
+VALUE = "v" * VALUE_BYTES
+BITMAP_BITS = 8_000_000
+RATE_LIMITER = """
+local hits = redis.call('INCR', KEYS[1])
+if hits == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end
+return hits"""
+
+
+@dataclass(frozen=True)
+class Timing:
+    """Operations per second, and latencies in milliseconds."""
+
+    rate: float
+    p50_ms: float
+    p99_ms: float
+
+    @classmethod
+    def of(cls, latencies_s: Sequence[float], seconds: float) -> Timing:
+        slow = sorted(latencies_s)[len(latencies_s) * 99 // 100]
+        return cls(len(latencies_s) / seconds, statistics.median(latencies_s) * 1e3, slow * 1e3)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Work(abc.ABC):
+    """One row of the table.
+
+    Attributes:
+        count: Operations per round.
+        via_follower: Send to a follower, if the server has one.
+        etcd: The operation of the load program for etcd that does the same, if any.
+    """
+
+    name: str
+    count: int
+    clients: int = 50
+    via_follower: bool = False
+    etcd: str = ""
+
+    def missing(self) -> str:
+        """Return why it cannot run on this machine, if there is a reason."""
+        return ""
+
+    @abc.abstractmethod
+    def prepared(
+        self, address: str, count: int
+    ) -> contextlib.AbstractContextManager[Callable[[], Timing]]:
+        """Do what is not to be measured, and provide the function that is."""
+
+
+def checked(replies: list[Any]) -> list[Any]:
+    """Return the replies, or raise the first error among them."""
+    for reply in replies:
+        if isinstance(reply, Exception):
+            raise RuntimeError(reply)
+    return replies
+
+
+@dataclass(frozen=True, kw_only=True)
+class Command(Work):
+    """One command, sent by redis-benchmark.
+
+    Attributes:
+        setup: Sent first. Its reply replaces `None` in `words`.
+    """
+
+    words: tuple[str | int | None, ...]
+    pipeline: int = 1
+    setup: Request = ("PING",)
+
+    @contextlib.contextmanager
+    def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
+        with Wire(address) as wire:
+            (reply,) = checked([wire.call(*self.setup)])
+        host, _, port = address.rpartition(":")
+
+        def run() -> Timing:
+            output = run_program([
+                "redis-benchmark", "-h", host, "-p", port, "--csv", "-n", str(count),
+                "-c", str(self.clients), "-P", str(self.pipeline), "-r", str(KEYS),
+                *(reply.decode() if word is None else str(word) for word in self.words),
+            ])  # fmt: skip
+            rate, _, _, p50, _, p99, _ = output.strip().replace('"', "").split(",")[-7:]
+            return Timing(float(rate), float(p50), float(p99))
+
+        yield run
+
+
+@dataclass(frozen=True, kw_only=True)
+class Exchange(Work):
+    """Requests that redis-benchmark cannot build, sent by all clients in lockstep."""
+
+    requests: Callable[[int], list[Request]]
+    setup: Request = ("PING",)
+
+    @contextlib.contextmanager
+    def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
+        def run() -> Timing:
+            latencies = []
+            started = time.perf_counter()
+            for first in range(0, count, self.clients):
+                batches = [self.requests(first + place) for place in range(self.clients)]
+                sent = time.perf_counter()
+                for wire, batch in zip(wires, batches, strict=True):
+                    wire.send(b"".join(encode(*request) for request in batch))
+                for wire, batch in zip(wires, batches, strict=True):
+                    checked([wire.read() for _ in batch])
+                    latencies.append(time.perf_counter() - sent)
+            return Timing.of(latencies, time.perf_counter() - started)
+
+        with contextlib.ExitStack() as stack:
+            wires = [stack.enter_context(Wire(address)) for _ in range(self.clients)]
+            checked([wires[0].call(*self.setup)])
+            yield run
+
+
+@dataclass(frozen=True, kw_only=True)
+class Job(Work):
+    """A job of a real queue library, from enqueueing to its result."""
+
+    library: str
+    clients: int = 1
+
+    def missing(self) -> str:
+        if self.library == "bullmq":
+            return "" if has_node_package("bullmq") else "NODE_MODULES_OF_TESTS has no bullmq"
+        found = subprocess.run(
+            [_python_of_apps(), "-c", f"import {self.library}"], capture_output=True, check=False
+        )
+        return f"PYTHON_OF_APPS has no {self.library}" if found.returncode else ""
+
+    @contextlib.contextmanager
+    def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
+        if self.library == "bullmq":
+            program = ["node", str(Path(__file__).with_name("bullmq_jobs.js"))]
+        else:
+            program = [_python_of_apps(), "-m", f"{__package__}.python_jobs", self.library]
+
+        def run() -> Timing:
+            output, errors = process.communicate("go\n", timeout=TIMEOUT_S)
+            if process.returncode:
+                raise RuntimeError(f"{self.name} failed: {errors[-1500:]}")
+            latencies = json.loads(output)
+            return Timing.of(latencies, sum(latencies))
+
+        with subprocess.Popen(
+            [*program, address, str(count)], cwd=ROOT, env=os.environ | node_path(), text=True,
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+        ) as process:  # fmt: skip
+            try:
+                assert process.stdout is not None
+                process.stdout.readline()
+                yield run
+            finally:
+                process.kill()
+
+
+def _python_of_apps() -> str:
+    return os.environ.get("PYTHON_OF_APPS", sys.executable)
+
+
+def _text(size: int) -> str:
+    return os.urandom(size // 2).hex()
+
+
+def _store_session(number: int) -> list[Request]:
+    key = f"session:{number}"
+    return [
+        ("MULTI",), ("HSET", key, "user", number, "data", VALUE), ("EXPIRE", key, 3600),
+        ("ZADD", "last-seen", number, key), ("EXEC",),
+    ]  # fmt: skip
+
+
+_SET = ("SET", f"key:{RANDOM}", VALUE)
+_GET = ("GET", f"key:{RANDOM}")
+_INCR = ("INCR", f"counter:{RANDOM}")
+
+WORKS: tuple[Work, ...] = (
+    Command(name="SET, 1 client", count=1_000, words=_SET, clients=1, etcd="put"),
+    Command(name="GET, 1 client", count=2_000, words=_GET, clients=1, etcd="range"),
+    Command(name="INCR, 1 client", count=1_000, words=_INCR, clients=1),
+    Command(name="SET", count=15_000, words=_SET, etcd="put"),
+    Command(name="GET", count=40_000, words=_GET, etcd="range"),
+    Command(name="SET, pipeline 16", count=80_000, words=_SET, pipeline=16),
+    Command(name="GET, pipeline 16", count=240_000, words=_GET, pipeline=16),
+    Command(name="INCR", count=10_000, words=_INCR),
+    Command(name="INCR through a follower", count=10_000, words=_INCR, via_follower=True),
+    Command(name="SET with EX", count=10_000, words=("SET", f"cache:{RANDOM}", VALUE, "EX", 3600)),
+    Command(name="HSET", count=10_000, words=("HSET", "hash", RANDOM, VALUE)),
+    Command(name="LPUSH", count=10_000, words=("LPUSH", "list", VALUE)),
+    Command(name="LRANGE of 100", count=5_000, words=("LRANGE", "page", 0, 99),
+            setup=("RPUSH", "page", *[VALUE] * 100)),
+    Command(name="ZADD", count=10_000, words=("ZADD", "ranks", RANDOM, f"member:{RANDOM}")),
+    Command(name="XADD", count=10_000, words=("XADD", "stream", "*", "field", VALUE)),
+    Command(name="Lua rate limiter", count=5_000, setup=("SCRIPT", "LOAD", RATE_LIMITER),
+            words=("EVALSHA", None, 1, f"hits:{RANDOM}", 3600)),
+    Exchange(name="MULTI of 3, 10 clients", count=2_000, clients=10, requests=_store_session),
+    Exchange(name="SETBIT in 1 MB, 10 clients", count=2_000, clients=10,
+             requests=lambda number: [("SETBIT", "bits", number * 997 % BITMAP_BITS, 1)],
+             setup=("SET", "bits", bytes(BITMAP_BITS // 8))),
+    Job(name="RQ job", count=40, library="rq"),
+    Job(name="Celery task", count=100, library="celery"),
+    Job(name="BullMQ job", count=150, library="bullmq"),
+)  # fmt: skip
+
+
+@dataclass(frozen=True)
+class Shape:
+    """A kind of data, and the request that stores one more of it."""
+
+    name: str
+    count: int
+    request: Callable[[int], Request]
+
+
+SHAPES = (
+    Shape("string of 100 B with TTL", 100_000,
+          lambda number: ("SET", f"key:{number:012}", _text(100), "EX", 86_400)),
+    Shape("hash of 10 fields of 10 B", 50_000,
+          lambda number: ("HSET", f"key:{number:012}",
+                          *[word for field in range(10) for word in (f"field{field}", _text(10))])),
+    Shape("stream entry of 2 fields", 100_000,
+          lambda _: ("XADD", "stream", "*", "kind", "click", "data", _text(20))),
+)  # fmt: skip
