@@ -24,8 +24,8 @@ from typing import TypeVar
 
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
 from tests.support.cluster.processes import Cluster
+from tests.tools.bench.harness.usage import processor_s
 from tests.tools.bench.turns import ATTEMPTS, Group, load
-from tests.tools.bench.watchers import processor_s
 
 T = TypeVar("T")
 Found = TypeVar("Found")
@@ -40,14 +40,14 @@ BATCHES = 40
 def rates_of(cluster: Cluster, options: argparse.Namespace) -> tuple[float, float]:
     """Return SETs per second of wall time, and per CPU second of all nodes."""
     host, _, port = cluster.wait_for_leader().client.rpartition(":")
-    before_s = sum(map(processor_s, cluster.nodes))
+    before_s = sum(processor_s(node.pid) for node in cluster.nodes)
     result = subprocess.run(
         ["redis-benchmark", "-h", host, "-p", port, "-t", "set", "--csv",
          "-c", str(options.clients), "-P", str(options.pipeline), "-d", str(options.value_size),
          "-n", str(options.requests), "-r", str(KEYS)],
         capture_output=True, text=True, check=True, timeout=300,
     )  # fmt: skip
-    used_s = sum(map(processor_s, cluster.nodes)) - before_s
+    used_s = sum(processor_s(node.pid) for node in cluster.nodes) - before_s
     rate = float(result.stdout.splitlines()[-1].split(",")[1].strip('"'))
     return rate, options.requests / used_s
 

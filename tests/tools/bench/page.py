@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-import os
 import random
 import re
 import resource
@@ -31,6 +30,7 @@ from raftkv.config.schema import split_address
 from tests.support.cluster.browser import DESK, QUIET, headline
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
+from tests.tools.bench.harness.usage import processor_s
 
 VIEWS = ("Cluster", "Timeline", "Now", "Replication", "Data", "Operate")
 WATCHED_S = 10
@@ -47,9 +47,7 @@ HUGE = b"\x82\xff" + (1 << 30).to_bytes(8) + bytes(1 << 18)
 
 def usage(node: ClusterNode) -> tuple[float, float]:
     """Return a node's CPU seconds so far, and its memory in megabytes."""
-    fields = Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()
-    seconds = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-    return seconds, int(fields[21]) * resource.getpagesize() / 1e6
+    return processor_s(node.pid), node.memory_bytes() / 1e6
 
 
 async def share_of_a_core(node: ClusterNode, pages: int) -> float:

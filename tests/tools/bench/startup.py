@@ -30,6 +30,7 @@ from tests.tools.bench.harness.contenders import RaftKv, running
 from tests.tools.bench.harness.loads import fill
 from tests.tools.bench.harness.ports import Ports
 from tests.tools.bench.harness.report import Spread
+from tests.tools.bench.harness.usage import processor_s
 
 COMMAND_MS_MAX = 150.0
 # Number of keys -> seconds until the first reply.
@@ -63,12 +64,6 @@ def time_command(arguments: Sequence[str], *, module: bool = True) -> tuple[floa
 def _children_s() -> float:
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
-
-
-def processor_s(pid: int) -> float:
-    """Return the CPU time that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def ask_through(node: ClusterNode) -> bool:

@@ -15,7 +15,6 @@ Exits with 1 if the median difference is 10 ms or more.
 from __future__ import annotations
 
 import argparse
-import os
 import select
 import statistics
 import sys
@@ -27,6 +26,7 @@ from pathlib import Path
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 from tests.tools.bench.harness.latency_probe import LatencyProbe
+from tests.tools.bench.harness.usage import processor_s
 
 LIMIT_MS = 10.0
 # Avoids elections on a busy machine.
@@ -36,7 +36,6 @@ WATCHED, UNWATCHED = "told to all", "told to nobody"
 # The pause between changes, and the window after a change in which latency is measured.
 PAUSE_S, BEHIND_S = 0.15, 0.2
 _MESSAGE = b"events"
-_TICKS_S = os.sysconf("SC_CLK_TCK")
 
 
 class Crowd:
@@ -80,12 +79,6 @@ class Crowd:
             wire.close()
 
 
-def processor_s(node: ClusterNode) -> float:
-    """Return the CPU time that a node has used."""
-    fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS_S
-
-
 def measure(leader: ClusterNode, key: str, tellings: int, crowd: Crowd | None) -> dict[str, float]:
     """Change a key repeatedly; return the other clients' latencies in ms.
 
@@ -95,7 +88,7 @@ def measure(leader: ClusterNode, key: str, tellings: int, crowd: Crowd | None) -
     """
     told_at: list[float] = []
     last_ms: list[float] = []
-    before_s = processor_s(leader)
+    before_s = processor_s(leader.pid)
     with LatencyProbe(leader.client) as probe, Wire(leader.client) as wire:
         for _ in range(tellings):
             time.sleep(PAUSE_S)
@@ -104,7 +97,7 @@ def measure(leader: ClusterNode, key: str, tellings: int, crowd: Crowd | None) -
             time.sleep(BEHIND_S)
             if crowd is not None:
                 last_ms.append((crowd.last_told_s - told_at[-1]) * 1000)
-    used_s = processor_s(leader) - before_s
+    used_s = processor_s(leader.pid) - before_s
     latencies = sorted(latency_ms for _, latency_ms in probe.samples)
     behind = [
         max(wait_ms for due_s, wait_ms in probe.samples if 0 <= due_s - at_s < BEHIND_S)
