@@ -12,6 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
+from raftkv.kv.algorithms.long_string import LongString, String
+
 # Larger containers are not searched: a long string is alone in its snapshot piece.
 _ITEMS_MAX: Final = 8
 _BIN_32: Final = struct.Struct(">BI")
@@ -21,33 +23,33 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 def holds_long(value: Any, bytes_min: int) -> bool:
     """Whether the value contains a byte string longer than `bytes_min`."""
     kind = type(value)
-    if kind is bytes:
+    if kind is bytes or kind is LongString:
         return len(value) > bytes_min
     if (kind is list or kind is tuple) and len(value) <= _ITEMS_MAX:
         return any(holds_long(item, bytes_min) for item in value)
     return kind is dict and len(value) == 1 and holds_long([*value.values()], bytes_min)
 
 
-def encode_around(value: Any, bytes_min: int) -> list[bytes]:
+def encode_around(value: Any, bytes_min: int) -> list[String]:
     """Return the encoding as a list in which strings longer than `bytes_min` are not copied.
 
     `bytes_min` must be at least 65535, because these strings get a 32-bit length.
     """
-    parts: list[bytes] = []
+    parts: list[String] = []
     around = b""
     for part in _encoded(value, bytes_min):
         if len(part) > bytes_min:
             parts += [around, part]
             around = b""
         else:
-            around += part
+            around += bytes(part)
     return [*parts, around]
 
 
-def _encoded(value: Any, bytes_min: int) -> Iterator[bytes]:
+def _encoded(value: Any, bytes_min: int) -> Iterator[String]:
     if not holds_long(value, bytes_min):
         yield _ENCODER.encode(value)
-    elif type(value) is bytes:
+    elif type(value) is bytes or type(value) is LongString:
         yield _BIN_32.pack(0xC6, len(value))
         yield value
     elif type(value) is dict:

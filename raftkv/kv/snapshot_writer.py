@@ -36,6 +36,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from raftkv.kv.acl.users import Users, pack_user
+from raftkv.kv.algorithms.long_string import LongString
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.snapshot_large_strings import encode_around, holds_long
 from raftkv.kv.state.buckets import BUCKET_COUNT
@@ -88,9 +89,9 @@ _COPY_BYTES: Final = 256 * 1024
 # This many items of a collection weigh as much as one key.
 _ITEMS_LIKE_A_KEY: Final = 2
 
-_STRINGS: Final = frozenset((bytes,))
+_STRINGS: Final = frozenset((bytes, LongString))
 _value_of: Final = itemgetter(VALUE)
-_ENCODER: Final = msgspec.msgpack.Encoder()
+_ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=LongString.__bytes__)
 
 T = TypeVar("T")
 LeaseRow = tuple[int, int, int, list[bytes]]
@@ -298,7 +299,7 @@ class StateSnapshot:
     def _long_piece(self, kind: int, body: Any) -> Iterator[bytes]:
         """Encode and hash a snapshot piece that has a long value, without copying the value."""
         parts = encode_around(body, PIECE_BYTES_MAX)
-        parts[0] = PIECE_HEADER.pack(sum(map(len, parts)), kind) + parts[0]
+        parts[0] = PIECE_HEADER.pack(sum(map(len, parts)), kind) + bytes(parts[0])
         for part in parts:
             for position in range(0, len(part), _COPY_BYTES):
                 bit = part[position : position + _COPY_BYTES]
@@ -329,7 +330,7 @@ def _records_of(change: Change) -> Iterator[tuple[Record, int, int]]:
     revision, kind, key, before, _ = change
     if before is None:
         yield (revision, kind, key, TYPE_NOTHING, None), 1, len(key)
-    elif type(before[VALUE]) is bytes:
+    elif type(before[VALUE]) in _STRINGS:
         yield (revision, kind, key, TYPE_STRING, before), 1, len(key) + len(before[VALUE])
     else:
         for code, part, weight, size in _collection_parts(before):
@@ -391,7 +392,7 @@ def _sections_of(number: int, bucket: Bucket) -> Iterator[Measured]:
     strings, collections = bucket, []
     values = list(map(_value_of, bucket.values()))
     if not _STRINGS.issuperset(map(type, values)):
-        strings = {key: entry for key, entry in bucket.items() if type(entry[VALUE]) is bytes}
+        strings = {key: entry for key, entry in bucket.items() if type(entry[VALUE]) in _STRINGS}
         collections = [
             (bucket[key][VALUE].type_code, key) for key in bucket.keys() - strings.keys()
         ]

@@ -16,6 +16,7 @@ from typing import Any, Final
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.acl.checker import Refusal
 from raftkv.kv.acl.users import Users
+from raftkv.kv.algorithms.long_string import COPIES, IDLE_COPIES_BYTES_MAX
 from raftkv.kv.apply import chunked_commands, tentative, transactions
 from raftkv.kv.apply.alarms import Alarm, alarm_of
 from raftkv.kv.apply.batch_codec import Batch, decode_batch
@@ -74,6 +75,8 @@ _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
 _REPORTS_IDLE_TIMES: Final = (int(Opcode.XPENDING), int(Opcode.XINFO))
 # Limit: memory that one replica iteration may drop before some is freed immediately.
 _UNFREED_BYTES_MAX: Final = 64 * 1024 * 1024
+# Limit: joined copies of long strings that one slice of lazy free examines.
+_COPIES_PER_SLICE: Final = 16
 
 
 _HANDLERS: Final = handler_table()
@@ -655,6 +658,8 @@ class KvStore:
     def free_slice(self) -> bool:
         """Free a bounded amount of memory (lazy free); return whether more is waiting."""
         self._unfreed_bytes = 0
+        if COPIES.byte_count > IDLE_COPIES_BYTES_MAX:
+            COPIES.release(_COPIES_PER_SLICE)
         more_sessions = self._keyspace.system.sessions.free_slice()
         return self._keyspace.free_slice() or more_sessions
 

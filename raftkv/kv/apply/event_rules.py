@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from raftkv.kv.algorithms.long_string import is_equal
 from raftkv.kv.catalog.opcodes import Command, FieldFlag, GeoFlag, Opcode, RangeKind, ZaddFlag
 from raftkv.kv.commands.hash_expire import DELETED, DONE
 from raftkv.kv.state.entries import VALUE, Entry, own_deadline
@@ -134,7 +135,7 @@ def _mset(_command: Command, _result: Any, effects: list[Effect]) -> Events:
 
 def _setbit(_command: Command, _result: Any, effects: list[Effect]) -> Events:
     _, before, after = effect = effects[0]
-    if after is not None and (before is None or before[VALUE] != after[VALUE]):
+    if after is not None and (before is None or not is_equal(before[VALUE], after[VALUE])):
         yield from _events(effect, "$", b"setbit")
 
 

@@ -6,15 +6,17 @@ Bit 0 is the most significant bit of the first byte.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import in_order
+from raftkv.kv.algorithms.long_string import String, overwritten
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
 from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Command, Opcode, Overflow
-from raftkv.kv.commands.strings import Handler, put_string, string_of
+from raftkv.kv.commands.strings import Handler, put_string, stored_string, string_of
 from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -29,6 +31,8 @@ BAD_TYPE: Final = (
 BAD_OVERFLOW: Final = "ERR Invalid OVERFLOW type specified"
 READS_ONLY: Final = "ERR BITFIELD_RO only supports the GET subcommand"
 
+# Bytes that BITCOUNT and BITPOS examine at once.
+_SLICE_BYTES: Final = 32 * 1024
 # Number of integer operands per BITFIELD operation.
 _FIELD_OPERANDS: Final = 6
 _OPERATIONS: Final = {one.name.encode(): one for one in BitOperation}
@@ -64,13 +68,15 @@ def setbit(keyspace: Keyspace, command: Command) -> object:
     """Execute SETBIT. Operands: key, bit offset, bit value (0 or 1)."""
     _, key, position, bit = command
     entry = keyspace.find_for_write(key)
-    value = bytearray((string_of(entry) or b"").ljust((position >> 3) + 1, b"\0"))
-    mask = 0x80 >> (position & 7)
-    before = int(bool(value[position >> 3] & mask))
-    if bit != before:
-        value[position >> 3] ^= mask
-    put_string(keyspace, key, bytes(value), 0 if entry is None else entry[DEADLINE])
-    return before
+    value = stored_string(entry)
+    offset, mask = position >> 3, 0x80 >> (position & 7)
+    old = value[offset : offset + 1]
+    byte = old[0] if old else 0
+    new = bytes((byte | mask if bit else byte & ~mask,))
+    if new != old:
+        value = overwritten(value, offset, new)
+    put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE])
+    return 1 if byte & mask else 0
 
 
 def parse_getbit(arguments: list[bytes], limits: Limits) -> Command:
@@ -90,39 +96,41 @@ def _in_bits(arg: bytes) -> int:
 def getbit(keyspace: Keyspace, command: Command) -> object:
     """Execute GETBIT. Operands: key, bit offset."""
     _, key, position = command
-    value = string_of(keyspace.find(key)) or b""
-    return _get(value, position, 1)
+    return _get(stored_string(keyspace.find(key)), position, 1)
 
 
-def _get(value: bytes | bytearray, position: int, bits: int) -> int:
+def _get(value: String, position: int, bits: int) -> int:
     """Read an unsigned integer; bits past the end of the string are 0."""
     end = position + bits
-    piece = bytes(value[position >> 3 : (end + 7) >> 3]).ljust(
-        ((end + 7) >> 3) - (position >> 3), b"\0"
-    )
+    piece = value[position >> 3 : (end + 7) >> 3].ljust(((end + 7) >> 3) - (position >> 3), b"\0")
     return int.from_bytes(piece, "big") >> (-end & 7) & ((1 << bits) - 1)
 
 
-def _bit_range(first: int, last: int, size: int) -> tuple[int, int]:
-    """Convert an inclusive range into slice bounds, as BITCOUNT and BITPOS do."""
+def _bit_range(first: int, last: int, length: int, in_bits: int) -> tuple[int, int]:
+    """Convert an inclusive range of bits or bytes into slice bounds in bits."""
+    size = length << 3 if in_bits else length
     if first < 0:
         first = max(first + size, 0)
     if last < 0:
         last = max(last + size, 0)
-    return first, min(last + 1, size)
+    end = min(last + 1, size)
+    return (first, end) if in_bits else (first << 3, end << 3)
 
 
-def _masked(value: bytes, first: int, end: int, outside: int) -> tuple[bytes, int]:
-    """Extract the bytes that hold bits `first` to `end - 1`, with other bits set to `outside`.
+def _masked(value: String, first: int, end: int, outside: int) -> Iterator[tuple[bytearray, int]]:
+    """Yield the bytes that hold bits `first` to `end - 1`, with other bits set to `outside`.
 
-    Returns:
-        The bytes, and the offset of their first bit.
+    Yields:
+        A slice of the bytes, and the offset of its first bit.
     """
-    piece = bytearray(value[first >> 3 : (end + 7) >> 3])
-    before, after = 0xFF00 >> (first & 7) & 0xFF, (1 << (-end & 7)) - 1
-    for at, mask in ((0, before), (-1, after)):
-        piece[at] = piece[at] | mask if outside else piece[at] & ~mask
-    return bytes(piece), first & ~7
+    while first < end:
+        stop = min((first & ~7) + (_SLICE_BYTES << 3), end)
+        piece = bytearray(value[first >> 3 : (stop + 7) >> 3])
+        before, after = 0xFF00 >> (first & 7) & 0xFF, (1 << (-stop & 7)) - 1
+        for at, mask in ((0, before), (-1, after)):
+            piece[at] = piece[at] | mask if outside else piece[at] & ~mask
+        yield piece, first & ~7
+        first = stop
 
 
 def parse_bitcount(arguments: list[bytes], limits: Limits) -> Command:
@@ -153,19 +161,18 @@ def bitcount(keyspace: Keyspace, command: Command) -> object:
     The error text reports invalid arguments, and is raised only if the key exists.
     """
     _, key, first, last, in_bits, error_text = command
-    value = string_of(keyspace.find(key))
-    if value is None:
+    entry = keyspace.find(key)
+    if entry is None:
         return 0
+    value = stored_string(entry)
     if error_text is not None:
         raise CommandError(error_text.decode())
-    if first is not None:
-        if first < 0 and last < 0 and first > last:
-            return 0
-        first, end = _bit_range(first, last, len(value) << 3 if in_bits else len(value))
-        if first >= end:
-            return 0
-        value = _masked(value, first, end, 0)[0] if in_bits else value[first:end]
-    return int.from_bytes(value, "big").bit_count()
+    if first is None:
+        first, last = 0, -1
+    elif first < 0 and last < 0 and first > last:
+        return 0
+    first, end = _bit_range(first, last, len(value), in_bits)
+    return sum(int.from_bytes(piece).bit_count() for piece, _ in _masked(value, first, end, 0))
 
 
 def parse_bitpos(arguments: list[bytes], limits: Limits) -> Command:
@@ -196,24 +203,21 @@ def bitpos(keyspace: Keyspace, command: Command) -> object:
     The error text reports invalid arguments, and is raised only if the key exists.
     """
     _, key, bit, first, last, in_bits, error_text = command
-    value = string_of(keyspace.find(key))
-    if value is None:
+    entry = keyspace.find(key)
+    if entry is None:
         return -1 if bit else 0
+    value = stored_string(entry)
     if error_text is not None:
         raise CommandError(error_text.decode())
-    size = len(value) << 3 if in_bits else len(value)
-    first, end = _bit_range(first or 0, size - 1 if last is None else last, size)
+    first, end = _bit_range(first or 0, -1 if last is None else last, len(value), in_bits)
     if first >= end:
         return -1
-    if not in_bits:
-        first, end = first << 3, end << 3
-    piece, start = _masked(value, first, end, 1 - bit)
-    rest = piece.lstrip(b"\0" if bit else b"\xff")
-    if not rest:
-        # Without an explicit end, the string counts as padded with zeros.
-        return -1 if bit or last is not None else end
-    byte = rest[0] if bit else rest[0] ^ 0xFF
-    return start + ((len(piece) - len(rest)) << 3) + 8 - byte.bit_length()
+    for piece, start in _masked(value, first, end, 1 - bit):
+        if rest := piece.lstrip(b"\0" if bit else b"\xff"):
+            byte = rest[0] if bit else rest[0] ^ 0xFF
+            return start + ((len(piece) - len(rest)) << 3) + 8 - byte.bit_length()
+    # Without an explicit end, the string counts as padded with zeros.
+    return -1 if bit or last is not None else end
 
 
 def parse_bitop(arguments: list[bytes], limits: Limits) -> Command:
@@ -266,7 +270,7 @@ def _fields(args: tuple[int, ...]) -> list[tuple[int, ...]]:
     return [args[at : at + _FIELD_OPERANDS] for at in range(0, count, _FIELD_OPERANDS)]
 
 
-def _read(value: bytes | bytearray, signed: int, bits: int, position: int) -> int:
+def _read(value: String, signed: int, bits: int, position: int) -> int:
     number = _get(value, position, bits)
     return number - (1 << bits) if signed and number >> (bits - 1) else number
 
@@ -321,13 +325,16 @@ def bitfield(keyspace: Keyspace, command: Command) -> object:
     fields = _fields(command[2:])
     ends = [position + bits for kind, _, bits, position, _, _ in fields if kind]
     entry = keyspace.find_for_write(key)
-    before = string_of(entry) or b""
-    value = bytearray(before)
+    value = stored_string(entry)
+    length = (max(ends, default=0) + 7) >> 3
+    if length > len(value):
+        value = overwritten(value, length, b"")
+    results = []
+    for field in fields:
+        value, result = _execute_field(value, field)
+        results.append(result)
     if ends:
-        value = bytearray(before.ljust((max(ends) + 7) >> 3, b"\0"))
-    results = [_execute_field(value, field) for field in fields]
-    if ends:
-        put_string(keyspace, key, bytes(value), 0 if entry is None else entry[DEADLINE])
+        put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE])
     return results
 
 
@@ -347,19 +354,19 @@ def bitfield_ro(keyspace: Keyspace, command: Command) -> object:
     Operands: key, then per operation: BitfieldKind (always 0), signedness (1 if signed), width in
     bits, bit offset, two unused zeros.
     """
-    value = string_of(keyspace.find(command[1])) or b""
+    value = stored_string(keyspace.find(command[1]))
     return [
         _read(value, signed, bits, position)
         for _, signed, bits, position, _, _ in _fields(command[2:])
     ]
 
 
-def _execute_field(value: bytearray, field: tuple[int, ...]) -> int | None:
-    """Execute one BITFIELD operation on `value`, which must be long enough."""
+def _execute_field(value: String, field: tuple[int, ...]) -> tuple[String, int | None]:
+    """Return the value after one BITFIELD operation, for which it is long enough, and the reply."""
     kind, signed, bits, position, number, overflow = field
     before = _read(value, signed, bits, position)
     if kind == BitfieldKind.GET:
-        return before
+        return value, before
     if kind == BitfieldKind.SET:
         # For an unsigned field, a negative number wraps around to a large one.
         wanted = number if signed else number & (1 << 64) - 1
@@ -369,21 +376,21 @@ def _execute_field(value: bytearray, field: tuple[int, ...]) -> int | None:
     highest = lowest + (1 << bits) - 1
     if not lowest <= wanted <= highest:
         if overflow == Overflow.FAIL:
-            return None
+            return value, None
         if overflow == Overflow.SAT:
             wanted = highest if wanted > highest else lowest
-    _write(value, position, bits, wanted)
-    return before if kind == BitfieldKind.SET else _read(value, signed, bits, position)
+    value = _written(value, position, bits, wanted)
+    return value, before if kind == BitfieldKind.SET else _read(value, signed, bits, position)
 
 
-def _write(value: bytearray, position: int, bits: int, number: int) -> None:
-    """Write the low `bits` bits of `number` at bit offset `position`."""
+def _written(value: String, position: int, bits: int, number: int) -> String:
+    """Return the value with the low `bits` bits of `number` at bit offset `position`."""
     first, end = position >> 3, (position + bits + 7) >> 3
     shift = -(position + bits) & 7
     mask = ((1 << bits) - 1) << shift
     present = int.from_bytes(value[first:end], "big")
     present = present & ~mask | number << shift & mask
-    value[first:end] = present.to_bytes(end - first, "big")
+    return overwritten(value, first, present.to_bytes(end - first, "big"))
 
 
 HANDLERS: Final[dict[Opcode, Handler]] = {

@@ -19,7 +19,7 @@ from raftkv.kv.commands.streams.entries import entries_result
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import Handler, string_of
 from raftkv.kv.state.collection import Collection, charge
-from raftkv.kv.state.entries import VALUE, Entry, Value
+from raftkv.kv.state.entries import VALUE, Entry, Value, is_string
 from raftkv.kv.state.history import CompactedError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, NullArray, PairList, Pairs
@@ -130,8 +130,8 @@ def value_result(value: Value, now_ms: int) -> object:
         value: The stored value.
         now_ms: Log time for a current value; 0 for a past value, whose deadlines are ignored.
     """
-    if type(value) is bytes:
-        return value
+    if is_string(value):
+        return bytes(value)
     if type(value) is Stream:
         return entries_result(value.part(0, value.length))
     if isinstance(value, Hash):

@@ -30,7 +30,7 @@ from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import WRONG_TYPE, charge, store_result
-from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.entries import VALUE, Entry, is_string
 from raftkv.kv.state.keyspace import Keyspace
 
 NOT_A_SCORE: Final = "ERR One or more scores can't be converted into double"
@@ -205,7 +205,7 @@ def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
         return None
     value = entry[VALUE]
     if not field:
-        return value if type(value) is bytes else None
+        return bytes(value) if is_string(value) else None
     return value.at(keyspace.log_time_ms).get(field) if isinstance(value, Hash) else None
 
 

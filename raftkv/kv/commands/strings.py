@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.lcs import common_length, common_pieces
+from raftkv.kv.algorithms.long_string import LongString, String, overwritten
 from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.arguments import (
     NO_EXPIRY,
@@ -69,9 +70,21 @@ def string_of(entry: Entry | None) -> bytes | None:
     if entry is None:
         return None
     value = entry[VALUE]
-    if type(value) is not bytes:
-        raise CommandError(WRONG_TYPE)
-    return value
+    if type(value) is bytes:
+        return value
+    if type(value) is LongString:
+        return bytes(value)
+    raise CommandError(WRONG_TYPE)
+
+
+def stored_string(entry: Entry | None) -> String:
+    """Like `string_of`, but leave a long string in pieces, and return b"" for a missing key."""
+    if entry is None:
+        return b""
+    value = entry[VALUE]
+    if type(value) is bytes or type(value) is LongString:
+        return value
+    raise CommandError(WRONG_TYPE)
 
 
 def deadline_after(log_time_ms: int, ttl_ms: int, command_name: bytes) -> int:
@@ -305,7 +318,7 @@ def getex(keyspace: Keyspace, command: Command) -> object:
     if 0 < deadline_ms <= keyspace.log_time_ms:
         _remove(keyspace, key)
     else:
-        put_string(keyspace, key, value, deadline_ms)
+        put_string(keyspace, key, entry[VALUE], deadline_ms)
     return value
 
 
@@ -354,7 +367,7 @@ def delex(keyspace: Keyspace, command: Command) -> object:
 
 def strlen(keyspace: Keyspace, command: Command) -> object:
     """Execute STRLEN. Operands: key."""
-    return len(string_of(keyspace.find(command[1])) or b"")
+    return len(stored_string(keyspace.find(command[1])))
 
 
 def parse_append(arguments: list[bytes], limits: Limits) -> Command:
@@ -421,17 +434,17 @@ def append(keyspace: Keyspace, command: Command) -> object:
     """Execute APPEND. Operands: key, suffix, maximum length of the value."""
     _, key, tail, bytes_max = command
     entry = keyspace.find_for_write(key)
-    before = string_of(entry)
-    if before is None or entry is None:
+    if entry is None:
         put_string(keyspace, key, tail, 0)
         return len(tail)
+    before = stored_string(entry)
+    length = len(before)
     if not tail:
-        return len(before)
-    if len(before) + len(tail) > bytes_max:
+        return length
+    if length + len(tail) > bytes_max:
         raise CommandError(STRING_TOO_LONG)
-    value = before + tail
-    put_string(keyspace, key, value, entry[DEADLINE])
-    return len(value)
+    put_string(keyspace, key, overwritten(before, length, tail), entry[DEADLINE])
+    return length + len(tail)
 
 
 def parse_getrange(arguments: list[bytes], limits: Limits) -> Command:
@@ -447,7 +460,7 @@ def getrange(keyspace: Keyspace, command: Command) -> object:
     Operands: key, first offset, last offset. Negative offsets count from the end.
     """
     _, key, first, last = command
-    value = string_of(keyspace.find(key)) or b""
+    value = stored_string(keyspace.find(key))
     size = len(value)
     if first < 0 and last < 0 and first > last:
         return b""
@@ -476,18 +489,18 @@ def setrange(keyspace: Keyspace, command: Command) -> object:
     """Execute SETRANGE. Operands: key, offset, bytes to write, maximum length of the value."""
     _, key, position, piece, bytes_max = command
     entry = keyspace.find_for_write(key)
-    before = string_of(entry) or b""
+    before = stored_string(entry)
     if not piece:
         return len(before)
     end = position + len(piece)
     if end > bytes_max:
         raise CommandError(STRING_TOO_LONG)
-    value = before[:position].ljust(position, b"\0") + piece + before[end:]
+    value = overwritten(before, position, piece)
     put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE])
     return len(value)
 
 
-def put_string(keyspace: Keyspace, key: bytes, value: bytes, deadline_ms: int) -> None:
+def put_string(keyspace: Keyspace, key: bytes, value: String, deadline_ms: int) -> None:
     """Store a string under a new revision. Must be the command's only change."""
     revision = keyspace.revision + 1
     keyspace.put(key, value, deadline_ms, revision)

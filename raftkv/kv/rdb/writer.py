@@ -16,7 +16,7 @@ from raftkv.kv.commands.streams.value import LOWEST, Group, Stream, StreamEntry
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, TIME_BYTES
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STRING, VERY_LONG, ZSET
-from raftkv.kv.state.entries import Value
+from raftkv.kv.state.entries import Value, is_string
 
 # The RDB type code, by type name.
 _CODES: Final = {"list": LIST, "set": SET, "hash": HASH, "zset": ZSET}
@@ -50,8 +50,8 @@ def write_string(text: bytes) -> bytes:
 
 def write_value(value: Value) -> bytes:
     """Encode a value, preceded by its RDB type code."""
-    if type(value) is bytes:
-        return bytes((STRING,)) + write_string(value)
+    if is_string(value):
+        return bytes((STRING,)) + write_string(bytes(value))
     if type(value) is Stream:
         return bytes((STREAM_2,)) + b"".join(_stream(value))
     if type(value) is ExpiringHash:

@@ -10,7 +10,9 @@ from typing import Any, Final, TypeAlias
 
 from sortedcontainers import SortedList
 
-Value: TypeAlias = Any  # immutable: bytes for a string, otherwise a `collection.Collection`
+from raftkv.kv.algorithms.long_string import LongString
+
+Value: TypeAlias = Any  # immutable: a `long_string.String` or a `collection.Collection`
 Entry: TypeAlias = tuple[Value, int, int, int, int]
 VALUE: Final = 0
 DEADLINE: Final = 1  # log time in ms at which the key expires, or 0 for never
@@ -25,6 +27,11 @@ Deadlines: TypeAlias = "SortedList[tuple[int, bytes] | tuple[int, bytes, int]]"
 FIELDS: Final = 1
 
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
+
+
+def is_string(value: Value) -> bool:
+    """Whether a value is a string, whole or in pieces; `bytes(value)` then gives its content."""
+    return type(value) is bytes or type(value) is LongString
 
 
 def own_deadline(entry: Entry) -> int:

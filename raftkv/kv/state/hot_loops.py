@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Final
 
 from raftkv.errors import CommandError
+from raftkv.kv.algorithms.long_string import LongString
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.buckets import BUCKET_MASK, SLOT_SHIFT
 from raftkv.kv.state.entries import DEADLINE, VALUE, WRONG_TYPE
@@ -36,9 +37,11 @@ def get(keyspace: Keyspace, command: Command) -> object:
     elif keyspace.find(key) is None:
         return None
     value = entry[VALUE]
-    if type(value) is not bytes:
-        raise CommandError(WRONG_TYPE)
-    return value
+    if type(value) is bytes:
+        return value
+    if type(value) is LongString:
+        return bytes(value)
+    raise CommandError(WRONG_TYPE)
 
 
 def mget(keyspace: Keyspace, command: Command) -> object:
@@ -54,9 +57,11 @@ def mget(keyspace: Keyspace, command: Command) -> object:
             or (lease_expired and not keyspace.find(key))
         ):
             values.append(None)
+        elif (value := entry[VALUE]).__class__ is bytes:
+            values.append(value)
         else:
             # A key of another type counts as missing here, as in Redis.
-            values.append(entry[VALUE] if entry[VALUE].__class__ is bytes else None)
+            values.append(bytes(value) if value.__class__ is LongString else None)
     keyspace.local.count_lookups(values)
     return values
 
@@ -64,9 +69,9 @@ def mget(keyspace: Keyspace, command: Command) -> object:
 def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
     """Execute consecutive plain SETs from `first`; return the position of the next command.
 
-    Equivalent to `strings.set_plain` for a key that is new, or a string with no deadline or lease.
-    Such a SET cannot fail, so it writes the history directly, without an undo record. Stops at any
-    other command, leaving it unexecuted, or after `CHUNK_CHANGES` commands.
+    Equivalent to `strings.set_plain` for a key that is new, or holds `bytes` and has no deadline or
+    lease. Such a SET cannot fail, so it writes the history directly, without an undo record. Stops
+    at any other command, leaving it unexecuted, or after `CHUNK_CHANGES` commands.
     """
     buckets, orders, history = keyspace.buckets, keyspace.orders, keyspace.history
     bindings = keyspace.leases.bindings if keyspace.leases.bound else None
@@ -123,7 +128,7 @@ def get_run(
 ) -> int:
     """Execute consecutive GETs from `first`; return the position of the next command.
 
-    Appends to `results` what `get` would return, as long as each key is a string or missing.
+    Appends to `results` what `get` would return, as long as each key holds `bytes` or is missing.
     """
     if keyspace.leases.has_expired(keyspace.lease_time_ms):
         return first

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.kv.state.buckets import BUCKET_COUNT
-from raftkv.kv.state.entries import VALUE, Bucket, Entry
+from raftkv.kv.state.entries import VALUE, Bucket, Entry, is_string
 from raftkv.kv.state.history import Chunk
 from raftkv.kv.state.lazyfree import LazyFree
 from raftkv.kv.state.leases import LeaseView
@@ -26,7 +26,7 @@ WITHHELD_CHANGES_MAX: Final = 4096
 
 def _string_bytes(entry: Entry | None) -> int:
     """Return the size of a retained string; 0 for a collection, whose versions share most nodes."""
-    if entry is None or entry[VALUE].__class__ is not bytes:
+    if entry is None or not is_string(entry[VALUE]):
         return 0
     # One large value alone must not make a snapshot hurry at the expense of other clients.
     return min(len(entry[VALUE]), NOTED_BYTES_MAX // 2)

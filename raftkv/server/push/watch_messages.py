@@ -21,7 +21,7 @@ from typing import Final
 
 from raftkv.kv.catalog.databases import client_name
 from raftkv.kv.commands.generic import type_name
-from raftkv.kv.state.entries import VALUE, Value
+from raftkv.kv.state.entries import VALUE, Value, is_string
 from raftkv.kv.state.history import Change
 from raftkv.resp.encoder import NULL_2, NULL_3, encode_bulk
 
@@ -99,9 +99,9 @@ def _head(protocol: int, number: int, count: int) -> bytes:
 def _values_bytes(changes: list[Change], *, previous: bool) -> int:
     size = 0
     for _, _, _, before, after in changes:
-        if after is not None and type(after[VALUE]) is bytes:
+        if after is not None and is_string(after[VALUE]):
             size += len(after[VALUE])
-        if previous and before is not None and type(before[VALUE]) is bytes:
+        if previous and before is not None and is_string(before[VALUE]):
             size += len(before[VALUE])
     return size
 
@@ -122,4 +122,4 @@ def _encode_event(change: Change, protocol: int, *, values: bool, previous: bool
 
 
 def _encode_string(value: Value, null: bytes) -> bytes:
-    return encode_bulk(value) if type(value) is bytes else null
+    return encode_bulk(bytes(value)) if is_string(value) else null

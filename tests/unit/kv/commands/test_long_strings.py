@@ -1,0 +1,198 @@
+"""No command, snapshot or watcher can tell a string in pieces from the same plain string."""
+
+from __future__ import annotations
+
+import random
+import tracemalloc
+from itertools import chain, starmap
+from operator import ne
+
+import pytest
+
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms import long_string
+from raftkv.kv.algorithms.long_string import SHORT_BYTES_MAX, LongString
+from raftkv.kv.catalog.cluster_version import NEWEST, VERSION_3
+from raftkv.kv.catalog.opcodes import WRITE_OPCODES, ErrorReply, Opcode
+from raftkv.kv.catalog.table import ROWS
+from raftkv.kv.snapshot_writer import PIECE_BYTES_MAX
+from raftkv.kv.state.event_queue import EventQueue
+from raftkv.kv.store import KvStore
+from raftkv.server.commands.registry import standard_commands
+from tests.support.kv.commands import LIMITS, command, multi
+from tests.support.kv.driver import (
+    apply,
+    apply_scripts,
+    check_invariants,
+    reload,
+    scripting,
+    snapshot_bytes,
+    words,
+)
+from tests.support.sweep.cases import cases_of
+
+MIB = 1 << 20
+TABLE = standard_commands()
+TEXT = random.Random(1).randbytes(SHORT_BYTES_MAX + 5000)
+BITMAP_ROWS = [row for row in ROWS if row.group == "bitmap"]
+CALL = b"return redis.pcall(unpack(ARGV))"
+
+# What the catalogue's examples lack: the whole value as an argument, and keys found indirectly.
+EXTRA = (
+    "SET k:1 new IFEQ <text>",
+    "SET k:1 new IFNE <text> GET",
+    "DELEX k:1 IFEQ <text>",
+    "KV TXN 1 k:1 VALUE = <text> 0 0",
+    "GETRANGE k:1 0 -1",
+    "GETRANGE k:1 4000 9000",
+    "MGET k:1 list k:1",
+    "SORT list BY nosort GET k:*",
+    "SORT list BY k:* ALPHA GET k:* STORE sorted",
+    "SORT list BY k:*",
+    "SORT list GET k:*->field",
+    "SCAN 0 COUNT 10000 TYPE string",
+    "KV RANGE k: l",
+    "MEMORY USAGE k:1",
+    "OBJECT ENCODING k:1",
+    "BITPOS k:1 0 40001 500003 BIT",
+    "BITCOUNT k:1 40001 500003 BIT",
+    "SETBIT k:1 9 0",
+    "SETBIT k:1 9 1",
+    "PEXPIRE k:1 1",
+)
+
+
+def parsed(request):
+    """Return a request's command, or None if the store never sees it."""
+    try:
+        parse = getattr(TABLE.resolve(list(request)), "parse", None)
+        return parse and parse(list(request), LIMITS)
+    except CommandError:
+        return None
+
+
+def store_at(version=NEWEST):
+    store = KvStore()
+    apply(store, [(int(Opcode.SET_LEVEL), version)])
+    return store
+
+
+def scenes(rows):
+    """Yield (requests that prepare, keys that hold the long string, request)."""
+    for case in chain.from_iterable(cases_of(row, varied=False) for row in rows):
+        keys = [key for key, _ in case.keys]
+        if keys and parsed(case.words):
+            for chosen in dict.fromkeys((tuple(keys), *zip(keys))):
+                yield case.fixtures(), chosen, case.words
+    for line in EXTRA:
+        request = [word.replace(b"<text>", TEXT) for word in words(line)]
+        assert parsed(request), line
+        yield [words("RPUSH list 1 2")], (b"k:1",), request
+
+
+def observe(store, scripts, scene, one, *, in_pieces):
+    """Run a scene, and return everything that a client or another node could see of it."""
+    fixtures, keys, request = scene
+    now_ms = store.log_time_ms + 10
+    apply(store, [command("DEL", "k:1", *chain(*store._keyspace.buckets))], at_ms=now_ms)
+    apply(store, list(map(parsed, fixtures)), at_ms=now_ms)
+    store.history.compact(store.revision)
+    store.free_slice()
+    for key in keys:
+        apply(store, [command("SET", key, TEXT[:-1], "EX", 99), command("APPEND", key, TEXT[-1:])])
+        assert (type(store.find(key)[0]) is LongString) == in_pieces
+    revision = store.revision
+    store.run_scripts_with(scripts)
+    seen = [] if one[0] in WRITE_OPCODES else [store.execute(one)]
+    seen += apply_scripts(store, scripts, (now_ms, now_ms, 7), [one])
+    batch = store._keyspace.batch
+    seen += (batch.copied_bytes, batch.usage.save(), store.dataset_bytes, store.counts)
+    seen += apply(store, [], at_ms=now_ms + 5)
+    for key in keys:
+        seen += store.execute_all([command("GET", key), (int(Opcode.KV_GET_AT), key, revision)])
+    assert not store.alarms, request
+    return [*seen, store.history.byte_count, store.state_hash, list(store.event_queue.take(999))]
+
+
+@pytest.mark.parametrize(
+    ("rows", "version", "wrapper"),
+    [
+        pytest.param(BITMAP_ROWS, NEWEST, (), id="bitmaps"),
+        pytest.param(ROWS, NEWEST, (), id="all", marks=pytest.mark.long),
+        pytest.param(ROWS, VERSION_3, (), id="version 3", marks=pytest.mark.long),
+        pytest.param(ROWS, NEWEST, (b"EVAL", CALL, b"0"), id="scripts", marks=pytest.mark.long),
+    ],
+)
+def test_every_command_treats_pieces_like_a_plain_string(rows, version, wrapper, monkeypatch):
+    stores, scripts = (store_at(version), store_at(version)), scripting()
+    for store in stores:
+        store.event_queue = EventQueue(has_subscribers=lambda: True)
+        store.event_queue.set_override("EAn")
+    count = 0
+    for count, scene in enumerate(scenes(rows), 1):
+        one = parsed((*wrapper, *scene[2]))
+        pieces = observe(stores[0], scripts, scene, one, in_pieces=True)
+        with monkeypatch.context() as patch:
+            patch.setattr(long_string, "SHORT_BYTES_MAX", 1 << 40)
+            plain = observe(stores[1], scripts, scene, one, in_pieces=False)
+        assert not any(starmap(ne, zip(pieces, plain, strict=True))), scene[2]
+        if count % 100 == 0:
+            assert snapshot_bytes(stores[0]) == snapshot_bytes(stores[1])
+    assert count > len(rows)
+    check_invariants(stores[0])
+
+
+@pytest.mark.parametrize("version", [NEWEST, VERSION_3])
+@pytest.mark.parametrize("length", [SHORT_BYTES_MAX + 1, PIECE_BYTES_MAX + 300_000])
+def test_a_snapshot_stores_the_plain_string(version, length):
+    store = store_at(version)
+    edits = [command("SETRANGE", "k", length - 1, "x"), command("SETBIT", "k", 9, 1)]
+    apply(store, [*edits, command("COPY", "k", "gone"), command("DEL", "gone")])
+    loaded = reload(store)
+    assert (type(store.find(b"k")[0]), type(loaded.find(b"k")[0])) == (LongString, bytes)
+    for _ in range(2):
+        assert list(store.start_snapshot().slices()) == list(loaded.start_snapshot().slices())
+        for one in (store, loaded):
+            apply(one, [command("APPEND", "k", "y"), command("SETBIT", "k", 9, 0)])
+
+
+def peak_bytes(action):
+    tracemalloc.start()
+    try:
+        results = action()
+        assert not any(type(one) is ErrorReply for one in results)
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SETBIT k 4000000 1",
+        "SETRANGE k 4090 abcdefghijkl",
+        "APPEND k x",
+        "BITFIELD k INCRBY u16 32760 9 GET i64 7 SET u8 #1048576 1",
+        "BITFIELD_RO k GET u16 32760",
+        "GETBIT k 4000000",
+        "GETRANGE k 500000 510000",
+        "STRLEN k",
+        "BITCOUNT k 100 20000",
+        "BITPOS k 0 100",
+        "EXPIRE k 100",
+    ],
+)
+def test_a_command_on_a_part_does_not_copy_the_whole(line):
+    store = store_at()
+    apply(store, [command("SETBIT", "k", 8 * MIB - 1, 1)])
+    assert peak_bytes(lambda: apply(store, [command(*words(line))])) < MIB // 4
+
+
+def test_results_share_one_copy_which_is_then_freed():
+    store = store_at()
+    apply(store, [command("SETBIT", "k", 8 * 5 * MIB - 1, 1)])
+    reads = [command("GET", "k"), command("MGET", "k", "k"), command("GETRANGE", "k", 0, -1)] * 9
+    assert peak_bytes(lambda: apply(store, [*reads, multi(*reads)])) < 6 * MIB
+    for _ in range(10):
+        store.free_slice()
+    assert store.find(b"k")[0].joined is None
