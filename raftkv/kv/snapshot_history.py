@@ -4,7 +4,8 @@ A snapshot lists changes newest first, and stores only the entry before each. Th
 change is the one before the key's next change, or else its current entry. So each entry is stored
 once, and the keys must be loaded first.
 
-The order of revisions, the kinds of change and the existence of keys are validated.
+The order of revisions, the kinds of change and the existence of keys are validated. Of edits, only
+the form is: to see whether they fit their value, every past version would have to be rebuilt.
 """
 
 from __future__ import annotations
@@ -16,15 +17,33 @@ import msgspec
 
 from raftkv.errors import ProtocolError
 from raftkv.kv.apply.registry import COLLECTIONS
-from raftkv.kv.snapshot_writer import CONTINUED, TYPE_NOTHING, TYPE_STRING, HistoryMeta
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.snapshot_writer import (
+    CONTINUED,
+    TYPE_EDITS,
+    TYPE_MOVED,
+    TYPE_NOTHING,
+    TYPE_STRING,
+    HistoryMeta,
+)
 from raftkv.kv.state.collection import Collection
-from raftkv.kv.state.entries import MODIFY_REVISION, Entry
-from raftkv.kv.state.history import CHUNK_CHANGES, PUT, ChangeKind, Chunk, History, change_bytes
+from raftkv.kv.state.edits import Edits, Moved
+from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry
+from raftkv.kv.state.history import (
+    CHUNK_CHANGES,
+    PUT,
+    ChangeKind,
+    Chunk,
+    History,
+    change_bytes,
+    without_value,
+)
 
 _RECORDS: Final = msgspec.msgpack.Decoder(list[tuple[int, int, bytes, int, msgspec.Raw]])
 _NOTHING: Final = msgspec.msgpack.Decoder(None)
 _STRING: Final = msgspec.msgpack.Decoder(tuple[bytes, int, int, int, int])
 _COLLECTION: Final = msgspec.msgpack.Decoder(tuple[tuple[int, list[Any]], int, int, int, int])
+_EDITS: Final = msgspec.msgpack.Decoder(list[list[msgspec.Raw]])
 _PART: Final = msgspec.msgpack.Decoder(list[Any])
 _REVISION_MAX: Final = 2**64
 _KINDS: Final = frozenset(map(int, ChangeKind))
@@ -36,18 +55,27 @@ class HistoryLoader:
     __slots__ = (
         "_chunks",
         "_find",
+        "_has_edits",
         "_later",
+        "_moves",
         "_oldest",
         "_recent",
         "_sizes",
         "_unfinished",
+        "_written",
         "started",
     )
 
     def __init__(self, find: Callable[[bytes], Entry | None]) -> None:
         """Create a loader; `find` looks up a key's current entry once all keys are loaded."""
         self._find = find
-        # For each key seen so far, the entry before its oldest loaded change.
+        self._has_edits = False
+        # The moves in the oldest revision so far.
+        self._moves: list[Moved] = []
+        # The keys that exist after a change in that revision, with their string or type name.
+        self._written: dict[bytes, bytes | str] = {}
+        # For each key seen so far, the entry before its oldest loaded change, in the form of an
+        # entry after.
         self._later: dict[bytes, Entry | None] = {}
         # Newest chunk first; the changes within a chunk are oldest first.
         self._chunks: list[Chunk] = []
@@ -79,6 +107,8 @@ class HistoryLoader:
                 self._add(change, None)
             elif type_code == TYPE_STRING:
                 self._add(change, _STRING.decode(content))
+            elif type_code in (TYPE_EDITS, TYPE_MOVED):
+                self._add(change, _edited(type_code, content))
             elif type_code in COLLECTIONS:
                 (size, part), *rest = _COLLECTION.decode(content)
                 entry = (COLLECTIONS[type_code].empty(), *rest)
@@ -107,16 +137,42 @@ class HistoryLoader:
         revision, kind, key = change
         if not 0 < revision <= self._oldest:
             raise ProtocolError(f"revision {revision} is out of order in snapshot history")
-        after = self._later[key] if key in self._later else self._find(key)
+        if revision != self._oldest:
+            self._check_moves()
+        after = self._later[key] if key in self._later else _as_after(self._find(key))
         if kind not in _KINDS or (kind == PUT) != (after is not None):
             raise ProtocolError(f"inconsistent change at revision {revision} in snapshot history")
         if after[MODIFY_REVISION] != revision if after is not None else before is None:
             raise ProtocolError(f"inconsistent change at revision {revision} in snapshot history")
         self._oldest = revision
-        self._later[key] = before
+        if before is None or not isinstance(before[VALUE], Edits):
+            self._later[key] = _as_after(before)
+        elif isinstance(before[VALUE], Moved):
+            self._has_edits = True
+            self._moves.append(before[VALUE])
+            self._later[key] = without_value(before)
+        elif after is None:
+            raise ProtocolError(f"inconsistent change at revision {revision} in snapshot history")
+        else:
+            self._has_edits = True
+            after = after if type(after[VALUE]) is str else without_value(after)
+            self._later[key] = (after[VALUE], *before[1:])
+        if after is not None:
+            self._written[key] = after[VALUE]
         self._recent.append((revision, kind, key, before, after))
         if len(self._recent) == CHUNK_CHANGES:
             self._seal()
+
+    def _check_moves(self) -> None:
+        """Check that each value moved in the revision just loaded has arrived at its target."""
+        for moved in self._moves:
+            value = self._written.get(moved.target)
+            if moved.type_name != ("string" if type(value) is bytes else value):
+                raise ProtocolError(
+                    f"inconsistent change at revision {self._oldest} in snapshot history"
+                )
+        self._moves.clear()
+        self._written.clear()
 
     def _seal(self) -> None:
         self._recent.reverse()
@@ -124,13 +180,16 @@ class HistoryLoader:
         self._sizes.append(sum(map(change_bytes, self._recent)))
         self._recent = []
 
-    def finish(self, meta: HistoryMeta, revision: int) -> History:
+    def finish(self, meta: HistoryMeta, revision: int, version: int) -> History:
         """Return the history; the loader is unusable afterwards.
 
         Raises:
-            ProtocolError: The history does not match `meta`, or extends past the store's
-                `revision`.
+            ProtocolError: The history does not match `meta`, the store's `revision` or its
+                cluster `version`.
         """
+        self._check_moves()
+        if self._has_edits and version < cluster_version.VERSION_4:
+            raise ProtocolError(f"snapshot history has edits at cluster version {version}")
         if self._recent:
             self._seal()
         chunks, sizes = self._chunks[::-1], self._sizes[::-1]
@@ -151,6 +210,20 @@ class HistoryLoader:
                 f"snapshot history has {history.byte_count} bytes, expected {meta.byte_count}"
             )
         return history
+
+
+def _edited(type_code: int, content: msgspec.Raw) -> Entry:
+    """Decode an entry that holds edits; `msgspec` raises an error unless they are well-formed."""
+    entry = _STRING.decode(content)
+    if type_code == TYPE_MOVED:
+        return (Moved(entry[VALUE]), *entry[1:])
+    if not _EDITS.decode(entry[VALUE]):
+        raise ProtocolError("corrupt snapshot: a change in the history has an empty list of edits")
+    return (Edits(entry[VALUE]), *entry[1:])
+
+
+def _as_after(entry: Entry | None) -> Entry | None:
+    return entry if entry is None or type(entry[VALUE]) is bytes else without_value(entry)
 
 
 def _entry(value: Collection, rest: list[Any]) -> Entry:

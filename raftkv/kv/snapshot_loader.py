@@ -144,7 +144,7 @@ class SnapshotLoader:
         if meta.history is None:
             history = History(meta.revision)
         else:
-            history = self._history.finish(meta.history, meta.revision)
+            history = self._history.finish(meta.history, meta.revision, meta.level)
         version = meta.level or meta.format
         keyspace.finish_loading(history, meta.log_time_ms, meta.lease_time_ms, version)
         if keyspace.key_count() != meta.key_count:

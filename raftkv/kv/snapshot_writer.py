@@ -7,7 +7,8 @@ The pieces are, in order:
 * Meta, once: a map; see `StateHeader`.
 * Keys: an array of sections `[bucket number, type code, {key: [value, deadline, create revision,
   modify revision, version]}]`.
-* History: an array of changes `[revision, kind, key, type code, entry before]`, newest first.
+* History: an array of changes `[revision, kind, key, type code, entry before]`, newest first. The
+  entry may hold edits in place of its value.
 * Leases: an array of `[id, ttl, deadline, [key, ...]]`.
 * Sessions, if one was ever opened: `[last id, [[id, ttl, deadline, lowest number, owner, [number,
   result, ...]], ...]]`.
@@ -41,6 +42,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.snapshot_large_strings import encode_around, holds_long
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.collection import parts_of
+from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import CREATE_REVISION, VALUE, Bucket, Entry, own_deadline
 from raftkv.kv.state.history import Change, Chunk
 from raftkv.kv.state.keyspace import Keyspace
@@ -75,6 +77,9 @@ SCRIPT_LIBRARY: Final = 2
 # Type code of the previous entry in a change that created its key.
 TYPE_NOTHING: Final = 0
 TYPE_STRING: Final = 1
+# Type codes of a previous entry that holds `Moved` or other `Edits`; from format 4.
+TYPE_MOVED: Final = 62
+TYPE_EDITS: Final = 63
 # Added to the type code when a section continues the previous collection.
 CONTINUED: Final = 64
 SNAPSHOT_HASH_BYTES: Final = 16
@@ -332,6 +337,10 @@ def _records_of(change: Change) -> Iterator[tuple[Record, int, int]]:
         yield (revision, kind, key, TYPE_NOTHING, None), 1, len(key)
     elif type(before[VALUE]) in _STRINGS:
         yield (revision, kind, key, TYPE_STRING, before), 1, len(key) + len(before[VALUE])
+    elif isinstance(before[VALUE], Edits):
+        code = TYPE_MOVED if isinstance(before[VALUE], Moved) else TYPE_EDITS
+        edits = bytes(before[VALUE])
+        yield (revision, kind, key, code, (edits, *before[1:])), 1, len(key) + len(edits)
     else:
         for code, part, weight, size in _collection_parts(before):
             yield (revision, kind, key, code, part), weight, len(key) + size

@@ -20,6 +20,7 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import Command, ExpireFlag, Extension, Opcode
 from raftkv.kv.commands.strings import Handler, deadline_after, string_of
+from raftkv.kv.state.edits import UNCHANGED
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline, with_deadline
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -89,7 +90,9 @@ def expire(keyspace: Keyspace, command: Command) -> object:
     elif deadline_ms == current_ms:
         return 1
     else:
-        keyspace.put(key, *with_deadline(entry[VALUE], deadline_ms), revision, shares=True)
+        keyspace.put(
+            key, *with_deadline(entry[VALUE], deadline_ms), revision, shares=True, edit=UNCHANGED
+        )
     keyspace.revision = revision
     return 1
 
@@ -125,7 +128,7 @@ def expire_if(keyspace: Keyspace, command: Command) -> object:
     if deadline_ms <= keyspace.log_time_ms:
         keyspace.remove(key)
     else:
-        keyspace.put(key, entry[VALUE], deadline_ms, revision)
+        keyspace.put(key, entry[VALUE], deadline_ms, revision, edit=UNCHANGED)
     keyspace.revision = revision
     return 1
 
@@ -137,7 +140,7 @@ def persist(keyspace: Keyspace, command: Command) -> object:
     if entry is None or not own_deadline(entry):
         return 0
     revision = keyspace.revision + 1
-    keyspace.put(key, *with_deadline(entry[VALUE], 0), revision, shares=True)
+    keyspace.put(key, *with_deadline(entry[VALUE], 0), revision, shares=True, edit=UNCHANGED)
     keyspace.revision = revision
     return 1
 

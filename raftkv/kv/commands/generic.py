@@ -33,9 +33,11 @@ from raftkv.kv.catalog.databases import (
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.database_counts import stored_keys
-from raftkv.kv.state.entries import DEADLINE, VALUE, Value
+from raftkv.kv.state.edits import type_name as type_name
+from raftkv.kv.state.entries import DEADLINE, VALUE
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import bytes_of
+from raftkv.kv.state.undo import Move
 
 # Limit: SWAPDB renames every key of both databases, and blocks other clients meanwhile.
 SWAPPED_MAX: Final = 10_000
@@ -89,11 +91,6 @@ _OBJECT_OPCODES: Final = {
     b"IDLETIME": Opcode.OBJECT_IDLETIME,
     b"REFCOUNT": Opcode.OBJECT_REFCOUNT,
 }
-
-
-def type_name(value: Value) -> str:
-    """Return the type of a value as TYPE reports it."""
-    return "string" if type(value) is bytes else str(value.type_name)
 
 
 def delete(keyspace: Keyspace, command: Command) -> object:
@@ -213,11 +210,14 @@ def swap(keyspace: Keyspace, command: Command) -> object:
             entry = keyspace.find(key)
             assert entry is not None
             lease_id = keyspace.lease_of(key)
-            moved.append((prefix_of(database) + bare(key), entry, lease_id))
-            keyspace.remove(key, keeps_value=True)
-    for key, entry, lease_id in moved:
+            move = Move(prefix_of(database) + bare(key))
+            moved.append((move, entry, lease_id))
+            keyspace.remove(key, move)
+    for move, entry, lease_id in moved:
+        key = move.target
         keyspace.find_for_write(key)
         keyspace.put(key, entry[VALUE], entry[DEADLINE], revision + 1)
+        move.entry = keyspace.held(key)
         if lease_id:
             keyspace.bind(key, lease_id)
     keyspace.revision = revision + bool(moved)
@@ -282,9 +282,11 @@ def _move(keyspace: Keyspace, source: bytes, target: bytes) -> None:
         raise AssertionError("the source key of a move no longer exists")
     revision = keyspace.revision + 1
     lease_id = keyspace.lease_of(source)
-    keyspace.remove(source, keeps_value=True)
+    move = Move(target)
+    keyspace.remove(source, move)
     keyspace.release(target)
     keyspace.put(target, entry[VALUE], entry[DEADLINE], revision)
+    move.entry = keyspace.held(target)
     if lease_id:
         keyspace.bind(target, lease_id)
     keyspace.revision = revision

@@ -12,6 +12,7 @@ from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.hashes import Hash
 from raftkv.kv.commands.lists import List
+from raftkv.kv.commands.past_values import rebuild, trail_of
 from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
@@ -23,9 +24,6 @@ from raftkv.kv.state.entries import VALUE, Entry, Value, is_string
 from raftkv.kv.state.history import CompactedError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, NullArray, PairList, Pairs
-
-# Limit: changes examined per slice of a historical read; well below 1 ms.
-SLICE_CHANGES: Final = 8192
 
 # The result type of the command that lists a whole collection of each type.
 _SHAPES: Final[dict[type[Collection], type[list[object]]]] = {
@@ -74,22 +72,22 @@ def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object
     """
     _, key, revision = command
     yield
-    seen = revision
-    newest = keyspace.revision
-    while True:
-        check_revision(keyspace, seen)
-        # Add twice the revisions written since the last step, so that writes cannot outrun this
-        # loop.
-        limit = SLICE_CHANGES + 2 * (keyspace.revision - newest)
-        newest = keyspace.revision
-        changes = keyspace.history.changes_after(seen, limit)
-        for change in changes:
-            if change[2] == key:
-                return _describe(change[3])
-        if len(changes) < limit:
-            return _describe(keyspace.held(key))
-        seen = changes[-1][0]
-        yield
+    return _describe((yield from entry_at(keyspace, key, revision)))
+
+
+def entry_at(keyspace: Keyspace, key: bytes, revision: int) -> Generator[None, None, Entry | None]:
+    """Return a key's entry as it was right after a revision.
+
+    Raises:
+        CommandError: See `check_revision`.
+    """
+    check_revision(keyspace, revision)
+    try:
+        trail = yield from trail_of(keyspace.history, keyspace.held, key, revision)
+    except CompactedError:
+        check_revision(keyspace, revision)
+        raise
+    return (yield from rebuild(trail))
 
 
 def _describe(entry: Entry | None, now_ms: int = 0) -> object:

@@ -16,10 +16,12 @@ from typing import Final, TypeAlias
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import PREFIXES_END, PREFIXES_START, prefix_in
 from raftkv.kv.catalog.opcodes import Command, Opcode, RangeReadFlag
-from raftkv.kv.commands.mvcc_reads import check_revision, value_result
+from raftkv.kv.commands.mvcc_reads import check_revision, entry_at, value_result
+from raftkv.kv.commands.past_values import SLICE_EDITS, Trail, rebuild
 from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.state import key_order
 from raftkv.kv.state.buckets import BUCKET_COUNT
+from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, value_bytes
 from raftkv.kv.state.history import Chunk
 from raftkv.kv.state.keyspace import Keyspace
@@ -50,6 +52,8 @@ class _Past:
         revision: The revision being read.
         seen: The revision up to which changes have been undone.
         entries: The old entry of each key that has changed since; None if it did not exist.
+        edited: For each key whose old entry holds edits, that entry and the later ones that do.
+        whole: For each of those keys, the first later entry that holds a value or a move, if any.
         gone: Sorted lists of the changed keys that did exist; a key may be in several.
         count: Number of keys in the range then, minus the number now.
         now_ms: Log time of the read; 0 for an explicit revision, where deadlines are ignored.
@@ -63,6 +67,8 @@ class _Past:
         self.revision = revision
         self.seen = revision
         self.entries: dict[bytes, Entry | None] = {}
+        self.edited: dict[bytes, list[Entry]] = {}
+        self.whole: dict[bytes, Entry] = {}
         self.gone: list[list[bytes]] = []
         self.count = 0
         # A read of the current revision hides expired keys that await removal.
@@ -112,8 +118,23 @@ class _Past:
                 entries[key] = before
                 if before is not None:
                     gone.append(key)
+                    if isinstance(before[VALUE], Edits):
+                        self.edited[key] = []
+            if before is not None and key in self.edited and key not in self.whole:
+                if type(before[VALUE]) is Edits:
+                    self.edited[key].append(before)
+                else:
+                    self.whole[key] = before
         if gone:
             self.gone.append(sorted(gone))
+
+    def rebuilding(self, key: bytes) -> Generator[None, None, Entry | None]:
+        """Return the steps that rebuild the old entry of a key in `edited`; they may run later."""
+        whole = self.whole.get(key) or self._keyspace.held(key)
+        if whole is not None and isinstance(whole[VALUE], Moved):
+            # The value may have left the range, where this reader has not followed it.
+            return entry_at(self._keyspace, key, self.revision)
+        return rebuild(Trail(self.edited[key].copy(), whole))
 
 
 def _spans(start: bytes, end: bytes, flags: int) -> list[_Span]:
@@ -165,10 +186,20 @@ def _page(keyspace: Keyspace, past: _Past, limit: int, flags: int) -> Generator[
         # Read one extra key, which is the start of the next page.
         room = min(limit - len(items) + 1, SLICE_KEYS)
         found, position = _walk(keyspace, past, lists, position, room)
+        steps = {key: past.rebuilding(key) for key, _ in found if key in past.edited}
+        work = 0
         for key, entry in found:
             if len(items) == limit or size >= RANGE_BYTES_MAX:
                 following = key
                 break
+            if key in steps:
+                work += 1 + len(past.edited[key])
+                if work > SLICE_EDITS:
+                    work = 0
+                    yield
+                rebuilt = yield from steps[key]
+                assert rebuilt is not None
+                entry = rebuilt
             items.append(key if flags & RangeReadFlag.KEYS_ONLY else _item(key, entry, past.now_ms))
             size += len(key) + value_bytes(entry[VALUE])
         yield

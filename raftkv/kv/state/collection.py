@@ -1,8 +1,8 @@
 """The base class of hashes, lists, sets, sorted sets and streams, and helpers for their commands.
 
 Values are immutable: a command builds a new one that shares almost all nodes with the old. Undo
-records, views, copies and past revisions therefore cost only a reference. Generic commands, the
-keyspace and snapshots use only this interface.
+records, views and copies therefore cost only a reference; the history keeps `edits` instead.
+Generic commands, the keyspace and snapshots use only this interface.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.catalog.opcodes import Command
-from raftkv.kv.state.entries import DEADLINE, Entry
+from raftkv.kv.state.edits import Edit
+from raftkv.kv.state.entries import DEADLINE, VALUE, Entry
 from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -98,6 +99,10 @@ class Collection(ABC):
         """
         ...
 
+    def reverted(self, edit: Edit) -> Collection:
+        """Return the value as it was before the write that recorded `edit`."""
+        raise NotImplementedError
+
     @staticmethod
     def bytes_in(element: Part) -> int:
         """Return the total length of an element's byte strings."""
@@ -166,6 +171,7 @@ def change(
     entry: Entry | None,
     value: Collection,
     revision: int | None = None,
+    edit: Edit | None = None,
 ) -> None:
     """Store the new version of a collection, or remove the key if it is empty.
 
@@ -175,14 +181,20 @@ def change(
         entry: What `find_for_write` returned for it.
         value: The new value, which shares nodes with the old one.
         revision: Revision of an earlier change by the same command; by default the next one.
+        edit: Turns the new value into the old one; see `Collection.reverted`.
     """
     if revision is None:
         revision = keyspace.revision + 1
-    if value.size:
-        keyspace.put(key, value, 0 if entry is None else entry[DEADLINE], revision, shares=True)
-    elif entry is not None:
+    if not value.size:
+        if entry is None:
+            return
         keyspace.remove(key)
+    elif entry is None:
+        keyspace.put(key, value, 0, revision, shares=True)
+    elif value.due_ms or entry[VALUE].due_ms:
+        keyspace.put(key, value, entry[DEADLINE], revision, shares=True, edit=edit)
     else:
+        keyspace.update(key, value, revision, edit)
         return
     keyspace.revision = revision
 

@@ -1,16 +1,17 @@
 """The MVCC history: recent changes by revision, for watches and reads at past revisions.
 
-A change references the immutable entries before and after it, so it costs one tuple. Changes are
-stored in revision order in sealed chunks; freezing the history for a snapshot copies only the list
-of chunks.
+A change holds the entries before and after it. In place of the value before, it may hold `Edits`.
+In place of the value after, it holds the name of its type, unless that value is a string that was
+written whole; `commands.past_values` rebuilds both. Changes are stored in revision order in sealed
+chunks; freezing the history for a snapshot copies only the list of chunks.
 
 The history is replicated: its content follows from the log alone. The leader drops old revisions
 with a logged command (`compact`), and `enforce` keeps every node within a multiple of the bounds
 from that command even if the leader sends no more. Chunk boundaries are not observable. See ADR 24.
 
 Invariants: revisions never decrease; a key has at most one change per revision; every change is
-above `compacted`; the entry after a change is the entry before the key's next change, or its
-current entry.
+above `compacted`; the entry after a change stands for the entry before the key's next change, or
+its current entry.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
+from raftkv.kv.state.edits import ARRAY_OF_ONE, Edits, type_name
 from raftkv.kv.state.entries import VALUE, Entry, value_bytes
 
 # A chunk is sealed at this many changes. Consecutive SETs append up to as many at once, so a chunk
@@ -29,6 +31,8 @@ from raftkv.kv.state.entries import VALUE, Entry, value_bytes
 CHUNK_CHANGES: Final = 512
 # Accounted size of a change besides its key and previous value: roughly its tuples and integers.
 CHANGE_BYTES: Final = 160
+# The same for a change that holds edits, whose entries nothing else shares.
+EDITED_BYTES: Final = 360
 
 # Default bounds, until a leader logs its own.
 REVISIONS_KEPT: Final = 10_000
@@ -68,8 +72,8 @@ class KeyEvent(NamedTuple):
         total: Number of events in that revision.
         kind: A `ChangeKind`; a changed deadline is a PUT.
         key: The key, which has no other event in this revision.
-        entry: The entry after the change; None if the key was removed.
-        previous: The entry before the change; None if the key did not exist.
+        entry: The entry after the change, as the change holds it; None if the key was removed.
+        previous: Likewise the entry before; None if the key did not exist.
     """
 
     revision: int
@@ -99,8 +103,17 @@ def change_bytes(change: Change) -> int:
     if before is None:
         return CHANGE_BYTES + len(key)
     value = before[VALUE]
-    size = len(value) if value.__class__ is bytes else value_bytes(value)
-    return CHANGE_BYTES + len(key) + size
+    if value.__class__ is bytes:
+        return CHANGE_BYTES + len(key) + len(value)
+    if isinstance(value, Edits):
+        return EDITED_BYTES + len(key) + len(value)
+    return CHANGE_BYTES + len(key) + value_bytes(value)
+
+
+def without_value(entry: Entry) -> Entry:
+    """Return an entry with the name of its type in place of its value."""
+    value, deadline_ms, create_revision, modify_revision, version = entry
+    return (type_name(value), deadline_ms, create_revision, modify_revision, version)
 
 
 def _last_revision(chunk: Chunk) -> int:
@@ -181,23 +194,52 @@ class History:
 
     # ------------------------------------------------------------ recording
 
-    def add(self, change: Change) -> None:
-        """Append a change; its key must have no other change in the same revision."""
-        size = change_bytes(change)
-        before = change[BEFORE]
+    def add(
+        self, revision: int, kind: int, key: bytes, before: Entry | None, after: Entry | None
+    ) -> None:
+        """Append a change; its key must have no other change in the same revision.
+
+        Args:
+            revision: Revision of the change.
+            kind: A `ChangeKind`.
+            key: The key.
+            before: The entry before, with its value or with `Edits`.
+            after: The entry after, with its value.
+        """
+        is_whole = after is None or after[VALUE].__class__ is bytes
         if before is not None and before[VALUE].__class__ is not bytes:
-            self._recent_is_plain = False
+            if isinstance(before[VALUE], Edits):
+                is_whole = False
+            else:
+                self._recent_is_plain = False
+        if not is_whole and after is not None:
+            after = without_value(after)
+        change = (revision, kind, key, before, after)
+        size = change_bytes(change)
         recent = self.recent
         recent.append(change)
-        self.revision = change[0]
+        self.revision = revision
         self.change_count += 1
         self.byte_count += size
         self._recent_bytes += size
         if len(recent) >= CHUNK_CHANGES:
             self._seal()
 
+    def add_edit(
+        self, revision: int, key: bytes, before: Entry, after: Entry, packed: bytes
+    ) -> None:
+        """Like `add`, but faster, for a revision that consists of one packed edit."""
+        _, deadline_ms, create_revision, modify_revision, version = before
+        edits = Edits(ARRAY_OF_ONE + packed)
+        before = (edits, deadline_ms, create_revision, modify_revision, version)
+        value, deadline_ms, _, modify_revision, version = after
+        name = "string" if value.__class__ is bytes else value.type_name
+        after = (name, deadline_ms, create_revision, modify_revision, version)
+        self.recent.append((revision, PUT, key, before, after))
+        self.extended(1, EDITED_BYTES + len(key) + len(edits), revision)
+
     def extended(self, count: int, size: int, revision: int) -> None:
-        """Account for changes to strings that were appended to `recent` directly.
+        """Account for changes without a collection that were appended to `recent` directly.
 
         Args:
             count: Number of changes.

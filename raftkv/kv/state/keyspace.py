@@ -1,7 +1,7 @@
 """The keyspace: keys with their values, deadlines and revisions.
 
-Every change goes through `put`, `remove`, a flush or expiry. Each appends an undo record, which
-`record` turns into history or `roll_back` reverts. The one exception is `hot_loops`. See
+Every change goes through `put`, `update`, `remove`, a flush or expiry. Each appends an undo record,
+which `record` turns into history or `roll_back` reverts. The one exception is `hot_loops`. See
 docs/internals/store.md.
 
 Invariants:
@@ -27,6 +27,7 @@ from raftkv.kv.state import lost_keys
 from raftkv.kv.state.batch import BatchState
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
 from raftkv.kv.state.database_index import DatabaseIndex
+from raftkv.kv.state.edits import EDITS_BYTES_MAX, SHORT_BYTES, Edit, outweigh, pack
 from raftkv.kv.state.entries import (
     DEADLINE,
     FIELDS,
@@ -36,6 +37,7 @@ from raftkv.kv.state.entries import (
     Entry,
     Value,
     own_deadline,
+    value_bytes,
 )
 from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX, SMALL_BYTES, EntryUsage
 from raftkv.kv.state.history import DELETE, PUT, History
@@ -45,7 +47,7 @@ from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.state.node_local import NodeLocal
 from raftkv.kv.state.sorted_keys import SortedKeys
 from raftkv.kv.state.system import SystemState
-from raftkv.kv.state.undo import BeforeFlush, UndoRecord, drop_intermediate, move_to_history
+from raftkv.kv.state.undo import BeforeFlush, Move, UndoRecord, drop_intermediate, move_to_history
 from raftkv.kv.state.views import View
 
 # Limit: buckets whose scan order is cached, at about 50 bytes per key.
@@ -56,6 +58,8 @@ _UNDO_INTERVAL_BYTES: Final = 16 * 1024 * 1024
 _UNSHARED_BYTES: Final = 2048
 # Deadlines sampled to estimate the average TTL.
 _TTL_SAMPLES: Final = 16
+# The cluster version from which the history keeps edits.
+_KEEPS_EDITS: Final = cluster_version.VERSION_4
 
 ViewT = TypeVar("ViewT", bound=View)
 
@@ -334,7 +338,14 @@ class Keyspace:
         return entry
 
     def put(
-        self, key: bytes, value: Value, deadline_ms: int, revision: int, *, shares: bool = False
+        self,
+        key: bytes,
+        value: Value,
+        deadline_ms: int,
+        revision: int,
+        *,
+        shares: bool = False,
+        edit: Edit | None = None,
     ) -> None:
         """Create or replace a key. Call `find_for_write` first, to remove it if it is expired.
 
@@ -344,6 +355,7 @@ class Keyspace:
             deadline_ms: Log time at which the key expires, or 0 for never.
             revision: Revision of the command; the caller assigns it to `revision` when done.
             shares: Whether the new value shares nodes with the old one.
+            edit: Turns the new value into the old one. Without it, the history keeps the old one.
 
         Raises:
             TypeError: A faulty leader logged an argument of the wrong type.
@@ -356,9 +368,14 @@ class Keyspace:
         size = bytes_of(key, value, deadline_ms)
         if size > SMALL_BYTES:
             self._count_large(size, shares=shares)
+        packed = (
+            None
+            if edit is None or old is None
+            else self._packed(edit, old[VALUE], value_bytes(value) - value_bytes(old[VALUE]))
+        )
         if self.views:
             self.notify_views(number, key, old)
-        self.undo.append((key, old, 0))
+        self.undo.append((key, old, 0, packed))
         if value.__class__ is not bytes and key in self.local.awaited:
             self.local.ready[key] = None
         if self.expiring_hashes or (value.__class__ is not bytes and value.due_ms):
@@ -386,6 +403,51 @@ class Keyspace:
                 if deadline_ms:
                     self.deadlines.add((deadline_ms, key))
 
+    def update(self, key: bytes, value: Value, revision: int, edit: Edit | None) -> None:
+        """Store a new version of a live collection, and advance to `revision`.
+
+        A shorter way through `put` for the most frequent write: the value shares nodes with the old
+        one, the deadline stays, and neither version has expiring elements.
+        """
+        number = bucket_of(key)
+        bucket = self.buckets[number]
+        old = bucket[key]
+        before, deadline_ms, create_revision, _, version = old
+        grown = (
+            value.content_bytes
+            + value.size * value.overhead_bytes
+            - before.content_bytes
+            - before.size * before.overhead_bytes
+        )
+        self._undo_room -= _UNSHARED_BYTES
+        if self._undo_room < 0:
+            self._shorten_undo()
+        packed = None if edit is None else self._packed(edit, before, grown)
+        if self.views:
+            self.notify_views(number, key, old)
+        self.undo.append((key, old, 0, packed))
+        if key in self.local.awaited:
+            self.local.ready[key] = None
+        bucket[key] = (value, deadline_ms, create_revision, revision, version + 1)
+        self.dataset_bytes += grown
+        self.revision = revision
+
+    def _packed(self, edit: Edit, before: Value, grown: int) -> bytes | None:
+        """Pack an edit, or return None if the history must keep the whole value `before`.
+
+        A write that has shrunk the value by more than edits may hold is not even packed.
+        """
+        if self.cluster_version < _KEEPS_EDITS or -grown > EDITS_BYTES_MAX:
+            return None
+        if before.__class__ is bytes and len(before) <= SHORT_BYTES:
+            return None
+        packed = pack(edit)
+        if len(packed) > SHORT_BYTES:
+            if outweigh(len(packed), before):
+                return None
+            self._undo_room -= len(packed)
+        return packed
+
     def _count_large(self, size: int, *, shares: bool) -> None:
         """Account for a large value that is about to be stored."""
         if shares:
@@ -394,9 +456,12 @@ class Keyspace:
             self.batch.usage.written += size
         self._undo_room -= size
         if self._undo_room < 0:
-            self._undo_room = _UNDO_INTERVAL_BYTES
-            self.undo_intervals += 1
-            self.drop_intermediate(self.undo)
+            self._shorten_undo()
+
+    def _shorten_undo(self) -> None:
+        self._undo_room = _UNDO_INTERVAL_BYTES
+        self.undo_intervals += 1
+        self.drop_intermediate(self.undo)
 
     def _update_field_deadline(self, key: bytes, before: Entry | None, value: Value | None) -> None:
         """Re-index the deadline of a hash's earliest expiring field when its value changes."""
@@ -412,16 +477,16 @@ class Keyspace:
                 deadlines.add(new_item)
         self.expiring_hashes = len(self.field_deadlines)
 
-    def remove(self, key: bytes, *, keeps_value: bool = False) -> None:
-        """Remove an existing key; pass `keeps_value` if its value moves to another key."""
-        self._remove(key, 0, keeps_value=keeps_value)
+    def remove(self, key: bytes, move: Move | None = None) -> None:
+        """Remove an existing key; pass `move` if its value moves to another key."""
+        self._remove(key, 0, move)
 
     def _remove(
         self,
         key: bytes,
         expiry_revision: int,
+        move: Move | None = None,
         *,
-        keeps_value: bool = False,
         has_deadline: bool = True,
     ) -> None:
         """Remove a key; `has_deadline` is false if the caller has already popped its deadline."""
@@ -431,13 +496,18 @@ class Keyspace:
         value, deadline_ms, _, _, _ = old
         if self.views:
             self.notify_views(number, key, old)
-        self.undo.append((key, old, expiry_revision))
+        is_referred_to = (
+            move is not None
+            and self.cluster_version >= _KEEPS_EDITS
+            and value_bytes(value) > SHORT_BYTES
+        )
+        self.undo.append((key, old, expiry_revision, move if is_referred_to else None))
         del bucket[key]
         if self.databases is not None:
             self.databases.remove(key)
         self.dataset_bytes -= bytes_of(key, value, deadline_ms)
         if type(value) is not bytes:
-            if not keeps_value:
+            if move is None:
                 self.lazy_free.discard(value)
             if key in self.local.awaited:
                 self.local.ready[key] = None
@@ -529,7 +599,7 @@ class Keyspace:
         before = BeforeFlush(
             self.buckets, self.deadlines, self.field_deadlines, self.databases, self.dataset_bytes
         )
-        self.undo.append((None, before, 0))
+        self.undo.append((None, before, 0, None))
 
     # ------------------------------------------------------------ expiry
 
@@ -602,7 +672,7 @@ class Keyspace:
         value, cost = entry[VALUE].expired(self.log_time_ms, keys_max)
         value, deadline_ms = value.with_deadline(own_deadline(entry))
         self.put(key, value, deadline_ms, self.revision, shares=True)
-        self.undo[-1] = (key, entry, (self.revision, self.held(key)))
+        self.undo[-1] = (key, entry, (self.revision, self.held(key)), self.undo[-1][3])
         if self.local.events is not None:
             self.local.events.add("h", b"hexpired", key)
         return cost
@@ -618,19 +688,19 @@ class Keyspace:
     def record(self) -> None:
         """Move the current command's changes from the non-empty undo list into the MVCC history."""
         history, revision, undo = self.history, self.revision, self.undo
-        key, before, expiry_revision = undo[0]
+        key, before, expiry_revision, way_back = undo[0]
         if len(undo) == 1 and key is not None and not expiry_revision:
-            # Shortcut for the usual case of one write.
-            undo.clear()
+            # Shortcuts for the usual case of one write.
             after = self.buckets[bucket_of(key)].get(key)
-            if after is not None:
-                history.add((revision, PUT, key, before, after))
-            elif before is not None:
-                history.add((revision, DELETE, key, before, None))
-            else:
-                # Created and removed by one transaction; see `drop_intermediate`.
-                history.revision = revision
-        elif not move_to_history(undo, history, revision, self.held, self.dataset_bytes):
+            if type(way_back) is bytes and after is not None:
+                undo.clear()
+                history.add_edit(revision, key, before, after, way_back)
+                return
+            if way_back is None and (after is not None or before is not None):
+                undo.clear()
+                history.add(revision, DELETE if after is None else PUT, key, before, after)
+                return
+        if not move_to_history(undo, history, revision, self.held, self.dataset_bytes):
             self.lazy_free.exempt_from_backlog(history.change_count)
             history.cut(revision)
 
@@ -641,7 +711,7 @@ class Keyspace:
 
     def roll_back(self, revision: int) -> None:
         """Undo the current command's changes, and reset the revision to `revision`."""
-        for key, before, expiry_revision in reversed(self.undo):
+        for key, before, expiry_revision, _ in reversed(self.undo):
             if key is None:
                 self.buckets, self.databases = before.buckets, before.databases
                 self.deadlines, self.field_deadlines = before.deadlines, before.field_deadlines

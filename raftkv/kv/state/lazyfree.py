@@ -198,7 +198,7 @@ class LazyFree:
         """Move the changes that hold collections from a chunk to their own queues."""
         for change in chunk:
             before = change[BEFORE]
-            if before is not None and before[VALUE].__class__ is not bytes:
+            if before is not None and not isinstance(before[VALUE], bytes):
                 is_large = before[VALUE].size > _FREED_AT_ONCE
                 (self.withheld if is_large else self.small).append(change)
 

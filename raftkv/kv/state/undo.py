@@ -6,16 +6,37 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
 from raftkv.kv.state.database_index import DatabaseIndex
-from raftkv.kv.state.entries import Bucket, Deadlines, Entry
+from raftkv.kv.state.edits import Edits, Moved, outweigh
+from raftkv.kv.state.entries import VALUE, Bucket, Deadlines, Entry
 from raftkv.kv.state.entry_memory import FLUSH_BYTES
 from raftkv.kv.state.history import DELETE, EXPIRE, PUT, History
 
+
+class Move:
+    """Says that a removed key's value went to another key.
+
+    Attributes:
+        target: The other key.
+        entry: The entry that the move stored there; set by the command once it has done so.
+    """
+
+    __slots__ = ("entry", "target")
+
+    def __init__(self, target: bytes) -> None:
+        self.target = target
+        self.entry: Entry | None = None
+
+
+# How the history can do without the value before: a packed edit; several, oldest first, if records
+# were merged; a move; or None if it cannot.
+WayBack: TypeAlias = bytes | list[bytes] | Move | None
+
 # One of:
-#   (key, entry before, 0)                        a write or deletion
-#   (key, entry before, revision)                 the key expired, under a revision of its own
-#   (key, entry before, (revision, entry after))  hash fields expired
-#   (None, BeforeFlush, 0)                        a flush
-UndoRecord: TypeAlias = tuple[bytes | None, Any, int | tuple[int, Entry | None]]
+#   (key, entry before, 0, way back)                        a write or deletion
+#   (key, entry before, revision, None)                     the key expired, under its own revision
+#   (key, entry before, (revision, entry after), way back)  hash fields expired
+#   (None, BeforeFlush, 0, None)                            a flush
+UndoRecord: TypeAlias = tuple[bytes | None, Any, int | tuple[int, Entry | None], WayBack]
 
 
 class BeforeFlush(NamedTuple):
@@ -29,25 +50,46 @@ class BeforeFlush(NamedTuple):
 
 
 def drop_intermediate(undo: list[UndoRecord]) -> bool:
-    """Drop the records of each key's intermediate versions; return whether there were any.
+    """Merge the records of each key's writes into its first; return whether there were several.
 
-    Neither rollback nor the history needs them, and each may hold a copy of a long string.
+    Neither rollback nor the history needs intermediate versions, and each may hold a copy of a long
+    string. The resulting history does not depend on when or how often this is called.
     """
-    seen: set[bytes] = set()
+    positions: dict[bytes, int] = {}
     kept: list[UndoRecord] = []
+    later: dict[int, list[WayBack]] = {}
     for record in undo:
-        key, _, expiry = record
+        key, _, expiry, way_back = record
         if key is None:
-            seen.clear()
-        elif not expiry:
-            if key in seen:
+            positions.clear()
+        elif key in positions:
+            later.setdefault(positions[key], []).append(way_back)
+            if not expiry:
                 continue
-            seen.add(key)
+        elif not expiry:
+            positions[key] = len(kept)
         kept.append(record)
-    if len(kept) == len(undo):
+    if not later:
         return False
+    for position, ways_back in later.items():
+        key, before, _, first = kept[position]
+        if first is not None and not isinstance(first, Move):
+            kept[position] = (key, before, 0, _merged([first, *ways_back], before))
     undo[:] = kept
     return True
+
+
+def _merged(ways_back: list[WayBack], before: Entry) -> list[bytes] | None:
+    """Return the edits of consecutive writes to a key; None if the whole value must be kept."""
+    packed: list[bytes] = []
+    for way_back in ways_back:
+        if isinstance(way_back, bytes):
+            packed.append(way_back)
+        elif isinstance(way_back, list):
+            packed += way_back
+        else:
+            return None
+    return None if outweigh(sum(map(len, packed)), before[VALUE]) else packed
 
 
 def move_to_history(
@@ -70,27 +112,45 @@ def move_to_history(
         False if the command flushed keys. The caller must then truncate the history, because
         recording each deletion would keep all the flushed keys in memory.
     """
-    written: dict[bytes, Entry | None] = {}
+    drop_intermediate(undo)
+    written: list[tuple[bytes, Entry | None, WayBack]] = []
     flushed = False
-    for key, before, expiry in undo:
+    for key, before, expiry, way_back in undo:
         if key is None:
             flushed = True
             history.dropped_bytes += max(0, before.dataset_bytes - dataset_bytes) + FLUSH_BYTES
         elif isinstance(expiry, tuple):
             expiry_revision, after = expiry
-            history.add((expiry_revision, PUT, key, before, after))
+            history.add(expiry_revision, PUT, key, _kept(before, way_back, lookup), after)
         elif expiry:
-            history.add((expiry, EXPIRE, key, before, None))
-        elif key not in written:
-            written[key] = before
+            history.add(expiry, EXPIRE, key, before, None)
+        else:
+            written.append((key, before, way_back))
     undo.clear()
     if flushed:
         return False
-    for key, before in written.items():
+    for key, before, way_back in written:
         after = lookup(key)
+        if before is not None:
+            before = _kept(before, way_back, lookup)
         if after is not None:
-            history.add((revision, PUT, key, before, after))
+            history.add(revision, PUT, key, before, after)
         elif before is not None:
-            history.add((revision, DELETE, key, before, None))
+            history.add(revision, DELETE, key, before, None)
     history.revision = revision
     return True
+
+
+def _kept(before: Entry, way_back: WayBack, lookup: Callable[[bytes], Entry | None]) -> Entry:
+    """Return what the history keeps of the entry before a change."""
+    if way_back is None:
+        return before
+    stand_in: Edits
+    if not isinstance(way_back, Move):
+        stand_in = Edits.of([way_back] if isinstance(way_back, bytes) else way_back)
+    elif lookup(way_back.target) is way_back.entry:
+        stand_in = Moved.to(way_back.target, before[VALUE])
+    else:
+        # The target was written again.
+        return before
+    return (stand_in, *before[1:])

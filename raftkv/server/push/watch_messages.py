@@ -20,7 +20,6 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kv.catalog.databases import client_name
-from raftkv.kv.commands.generic import type_name
 from raftkv.kv.state.entries import VALUE, Value, is_string
 from raftkv.kv.state.history import Change
 from raftkv.resp.encoder import NULL_2, NULL_3, encode_bulk
@@ -114,7 +113,7 @@ def _encode_event(change: Change, protocol: int, *, values: bool, previous: bool
         parts += (null, null, b":0\r\n:0\r\n:0\r\n")
     else:
         value, deadline_ms, create_revision, _, version = after
-        parts.append(encode_bulk(type_name(value).encode()))
+        parts.append(encode_bulk((value if type(value) is str else "string").encode()))
         parts.append(_encode_string(value, null) if values else null)
         parts.append(b":%d\r\n:%d\r\n:%d\r\n" % (deadline_ms, create_revision, version))
     parts.append(null if before is None or not previous else _encode_string(before[VALUE], null))

@@ -17,6 +17,7 @@ from raftkv.kv.commands.hash_expire_value import ExpiringHash
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of
+from raftkv.kv.state.edits import Edits, type_name
 from raftkv.kv.state.entries import FIELDS
 from raftkv.kv.state.history import ChangeKind, change_bytes
 from raftkv.kv.state.keyspace import Keyspace
@@ -134,7 +135,7 @@ def _check_history(keyspace: Keyspace) -> None:
     history = keyspace.history
     changes = [change for chunk in history.freeze() for change in chunk]
     for chunk, is_plain in zip(history._chunks, history._chunk_is_plain, strict=True):
-        assert not is_plain or all(c[3] is None or type(c[3][0]) is bytes for c in chunk)
+        assert not is_plain or all(c[3] is None or isinstance(c[3][0], bytes) for c in chunk)
     assert history.revision == keyspace.revision
     assert history.change_count == len(changes)
     assert history.byte_count == sum(map(change_bytes, changes))
@@ -149,10 +150,17 @@ def _check_history(keyspace: Keyspace) -> None:
         last_revision = revision
         assert (kind == ChangeKind.PUT) == (after is not None)
         assert after is None or after[3] == revision
-    later: dict[bytes, object] = {}
+    later: dict[bytes, Any] = {}
     for _, _, key, before, after in reversed(changes):
         now = later[key] if key in later else keyspace.buckets[bucket_of(key)].get(key)
-        assert after is now
+        if after is not None and type(after[0]) is str:
+            assert after[1:] == now[1:]
+            assert type(now[0]) is Edits or after[0] == type_name(now[0])
+        elif after is not None and isinstance(now[0], Edits):
+            assert (type(after[0]), after[1:]) == (bytes, now[1:])
+        else:
+            assert after is now
+            assert after is None or type(after[0]) is bytes
         later[key] = before
 
 

@@ -62,11 +62,18 @@ def _extent(history: History) -> tuple[int, ...]:
 
 
 def _shown(change: Change) -> tuple[Any, ...]:
-    revision, kind, key, *entries = change
-    return (revision, kind, key, *(entry and (_content(entry[0]), *entry[1:]) for entry in entries))
+    """Describe a change. The value after it shows in the key's next change, or in the store."""
+    revision, kind, key, before, after = change
+    return (
+        *(revision, kind, key),
+        before and (_content(before[0]), *before[1:]),
+        after and ("string" if type(after[0]) is bytes else after[0], *after[1:]),
+    )
 
 
 def _content(value: Any) -> Any:
-    if type(value) is bytes:
-        return value
+    if isinstance(value, bytes):
+        return (type(value).__name__, value)
+    if value.type_name == "string":
+        return ("bytes", bytes(value))
     return (value.type_name, [item for items in value.elements() for item in items])

@@ -1,7 +1,8 @@
 """Records every key at every revision, as the reference for reads of past revisions.
 
 Values are copied when the first node applies an entry, so later changes on that node cannot affect
-them. `histories` checks that all nodes agree.
+them. Only a value that the same entry has changed again is rebuilt from edits. `histories` checks
+that all nodes agree.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from raftkv.kv.commands.hash_expire_value import ExpiringHash
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.store import KvStore
+from tests.support.kv.edits import entry_after, entry_at
 
 # Number of recently changed keys to remember.
 RECENT_KEYS = 40
@@ -66,7 +68,7 @@ class PastRecord:
                 after = history.compacted
                 self._begin_anew(store)
             for change in history.changes_after(after, history.change_count + 1):
-                self._add(change[0], change[2], change[4])
+                self._add(change[0], change[2], entry_after(store, change))
             self._changes_to = history.revision
         self._indexes.append(store.applied_index)
         self._extents.append(_Extent(store.revision, history.compacted))
@@ -77,10 +79,8 @@ class PastRecord:
         held: dict[bytes, Entry | None] = dict.fromkeys(self._keys)
         for bucket in store._keyspace.buckets:
             held.update(bucket)
-        for change in reversed(
-            store.history.changes_after(revision, store.history.change_count + 1)
-        ):
-            held[change[2]] = change[3]
+        for change in store.history.changes_after(revision, store.history.change_count + 1):
+            held[change[2]] = entry_at(store, change[2], revision)
         for key, entry in held.items():
             self._add(revision, key, entry)
 
@@ -128,8 +128,8 @@ def _kept(entry: Entry) -> Kept:
     if type(value) is Stream:
         # Clients see only the entries.
         content: Any = [[b"%d-%d" % one[:2], list(one[2])] for one in value.part(0, value.length)]
-    elif type(value) is bytes:
-        content = value
+    elif type_name(value) == "string":
+        content = bytes(value)
     else:
         content = [one for all_ in value.elements() for one in all_]
         if type(value) is ExpiringHash:

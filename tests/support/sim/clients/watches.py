@@ -21,7 +21,6 @@ from typing import Any, NamedTuple
 import hiredis
 
 from raftkv.kv.catalog.databases import database_of
-from raftkv.kv.commands.generic import type_name
 from raftkv.kv.state.history import Change, CompactedError
 from raftkv.kv.store import KvStore
 from raftkv.server.push.key_watches import WatchHub
@@ -67,7 +66,7 @@ def _event_of(change: Change) -> _Event:
         return (_WORDS[kind], key, None, None, 0, 0, 0)
     value, deadline_ms, create_revision, _, version = after
     told = value if type(value) is bytes else None
-    name = type_name(value).encode()
+    name = b"string" if type(value) is bytes else value.encode()
     return (_WORDS[kind], key, name, told, deadline_ms, create_revision, version)
 
 

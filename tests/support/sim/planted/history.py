@@ -12,7 +12,7 @@ from raftkv.kv.state.history import EXPIRE, History
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 
 
-def _begin_anew(_loader: Any, _meta: HistoryMeta, revision: int) -> History:
+def _begin_anew(_loader: Any, _meta: HistoryMeta, revision: int, _version: int) -> History:
     """Start a restored store with an empty history."""
     return History(revision)
 

@@ -82,7 +82,7 @@ def _foreseen(replica: Any) -> History:
     before = store._keyspace.held(key)
     create_revision, version = (before[2], before[4] + 1) if before else (revision, 1)
     foreseen = History.restored(history.compacted, history.revision, chunks, [0] * len(chunks))
-    foreseen.add((revision, PUT, key, before, (value, 0, create_revision, revision, version)))
+    foreseen.add(revision, PUT, key, before, (value, 0, create_revision, revision, version))
     return foreseen
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.kv.catalog.opcodes import OK, Command, ErrorReply, Opcode
-from raftkv.kv.commands.mvcc_reads import SLICE_CHANGES
+from raftkv.kv.commands.past_values import SLICE_CHANGES
 from raftkv.kv.store import KvStore
 from raftkv.types import Members, NullArray, PairList, Pairs
 from tests.support.kv.driver import apply, reload

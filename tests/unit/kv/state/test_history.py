@@ -233,8 +233,8 @@ def test_chunks_show_nowhere() -> None:
     one, other = History(), History()
     for revision in range(1, 2 * CHUNK_CHANGES):
         change = (revision, PUT, b"k", None, (b"v", 0, 1, revision, 1))
-        one.add(change)
-        other.add(change)
+        one.add(*change)
+        other.add(*change)
         if revision % 7 == 0:
             other.freeze()
     kept = one.byte_count - 9 * CHANGE_BYTES

@@ -18,7 +18,7 @@ COMPACT = int(Opcode.COMPACT)
 
 def grown(history: History, revisions: int) -> None:
     for revision in range(history.revision + 1, history.revision + revisions + 1):
-        history.add((revision, PUT, b"key", None, (b"v", 0, 1, revision, 1)))
+        history.add(revision, PUT, b"key", None, (b"v", 0, 1, revision, 1))
 
 
 def proposed(limits: Limits, history: History) -> Command | None:

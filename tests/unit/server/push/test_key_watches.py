@@ -83,7 +83,7 @@ class Bench:
     def put(self, *keys: bytes) -> int:
         revision = self.history.revision + 1
         for key in keys:
-            self.history.add((revision, PUT, key, None, entry(b"v%d" % revision, revision)))
+            self.history.add(revision, PUT, key, None, entry(b"v%d" % revision, revision))
         self.history.revision = revision
         return revision
 
@@ -399,7 +399,7 @@ class TestMessages:
         watcher = Recorder(protocol)
         watch = Watch(watcher, 7, b"", is_prefix=True, previous=previous)
         bench.hub.add(watch, None)
-        bench.history.add(change)
+        bench.history.add(*change)
         bench.settle()
         return watcher.messages[0]
 
