@@ -78,11 +78,31 @@ def hash_results(update: Update, results: list[Any], expired: list[bytes]) -> No
         Exception: A result has no encoding, which is a defect of its command.
     """
     try:
-        update(_encoded((_outline(results, _PIECE_ELEMENTS), expired)))
+        outline = results if _is_short(results) else _outline(results, _PIECE_ELEMENTS)
+        update(_encoded((outline, expired)))
     except _TooManyError:
         update(_ARRAY_OF_TWO)
         _hash_list(update, results)
         update(_encode(expired))
+
+
+def _is_short(results: list[Any]) -> bool:
+    """Whether results are their own outline; for nested lists, far cheaper than building it."""
+    room = _PIECE_ELEMENTS
+    if len(results) <= room and _SMALL_TYPES.issuperset(map(type, results)):
+        return True
+    lists = [results]
+    for items in lists:
+        room -= len(items)
+        if room < 0:
+            return False
+        for one in items:
+            if type(one) is bytes:
+                if len(one) > 2 * HASHED_VALUE_BYTES:
+                    return False
+            elif isinstance(one, list):
+                lists.append(one)
+    return True
 
 
 def _outline(items: list[Any], room: int) -> list[Any]:

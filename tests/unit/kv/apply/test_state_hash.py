@@ -1,11 +1,13 @@
 """Unhashable results and exhausted memory in `apply` do not make nodes diverge."""
 
+import msgspec
 import pytest
 
 from raftkv.kv import store
 from raftkv.kv.apply import state_hash
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, RESULT_LOST, Opcode
 from raftkv.kv.store import KvStore
+from raftkv.types import Table
 from tests.support.kv.commands import command
 from tests.support.kv.driver import apply
 from tests.support.planted import assert_catches
@@ -41,6 +43,17 @@ def test_a_text_that_can_be_hashed_is_hashed_as_it_is():
     pieces = []
     state_hash.hash_results(pieces.append, ["\u00e9"], [])
     assert b"".join(pieces) == b"\x92\x91\xa2\xc3\xa9\x90"
+
+
+@pytest.mark.parametrize("length", [512, 513])
+def test_a_nested_string_is_shortened_only_if_it_is_long(length):
+    text, pieces = b"x" * length, []
+    state_hash.hash_results(pieces.append, [1, Table((b"s", [[b"1-0", [b"f", text]]]))], [])
+    outline = text if length == 512 else [length, text[:256], text[-256:]]
+    assert msgspec.msgpack.decode(b"".join(pieces)) == [
+        [1, [b"s", [[b"1-0", [b"f", outline]]]]],
+        [],
+    ]
 
 
 def _always_escaped(value):
