@@ -65,20 +65,15 @@ def decode_configuration(payload: bytes | memoryview) -> Configuration:
 
 
 class ConfigurationHistory:
-    """A stack of the configurations in the log, with the current one on top."""
+    """A stack of the configurations in the log, with the current one on top.
+
+    Attributes:
+        in_force: The current configuration: the last one in the log, committed or not.
+        last_index: Its log index; 0 if it comes from the config file.
+    """
 
     def __init__(self, base: Configuration) -> None:
-        self._stack: list[tuple[Index, Configuration]] = [(Index(0), base)]
-
-    @property
-    def in_force(self) -> Configuration:
-        """The current configuration: the last one in the log, committed or not."""
-        return self._stack[-1][1]
-
-    @property
-    def last_index(self) -> Index:
-        """Log index of the current configuration; 0 if it comes from the config file."""
-        return self._stack[-1][0]
+        self.reset(Index(0), base)
 
     def at(self, index: Index) -> Configuration:
         """Return the newest configuration at or below `index`."""
@@ -94,12 +89,14 @@ class ConfigurationHistory:
     def append(self, index: Index, configuration: Configuration) -> None:
         """Record a configuration entry that was appended to the log."""
         self._stack.append((index, configuration))
+        self.last_index, self.in_force = self._stack[-1]
 
     def truncate(self, first: Index) -> bool:
         """Drop the configurations from `first` on; return whether the current one changed."""
         count = len(self._stack)
         while len(self._stack) > 1 and self._stack[-1][0] >= first:
             self._stack.pop()
+        self.last_index, self.in_force = self._stack[-1]
         return len(self._stack) != count
 
     def compact(self, index: Index) -> None:
@@ -110,3 +107,4 @@ class ConfigurationHistory:
     def reset(self, index: Index, base: Configuration) -> None:
         """Replace the whole history with a snapshot's configuration."""
         self._stack = [(index, base)]
+        self.last_index, self.in_force = index, base

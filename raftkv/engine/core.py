@@ -134,7 +134,8 @@ class RaftCore:
             if command[0] == KIND_CONFIGURATION and index > history.last_index:
                 history.append(Index(index), decode_configuration(memoryview(command)[1:]))
         self._engine.refresh_members()
-        self._leader_seen: tuple[int, NodeId | None] = (log.hard_state.term, None)
+        self._term_seen = log.hard_state.term
+        self._leader_seen: NodeId | None = None
         self._configuration_seen = history.in_force
         self._first_members = configuration.members
         self._contacts_key = self._contacts_source()
@@ -382,25 +383,27 @@ class RaftCore:
         """
         engine = self._engine
         last = engine.log.last_index
-        return (
+        if (
             engine.commit_index < last
             or self._reads.pending
             or engine.transfer_target is not None
-            or not engine.quorum_view().settled
-            or any(
-                state.connected and engine.next_indexes[state.node] <= last
-                for state in engine.peers.values()
-            )
-        )
+            or not engine.quorum_view.settled
+        ):
+            return True
+        for state in engine.peers.values():
+            if engine.next_indexes[state.node] <= last and state.connected:
+                return True
+        return False
 
     def sync_may_commit(self) -> bool:
         """Whether the completion of this node's own sync could commit an entry immediately."""
         engine = self._engine
         if not engine.is_leader:
             return False
-        commit = engine.commit_index
-        return engine.quorum_view().quorum == 1 or any(
-            match > commit for match in engine.match_indexes.values()
+        if engine.quorum_view.quorum == 1:
+            return True
+        return (
+            bool(engine.match_indexes) and max(engine.match_indexes.values()) > engine.commit_index
         )
 
     # -------------------------------------------------------------------- step
@@ -446,10 +449,12 @@ class RaftCore:
         engine.now_ms = now_ms
         engine.wall_ms = wall_ms
         engine.log_time_ms = log_time_ms
-        led_term = engine.term if engine.is_leader else None
         if stalled_ms:
             engine.excuse_stall(stalled_ms)
-        engine.step_down_if_stalled()
+        led_term = None
+        if engine.is_leader:
+            led_term = engine.term
+            engine.step_down_if_stalled()
         for item in inbox:
             take(engine, item)
         for proposal in proposals:
@@ -457,7 +462,8 @@ class RaftCore:
         for change in changes:
             engine.propose_change(change)
         ready = engine.ready
-        self._register_reads(ready, reads=reads)
+        if reads or engine.index_requests:
+            self._register_reads(ready, reads=reads)
         if asks and not engine.is_leader:
             ready.asked = engine.ask_read_index()
         self._lead_or_follow(ready)
@@ -506,8 +512,6 @@ class RaftCore:
 
     def _register_reads(self, ready: Ready, *, reads: bool) -> None:
         engine = self._engine
-        if not reads and not engine.index_requests:
-            return
         if not engine.is_leader:
             ready.reads_failed = reads
             return
@@ -515,17 +519,23 @@ class RaftCore:
         engine.round_requested = True
         index = Index(max(engine.commit_index, engine.noop_index))
         self._reads.register(ready.read_ticket, index)
-        engine.begin_index_round(ready.read_ticket, index)
+        if engine.index_requests:
+            engine.begin_index_round(ready.read_ticket, index)
 
     def _lead_or_follow(self, ready: Ready) -> None:
+        """Run the duties of this node's role, except those that its state shows to be idle."""
         engine = self._engine
-        engine.try_bootstrap()
+        if not engine.admitted:
+            engine.try_bootstrap()
         engine.tick()
-        engine.notify_removed()
+        if engine.removed_members or engine.configurations.last_index > engine.commit_index:
+            engine.notify_removed()
         if engine.is_leader:
-            engine.bootstrap_cluster(self._new_cluster_id)
-            engine.advance_commit()
-            if not engine.quorum_view().settled:
+            if not engine.configurations.in_force.cluster_id:
+                engine.bootstrap_cluster(self._new_cluster_id)
+            if engine.commit_index < engine.log.last_index:
+                engine.advance_commit()
+            if not engine.quorum_view.settled:
                 engine.admit_new_disk()
                 engine.record_learner_disk()
                 engine.measure_learners()
@@ -541,7 +551,8 @@ class RaftCore:
                 confirmed = engine.confirmed_round()
                 ready.reads = self._reads.confirm(confirmed)
                 engine.answer_index_requests(confirmed)
-            engine.step_down_if_removed()
+            if not engine.quorum_view.own:
+                engine.step_down_if_removed()
 
     def _finish(self, ready: Ready, led_term: Term | None) -> None:
         engine = self._engine
@@ -553,10 +564,12 @@ class RaftCore:
             ready.reads = None
         elif engine.has_undecided_proposals:
             engine.answer_lost_proposals()
-        ready.records = engine.log.take_records()
-        ready.sequence = engine.log.last_sequence
+        log = engine.log
+        if log.records:
+            ready.records = log.take_records()
+        ready.sequence = log.last_sequence
         ready.commit_hint = engine.commit_index
-        if engine.log.memory_bytes > engine.settings.log_memory_bytes_max:
+        if log.memory_bytes > engine.settings.log_memory_bytes_max:
             engine.evict()
         if engine.loaded:
             engine.loaded = []
@@ -568,25 +581,26 @@ class RaftCore:
             )
             engine.wanted = []
         if engine.is_leader:
-            ready.snapshot_peers = tuple(
-                node_id
-                for node_id, state in engine.peers.items()
-                if state.connected and state.wants_snapshot and engine.may_send_snapshot()
-            )
-        seen = (engine.term, engine.leader_id)
-        ready.leader_changed = seen != self._leader_seen
-        self._leader_seen = seen
-        if ready.leader_changed:
+            for node_id, state in engine.peers.items():
+                if state.wants_snapshot and state.connected and engine.may_send_snapshot():
+                    ready.snapshot_peers += (node_id,)
+        if engine.term != self._term_seen or engine.leader_id != self._leader_seen:
+            self._term_seen, self._leader_seen = engine.term, engine.leader_id
+            ready.leader_changed = True
             self.serving_leader_id = self._unless_witness(engine.leader_id)
+        if ready.leader_changed or engine.members_version != self._members_version:
+            self._report_members(ready)
+
+    def _report_members(self, ready: Ready) -> None:
+        engine = self._engine
+        self._members_version = engine.members_version
         if engine.configurations.in_force is not self._configuration_seen:
             self._configuration_seen = engine.configurations.in_force
             ready.configuration = self._configuration_seen
-        if engine.members_version != self._members_version or ready.leader_changed:
-            self._members_version = engine.members_version
-            contacts_key = self._contacts_source()
-            if contacts_key != self._contacts_key:
-                self._contacts_key = contacts_key
-                ready.contacts = self.contacts
+        contacts_key = self._contacts_source()
+        if contacts_key != self._contacts_key:
+            self._contacts_key = contacts_key
+            ready.contacts = self.contacts
 
     def _unless_witness(self, node_id: NodeId | None) -> NodeId | None:
         if node_id is None or self.is_witness_peer(node_id):

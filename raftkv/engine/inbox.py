@@ -96,8 +96,7 @@ def _peer_down(engine: SnapshotOverrides, node_id: NodeId) -> None:
 
 
 def _receive(engine: SnapshotOverrides, node_id: NodeId, message: messages.Message) -> None:
-    kind = type(message)
-    if message.term > engine.term and kind is not messages.VoteRequest:
+    if message.term > engine.term and type(message) is not messages.VoteRequest:
         # A granted pre-vote carries the next term, which has not begun yet.
         if not (type(message) is messages.VoteReply and message.pre and message.granted):
             engine.adopt_term(message.term)

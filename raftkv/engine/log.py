@@ -41,7 +41,12 @@ class RaftLog:
     Attributes:
         base_index: Index before the first entry.
         evicted_index: Index before the first entry in memory: the base, or the last evicted entry.
+        last_index: Index of the last entry, or the base index if the log is empty.
         memory_bytes: Estimated memory use of the entries in memory.
+        records: The WAL records of the current step.
+        last_sequence: Sequence number of the latest WAL write that the engine has requested.
+        hard_state_sequence: That of the write that contains the latest term and vote.
+        synced: That up to which all writes are durable.
     """
 
     def __init__(
@@ -69,14 +74,16 @@ class RaftLog:
         self.evicted_index = Index(self._evicted.last_index)
         before = (_BASE_COMMAND, self._evicted.last_index, self._evicted.last_term)
         self._entries: list[LogEntry] = [before, *entries]
-        self._sequences: list[int] = [sequence] * len(self._entries)
+        self.last_index = Index(self._entries[-1][1])
+        self._sequences: list[WriteSequence] = [sequence] * len(self._entries)
         self._hard_state = hard_state
-        self._hard_state_sequence: int = sequence
-        self._truncate_sequence: int = sequence
-        self._last_sequence: int = sequence
-        self._synced: int = sequence
-        self._commit = base_index
-        self._records: list[WalRecord] = []
+        self.hard_state_sequence = sequence
+        self._truncate_sequence = sequence
+        self.last_sequence = sequence
+        self._next_sequence = WriteSequence(sequence + 1)
+        self.synced = sequence
+        self._commit: int = base_index
+        self.records: list[WalRecord] = []
         self.memory_bytes = memory_bytes(entries)
 
     # -------------------------------------------------- used by the engine
@@ -91,11 +98,6 @@ class RaftLog:
         return len(self._entries) - 1
 
     @property
-    def last_index(self) -> Index:
-        """Index of the last entry, or the base index if the log is empty."""
-        return Index(self._entries[-1][1])
-
-    @property
     def last_term(self) -> Term:
         """Term of the last entry, or the base term if the log is empty."""
         return Term(self._entries[-1][2])
@@ -105,33 +107,17 @@ class RaftLog:
         """Latest term and vote."""
         return self._hard_state
 
-    @property
-    def hard_state_sequence(self) -> WriteSequence:
-        """Sequence number of the WAL write that contains the latest term and vote."""
-        return WriteSequence(self._hard_state_sequence)
-
-    @property
-    def synced(self) -> WriteSequence:
-        """Sequence number up to which all WAL writes are durable."""
-        return WriteSequence(self._synced)
-
-    @property
-    def last_sequence(self) -> WriteSequence:
-        """Sequence number of the latest WAL write that the engine has requested."""
-        return WriteSequence(self._last_sequence)
-
     def term_at(self, index: int) -> int | None:
         """Return the term at `index`, which may be the base index; None outside the log."""
-        position = index - self._entries[0][1]
-        if 0 <= position < len(self._entries):
-            return self._entries[position][2]
-        return self._evicted.term_at(index) if position < 0 else None
+        if index > self.last_index:
+            return None
+        position = index - self.evicted_index
+        return self._entries[position][2] if position >= 0 else self._evicted.term_at(index)
 
     def entry_at(self, index: int) -> LogEntry | None:
         """Return the entry at `index`, or None if it is not in memory."""
-        position = index - self._entries[0][1]
-        if 0 < position < len(self._entries):
-            return self._entries[position]
+        if self.evicted_index < index <= self.last_index:
+            return self._entries[index - self.evicted_index]
         return None
 
     def entries_from(self, first: int, bytes_max: int) -> list[LogEntry]:
@@ -142,7 +128,9 @@ class RaftLog:
             bytes_max: Limit on the total size; the first entry is returned regardless.
         """
         entries = self._entries
-        position = first - entries[0][1]
+        position = first - self.evicted_index
+        if first == self.last_index:
+            return entries[position:]
         end = position
         end_max = min(len(entries), position + APPEND_ENTRIES_MAX)
         size = 0
@@ -155,33 +143,35 @@ class RaftLog:
 
     def durable_index(self) -> Index:
         """Return the highest index whose entry, and all before it, are durable."""
-        position = bisect_right(self._sequences, self._synced) - 1
+        if self._sequences[-1] <= self.synced:
+            return self.last_index
+        position = bisect_right(self._sequences, self.synced) - 1
         return Index(self._entries[position][1]) if position >= 0 else self.base_index
 
     def acknowledgement_depends(self, index: int) -> WriteSequence:
         """Return the WAL write that must be synced before `index` may be acknowledged."""
         # Evicted entries are durable, so the write of the last one covers them all.
-        position = max(0, index - self._entries[0][1])
-        return WriteSequence(
-            max(self._sequences[position], self._hard_state_sequence, self._truncate_sequence)
-        )
+        position = index - self.evicted_index if index > self.evicted_index else 0
+        return max(self._sequences[position], self.hard_state_sequence, self._truncate_sequence)
 
     def note_synced(self, sequence: WriteSequence) -> None:
         """Record that every write up to `sequence` is durable."""
-        self._synced = max(self._synced, sequence)
+        if sequence > self.synced:
+            self.synced = sequence
 
     def take_records(self) -> list[WalRecord]:
         """Return and clear the pending WAL records. Later changes go into the next write."""
-        records = self._records
+        records = self.records
         if records:
-            self._records = []
-            self._last_sequence += 1
+            self.records = []
+            self.allocate_sequence()
         return records
 
     def allocate_sequence(self) -> WriteSequence:
-        """Return a sequence number for a WAL write without records, that is, a sync mark."""
-        self._last_sequence += 1
-        return WriteSequence(self._last_sequence)
+        """Return the sequence number for a WAL write. A sync mark needs one without records."""
+        sequence = self.last_sequence = self._next_sequence
+        self._next_sequence = WriteSequence(sequence + 1)
+        return sequence
 
     def evict(self, index: int, bytes_max: int) -> None:
         """Drop the oldest entries from memory until `memory_bytes` is at most `bytes_max`.
@@ -234,24 +224,25 @@ class RaftLog:
 
     def restart(self, index: Index, term: Term) -> None:
         """Drop all entries and continue after an installed snapshot."""
-        self._records.append(SnapshotRecord(index, term))
-        self.base_index = self.evicted_index = index
+        self.records.append(SnapshotRecord(index, term))
+        self.base_index = self.evicted_index = self.last_index = index
         self._evicted = EvictedEntries(index, term)
         self._entries = [(_BASE_COMMAND, index, term)]
-        self._sequences = [self._last_sequence + 1]
+        self._sequences = [self._next_sequence]
         self.memory_bytes = 0
 
     # -------------------------------------------------- called by PySyncObj
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append one entry. PySyncObj dictates the name and the argument order."""
-        if idx != self._entries[-1][1] + 1:
+        if idx != self.last_index + 1:
             raise AssertionError(
-                f"cannot append entry {idx}: the log ends at entry {self._entries[-1][1]}"
+                f"cannot append entry {idx}: the log ends at entry {self.last_index}"
             )
+        self.last_index = index = Index(idx)
         self._entries.append((command, idx, term))
-        self._sequences.append(self._last_sequence + 1)
-        self._records.append(EntryRecord(Index(idx), Term(term), command))
+        self._sequences.append(self._next_sequence)
+        self.records.append(EntryRecord(index, Term(term), command))
         self.memory_bytes += len(command) + ENTRY_OVERHEAD_BYTES
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - library's name
@@ -260,11 +251,12 @@ class RaftLog:
             raise AssertionError("cannot truncate the log at or before its last compacted entry")
         if entryFrom >= len(self._entries):
             return
-        self._records.append(TruncateRecord(Index(self._entries[entryFrom][1])))
+        self.records.append(TruncateRecord(Index(self._entries[entryFrom][1])))
         self.memory_bytes -= memory_bytes(self._entries[entryFrom:])
         del self._entries[entryFrom:]
         del self._sequences[entryFrom:]
-        self._truncate_sequence = self._last_sequence + 1
+        self.last_index = Index(self._entries[-1][1])
+        self._truncate_sequence = self._next_sequence
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
         """Record the term and vote. Called by PySyncObj."""
@@ -278,12 +270,12 @@ class RaftLog:
                 f"cannot lower the current term from {self._hard_state.term} to {term}"
             )
         self._hard_state = hard_state
-        self._hard_state_sequence = self._last_sequence + 1
-        self._records.append(HardStateRecord(*hard_state))
+        self.hard_state_sequence = self._next_sequence
+        self.records.append(HardStateRecord(*hard_state))
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
         """Store the commit index as a hint for recovery. Called by PySyncObj."""
-        self._commit = Index(raftCommitIndex)
+        self._commit = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
         """Return the latest commit index. Called by PySyncObj."""

@@ -206,7 +206,9 @@ def encode(message: Message) -> bytes:
             a failed allocation and would crash the process.
     """
     if type(message) is Append:
-        size = sum(len(entry[-1]) for entry in message.entries)
+        size = 0
+        for entry in message.entries:
+            size += len(entry[-1])
         if size > _LARGE_BYTES:
             # Allocate and free, without touching it, as much as the encoder's buffer grows to.
             bytes(4 * size)

@@ -15,19 +15,18 @@ from raftkv.types import Index
 
 
 class ReadIndex:
-    """Tracks the linearizable reads of this term that wait for a quorum to confirm the leader."""
+    """Tracks the linearizable reads of this term that wait for a quorum to confirm the leader.
+
+    Attributes:
+        pending: The rounds that reads wait for, oldest first.
+    """
 
     def __init__(self) -> None:
-        self._waiting: deque[ReadsReady] = deque()
-
-    @property
-    def pending(self) -> bool:
-        """Whether any read is waiting for a quorum to confirm its broadcast round."""
-        return bool(self._waiting)
+        self.pending: deque[ReadsReady] = deque()
 
     def register(self, ticket: int, index: Index) -> None:
         """Register reads that wait until broadcast `ticket` is confirmed and `index` is applied."""
-        self._waiting.append(ReadsReady(ticket, index))
+        self.pending.append(ReadsReady(ticket, index))
 
     def confirm(self, confirmed_round: int) -> ReadsReady | None:
         """Release the reads whose broadcast round a quorum has confirmed.
@@ -36,12 +35,12 @@ class ReadIndex:
             The newest released ticket. It has the highest index, so it covers the others.
         """
         released = None
-        while self._waiting and self._waiting[0].ticket <= confirmed_round:
-            released = self._waiting.popleft()
+        while self.pending and self.pending[0].ticket <= confirmed_round:
+            released = self.pending.popleft()
         return released
 
     def clear(self) -> bool:
         """Drop all pending reads, and return whether there were any."""
-        had = bool(self._waiting)
-        self._waiting.clear()
+        had = bool(self.pending)
+        self.pending.clear()
         return had

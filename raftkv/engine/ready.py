@@ -12,13 +12,16 @@ them, so safety depends on the replica performing its effects in this order:
 A vote or an acknowledgement that was sent must survive a crash of this node. Messages may be lost,
 duplicated or delayed; records may not.
 
-Nothing here performs I/O, reads a clock or interprets a payload.
+Nothing here performs I/O, reads a clock or interprets a payload. The types that every step creates
+are structs, which take a fraction of the time of a named tuple to build.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import Struct, field
 
 from raftkv.engine.log_on_disk import EvictedEntries
 from raftkv.types import (
@@ -49,10 +52,10 @@ LogEntry = tuple[bytes, int, int]
 # ---------------------------------------------------------------- WAL records
 
 
-class EntryRecord(NamedTuple):
+class EntryRecord(Struct, frozen=True):
     """Appends one entry; its index is the log's last index plus one."""
 
-    index: Index  # type: ignore[assignment]  # hides tuple.index
+    index: Index
     term: Term
     command: bytes  # kind byte + payload
 
@@ -167,7 +170,7 @@ class PeerDown(NamedTuple):
     node: NodeId
 
 
-class PeerMessage(NamedTuple):
+class PeerMessage(Struct, frozen=True):
     """One message from an authenticated member, still encoded."""
 
     node: NodeId
@@ -189,7 +192,7 @@ class PeerBusy(NamedTuple):
     leads: bool
 
 
-class Synced(NamedTuple):
+class Synced(Struct, frozen=True):
     """Engine input: every WAL write up to `sequence` is durable."""
 
     sequence: WriteSequence
@@ -240,7 +243,7 @@ Inbound = (
 )
 
 
-class Proposal(NamedTuple):
+class Proposal(Struct, frozen=True):
     """A request to append one entry.
 
     Attributes:
@@ -270,14 +273,14 @@ class ChangeRequest(NamedTuple):
 # ---------------------------------------------------------------- step output
 
 
-class CommittedEntry(NamedTuple):
+class CommittedEntry(Struct, frozen=True):
     """An entry to apply now, exactly once and in index order.
 
     Attributes:
         token: Token of the local proposal that became this entry, or None.
     """
 
-    index: Index  # type: ignore[assignment]  # hides tuple.index
+    index: Index
     term: Term
     kind: int
     payload: memoryview
@@ -300,7 +303,7 @@ class ProposalOutcome(NamedTuple):
     lasting: bool = False
 
 
-class OutgoingMessage(NamedTuple):
+class OutgoingMessage(Struct, frozen=True):
     """An encoded Raft message, and the WAL write that must be synced before it is sent."""
 
     node: NodeId
@@ -308,11 +311,11 @@ class OutgoingMessage(NamedTuple):
     depends: WriteSequence
 
 
-class ReadsReady(NamedTuple):
+class ReadsReady(Struct, frozen=True):
     """Engine output: the reads up to `ticket` may be served once `index` is applied."""
 
     ticket: int
-    index: Index  # type: ignore[assignment]  # hides tuple.index
+    index: Index
 
 
 class WantedEntries(NamedTuple):
@@ -341,8 +344,7 @@ class LogRegression(NamedTuple):
     last_index: Index
 
 
-@dataclass(slots=True)
-class Ready:
+class Ready(Struct):
     """The I/O that one Raft step requires, in the order in which it must be performed."""
 
     sequence: WriteSequence

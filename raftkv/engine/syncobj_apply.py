@@ -67,6 +67,9 @@ class ApplyOverrides(ConfChangeOverrides):
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
         """Add committed entries to `Ready`: at least one, and more up to the per-step limit."""
+        if self.applied_index >= self.commit_index:
+            self.apply_backlog = False
+            return False
         size = 0
         size_max = 0 if self.applies_slowly else self.settings.apply_bytes_max
         waiting = self._SyncObj__commandsWaitingCommit

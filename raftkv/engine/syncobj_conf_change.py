@@ -191,8 +191,6 @@ class ConfChangeOverrides(WitnessOverrides):
 
     def notify_removed(self) -> None:
         """Keep sending to nodes that may not have learned of their removal."""
-        if not self.removed_members and self.configurations.last_index <= self.commit_index:
-            return
         if not self.is_leader:
             self._forget_removed(list(self.removed_members))
             return
@@ -219,8 +217,6 @@ class ConfChangeOverrides(WitnessOverrides):
 
     def step_down_if_removed(self) -> None:
         """Transfer leadership and step down once this leader's removal or demotion commits."""
-        if self.quorum_view().own or not self.is_leader:
-            return
         if self.configurations.last_index > self.commit_index:
             return
         mine = self.member
@@ -244,7 +240,7 @@ class ConfChangeOverrides(WitnessOverrides):
         configurations that do not include it. The node must also have reached the leader's commit
         index, because a later entry may override an old one.
         """
-        if self.is_leader or not self.admitted or self.quorum_view().own:
+        if self.is_leader or not self.admitted or self.quorum_view.own:
             return False
         if (self._SyncObj__leaderCommitIndex or 0) > self.commit_index:
             return False

@@ -161,7 +161,7 @@ class ElectionOverrides(ReplicationOverrides):
         configuration without its own vote, and transfers leadership once elected
         (`step_down_if_removed`).
         """
-        if self.quorum_view().own:
+        if self.quorum_view.own:
             return True
         if self.counted_ms > self.leader_contact_ms and self.admitted and self.member is not None:
             return True
@@ -256,8 +256,10 @@ class ElectionOverrides(ReplicationOverrides):
         if self.is_leader:
             if not self._hears_quorum() or self._disk_stalled():
                 self.step_down()
-        elif self.now_ms >= self.election_due_ms() and self.may_campaign:
-            self._ask_for_prevotes()
+        elif self.now_ms >= self._SyncObj__raftElectionDeadline * 1000:
+            # The library's deadline is the earliest possible; other rules only postpone it.
+            if self.now_ms >= self.election_due_ms() and self.may_campaign:
+                self._ask_for_prevotes()
 
     def on_busy(self, item: PeerBusy) -> None:
         """Extend the failure timeout for a leader or follower of this term that reports busy."""
@@ -290,7 +292,7 @@ class ElectionOverrides(ReplicationOverrides):
 
     def step_down_if_stalled(self) -> None:
         """Step down if blocked for an election timeout, since another node may now be leader."""
-        if not self.is_leader or not self._is_overdue(self.last_step_ms):
+        if not self._is_overdue(self.last_step_ms):
             return
         # With a single voter, no other node can have been elected.
         if self.configurations.in_force.quorum == 1 and self.may_vote:
@@ -299,16 +301,20 @@ class ElectionOverrides(ReplicationOverrides):
 
     def _hears_quorum(self) -> bool:
         heard_s = self._SyncObj__lastResponseTime
-        peers, own, quorum, _ = self.quorum_view()
+        peers, own, quorum, _ = self.quorum_view
         count: int = own
         for state in peers:
             heard_ms = round(heard_s[state.node] * 1000)
-            count += not self._is_overdue(heard_ms) or not self._is_overdue(state.busy_until_ms)
+            if not self._is_overdue(heard_ms) or not self._is_overdue(state.busy_until_ms):
+                count += 1
+                if count >= quorum:
+                    break
         return count >= quorum
 
     def _disk_stalled(self) -> bool:
         if self.log.synced >= self.log.last_sequence:
             self.sync_progress_ms = self.now_ms
+            return False
         return self._is_overdue(self.sync_progress_ms)
 
 

@@ -16,6 +16,7 @@ because a node whose directory was wiped has forgotten its promises:
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import cached_property
 
 from raftkv.engine.configuration import decode_configuration, encode_configuration
 from raftkv.engine.ready import KIND_CONFIGURATION, PeerHello
@@ -153,24 +154,22 @@ class MembershipOverrides(EngineState):
             state.admitted = committed is not None and committed.disk_id == state.hello.disk_id
         return state.admitted
 
+    @cached_property
     def quorum_view(self) -> QuorumView:
-        """Return the nodes that count towards a quorum; cached until `members_changed`."""
-        quorum_view = self.cached_quorum_view
-        if quorum_view is None:
-            quorum_view = self.cached_quorum_view = QuorumView(
-                [state for node_id, state in self.peers.items() if self.counts(node_id, state)],
-                self.may_vote,
-                self.configurations.in_force.quorum,
-                self._is_settled(),
-            )
-        return quorum_view
+        """The nodes that count towards a quorum; cached until `members_changed`."""
+        return QuorumView(
+            [state for node_id, state in self.peers.items() if self.counts(node_id, state)],
+            self.may_vote,
+            self.configurations.in_force.quorum,
+            self._is_settled(),
+        )
 
     def counted_peers(self) -> list[PeerState]:
         """Return the peers that count towards a quorum, connected or not.
 
         Do not modify the list.
         """
-        return self.quorum_view().peers
+        return self.quorum_view.peers
 
     def _is_settled(self) -> bool:
         """Whether no member is catching up to vote, or waits for its disk to be admitted."""
@@ -201,7 +200,7 @@ class MembershipOverrides(EngineState):
 
     def try_bootstrap(self) -> None:
         """Join the first election once every member is known to have an empty log."""
-        if self.admitted or not self.is_blank or self.member is None:
+        if not self.is_blank or self.member is None:
             return
         hellos: list[PeerHello] = []
         for node_id, state in self.peers.items():
@@ -257,8 +256,6 @@ class MembershipOverrides(EngineState):
     def bootstrap_cluster(self, cluster_id: str) -> None:
         """Append the first configuration, with the cluster id and every member's disk id."""
         configuration = self.configurations.in_force
-        if configuration.cluster_id:
-            return
         members = tuple(
             replace(member, disk_id=self._disk_of(member)) for member in configuration.members
         )
@@ -293,7 +290,7 @@ class MembershipOverrides(EngineState):
 
     def confirmed_round(self) -> int:
         """Return the latest broadcast round of this term that a quorum has replied to."""
-        rounds = [state.confirmed_round for state in self.counted_peers()]
+        rounds = [state.confirmed_round for state in self.quorum_view.peers]
         return self.quorum_value(rounds, self.round)
 
     def quorum_value(self, values: list[int], own: int) -> int:
@@ -303,13 +300,13 @@ class MembershipOverrides(EngineState):
             values: One value per counted peer.
             own: This node's value, used only if it counts itself.
         """
-        _, own_counts, quorum, _ = self.quorum_view()
+        _, own_counts, quorum, _ = self.quorum_view
         if own_counts:
             values.append(own)
         if len(values) < quorum:
             return 0
-        values.sort(reverse=True)
-        return values[quorum - 1]
+        values.sort()
+        return values[-quorum]
 
 
 def with_disk(configuration: Configuration, node_id: NodeId, disk_id: str) -> Configuration:

@@ -177,9 +177,8 @@ class ReadOverrides(MembershipOverrides):
 
     def begin_index_round(self, round_: int, index: Index) -> None:
         """Schedule the replies to the queued read index requests for when `round_` is confirmed."""
-        if self.index_requests:
-            self._index_rounds.append((round_, index, self.index_requests))
-            self.index_requests = []
+        self._index_rounds.append((round_, index, self.index_requests))
+        self.index_requests = []
 
     def answer_index_requests(self, confirmed_round: int) -> None:
         """Reply to every read index request whose broadcast round a quorum has confirmed."""

@@ -48,38 +48,48 @@ class ReplicationOverrides(ReadOverrides):
         if message.term < self.term:
             self._refuse_stale_leader(node_id)
             return
-        for _, command in message.entries:
+        log, entries = self.log, message.entries
+        for _, command in entries:
             if command[0] == KIND_CONFIGURATION:
                 decode_configuration(memoryview(command)[1:])
         self._follow(node_id, message.term)
         self.note_round_received(message.round)
-        verified = message.prev_index + len(message.entries)
-        if verified <= self.log.base_index:
+        previous, previous_term = message.prev_index, message.prev_term
+        verified = Index(previous + len(entries))
+        if verified <= log.base_index:
             # This node's snapshot covers all of these entries, so they are committed.
-            self._acknowledge(node_id, message, Index(verified))
+            self._acknowledge(node_id, message, verified)
             return
-        previous, previous_term, entries = self._skip_base(message)
-        held_term = self.log.term_at(previous)
-        if held_term is not None and held_term != previous_term and previous <= self.commit_index:
-            raise ContradictionError(
-                f"leader {node_id} has a conflicting entry {previous}, but this node has "
-                f"committed all entries up to {self.commit_index}"
-            )
-        if held_term is None or held_term != previous_term:
+        if previous < log.base_index:
+            # It covers the first ones.
+            entries = entries[log.base_index - previous :]
+            previous, previous_term = log.base_index, log.base_term
+        held_term = log.term_at(previous)
+        if held_term != previous_term:
+            if held_term is not None and previous <= self.commit_index:
+                raise ContradictionError(
+                    f"leader {node_id} has a conflicting entry {previous}, but this node has "
+                    f"committed all entries up to {self.commit_index}"
+                )
             self._reject(node_id, message.round, self._next_hint(previous, held_term))
             return
-        entries, previous = self._skip_held(entries, previous)
-        if self.disk_full and any(command[0] == KIND_COMMANDS for _, command in entries):
-            self._reject(node_id, message.round, previous + 1, full=True)
-            return
-        commit = max(self.commit_index, min(message.commit, verified))
+        if previous < log.last_index:
+            entries, previous = self._skip_held(entries, previous)
         if entries:
+            if self.disk_full and any(command[0] == KIND_COMMANDS for _, command in entries):
+                self._reject(node_id, message.round, previous + 1, full=True)
+                return
             self._add(node_id, entries, previous)
         self._SyncObj__leaderCommitIndex = message.commit
-        if commit > self.commit_index:
-            self.set_commit(Index(commit))
+        if message.commit > self.commit_index and verified > self.commit_index:
+            self._commit(min(message.commit, verified))
+        self._acknowledge(node_id, message, verified)
+
+    def _commit(self, index: int) -> None:
+        """Raise the commit index. Committing a configuration may admit this node's disk."""
+        self.set_commit(Index(index))
+        if not self.admitted:
             self.refresh_admission()
-        self._acknowledge(node_id, message, Index(verified))
 
     def _follow(self, node_id: NodeId, term: int) -> None:
         """Accept the sender as leader: update this node's role, leader and election timer."""
@@ -100,13 +110,6 @@ class ReplicationOverrides(ReadOverrides):
         self.leader_contact_ms = self.now_ms
         self.prevotes = None
 
-    def _skip_base(self, message: Append) -> tuple[int, int, list[WireEntry]]:
-        """Skip the entries that this node's snapshot covers; they are committed."""
-        covered = self.log.base_index - message.prev_index
-        if covered <= 0:
-            return message.prev_index, message.prev_term, message.entries
-        return self.log.base_index, self.log.base_term, message.entries[covered:]
-
     def _skip_held(self, entries: list[WireEntry], previous: int) -> tuple[list[WireEntry], int]:
         """Skip the entries already in the log; return the rest and the index before them."""
         count = 0
@@ -125,20 +128,16 @@ class ReplicationOverrides(ReadOverrides):
             )
         if previous < self.log.last_index:
             self._SyncObj__deleteEntriesFrom(previous + 1)
-        for index, (term, command) in enumerate(entries, previous + 1):
-            self.append_entry(command, index, term)
+        for term, command in entries:
+            previous += 1
+            self.append_entry(command, previous, term)
 
     def _acknowledge(self, node_id: NodeId, message: Append, index: Index) -> None:
         depends = self.log.acknowledgement_depends(index)
         if message.answer and depends > self.log.synced:
             self.send(node_id, RoundReply(term=self.term, round=message.round))
         self._reply(
-            node_id,
-            message.round,
-            success=True,
-            index=index,
-            full=self.disk_full,
-            depends=depends,
+            node_id, message.round, success=True, index=index, full=self.disk_full, depends=depends
         )
 
     def _next_hint(self, previous: int, held_term: int | None) -> int:
@@ -171,14 +170,7 @@ class ReplicationOverrides(ReadOverrides):
         full: bool = False,
         depends: WriteSequence | None = None,
     ) -> None:
-        reply = AppendReply(
-            term=self.term,
-            round=round_,
-            success=success,
-            index=index,
-            full=full,
-            wall_ms=self.wall_ms,
-        )
+        reply = AppendReply(self.term, round_, success, index, full, self.wall_ms)
         self.send(node_id, reply, depends)
 
     # ------------------------------------------------------------------ leader
@@ -194,19 +186,22 @@ class ReplicationOverrides(ReadOverrides):
         state.full = message.full
         if message.wall_ms:
             state.wall_offset_ms = message.wall_ms - self.now_ms
-        match = self.match_indexes[state.node]
+        node, index, inflight = state.node, message.index, state.inflight
         if message.success:
-            if message.index > self.log.last_index:
+            if index > self.log.last_index:
                 raise SafetyViolationError(
-                    f"{node_id} acknowledged entry {message.index}, which is past the end of the "
+                    f"{node_id} acknowledged entry {index}, which is past the end of the "
                     "leader's log"
                 )
-            self.match_indexes[state.node] = max(match, message.index)
-            self.next_indexes[state.node] = max(self.next_indexes[state.node], message.index + 1)
-            while state.inflight and state.inflight[0][0] <= message.index:
-                state.inflight_bytes -= state.inflight.popleft()[1]
+            if index > self.match_indexes[node]:
+                self.match_indexes[node] = index
+            if index >= self.next_indexes[node]:
+                self.next_indexes[node] = index + 1
+            while inflight and inflight[0][0] <= index:
+                state.inflight_bytes -= inflight.popleft()[1]
         elif message.round > state.rewind_round:
-            self.rewind(state, max(match + 1, min(message.index, self.log.last_index + 1)))
+            match = self.match_indexes[node]
+            self.rewind(state, max(match + 1, min(index, self.log.last_index + 1)))
 
     def on_round_reply(self, node_id: NodeId, message: RoundReply) -> None:
         """Record that a follower still accepted this leader as of a broadcast round."""
@@ -218,7 +213,8 @@ class ReplicationOverrides(ReadOverrides):
             raise SafetyViolationError(
                 f"a follower replied to heartbeat round {round_}, which this leader has not started"
             )
-        state.confirmed_round = max(state.confirmed_round, round_)
+        if round_ > state.confirmed_round:
+            state.confirmed_round = round_
         self._SyncObj__lastResponseTime[state.node] = self.now_ms / 1000
 
     def silent_ms(self, state: PeerState) -> int:
@@ -234,19 +230,21 @@ class ReplicationOverrides(ReadOverrides):
 
     def advance_commit(self) -> None:
         """Commit the highest entry of this term that a quorum holds durably (Raft, 5.4.2)."""
-        matches = [self.match_indexes[state.node] for state in self.counted_peers()]
+        matches = [self.match_indexes[state.node] for state in self.quorum_view.peers]
         candidate = self.quorum_value(matches, self.log.durable_index())
         if candidate > self.commit_index and self.log.term_at(candidate) == self.term:
-            self.set_commit(Index(candidate))
             self._SyncObj__leaderCommitIndex = candidate
-            self.refresh_admission()
+            self._commit(candidate)
 
     def quorum_takes_entries(self) -> bool:
         """Whether the leader and a quorum have disk space for entries."""
         if self.disk_full:
             return False
-        peers, own, quorum, _ = self.quorum_view()
-        return own + sum(not state.full for state in peers) >= quorum
+        peers, own, quorum, _ = self.quorum_view
+        count: int = own
+        for state in peers:
+            count += not state.full
+        return count >= quorum
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         """Defer a broadcast requested by PySyncObj to the end of the Raft step."""
@@ -263,39 +261,44 @@ class ReplicationOverrides(ReadOverrides):
             if self.now_ms >= self.proof_due_ms:
                 self.prove_freshness()
             self.heartbeat_due_ms = self.now_ms + self.settings.heartbeat_ms
+        last_index = self.log.last_index
         for node_id, state in self.peers.items():
-            if state.connected and state.reached:
-                self._send_to(node_id, state, due=due)
+            if due or self.next_indexes[state.node] <= last_index or state.wants_snapshot:
+                if state.connected and state.reached:
+                    self._send_to(node_id, state, due=due)
         self.round_requested = False
         self.broadcast_requested = False
 
     def _send_to(self, node_id: NodeId, state: PeerState, *, due: bool) -> None:
-        next_index = self.next_indexes[state.node]
-        state.wants_snapshot = next_index <= self.log.base_index
+        log, next_index = self.log, self.next_indexes[state.node]
+        state.wants_snapshot = next_index <= log.base_index
         if state.wants_snapshot:
             if due:
                 self.send(node_id, self._heartbeat_for(state))
             return
-        entries: list[LogEntry] = []
+        entries: list[WireEntry] = []
+        size = 0
         if (
-            next_index <= self.log.last_index
+            next_index <= log.last_index
             and state.inflight_bytes < self.settings.inflight_bytes_max
             and (due or not state.full)
         ):
-            if next_index > self.log.evicted_index:
-                entries = self.log.entries_from(next_index, self.settings.append_bytes_max)
+            if next_index > log.evicted_index:
+                found = log.entries_from(next_index, self.settings.append_bytes_max)
             else:
-                entries = self._from_disk(state, next_index)
+                found = self._from_disk(state, next_index)
+            for command, _, term in found:
+                entries.append((term, command))
+                size += len(command)
         if not entries and not due:
             return
         self.send(node_id, self._append_from(next_index, entries))
         if entries:
-            last = entries[-1][1]
-            size = sum(len(command) for command, _, _ in entries)
+            last = next_index + len(entries) - 1
             self.next_indexes[state.node] = last + 1
             state.inflight.append((last, size))
             state.inflight_bytes += size
-            if last < self.log.evicted_index:
+            if last < log.evicted_index:
                 self._want(state, last + 1)
 
     def _heartbeat_for(self, state: PeerState) -> Append | Heartbeat:
@@ -308,21 +311,15 @@ class ReplicationOverrides(ReadOverrides):
             return self._append_from(self.log.base_index + 1, [])
         return Heartbeat(term=self.term, round=self.round)
 
-    def _append_from(self, next_index: int, entries: list[LogEntry]) -> Append:
-        previous_term = self.log.term_at(next_index - 1)
+    def _append_from(self, next_index: int, entries: list[WireEntry]) -> Append:
+        previous = next_index - 1
+        previous_term = self.log.term_at(previous)
         if previous_term is None:
             raise SafetyViolationError(
                 f"cannot send entries from {next_index}: the previous entry is not in the log"
             )
-        return Append(
-            term=self.term,
-            round=self.round,
-            commit=self.commit_index,
-            prev_index=next_index - 1,
-            prev_term=previous_term,
-            answer=self.round_requested,
-            entries=[(term, command) for command, _, term in entries],
-        )
+        commit, answer = self.commit_index, self.round_requested
+        return Append(self.term, self.round, commit, previous, previous_term, answer, entries)
 
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
         """Return an empty AppendEntries with the commit index for each follower; changes no state.
@@ -387,11 +384,14 @@ class ReplicationOverrides(ReadOverrides):
 
     def has_backlog(self) -> bool:
         """Whether a connected peer could be sent more entries immediately."""
-        return any(
-            state.connected
-            and state.reached
-            and not state.full
-            and state.inflight_bytes < self.settings.inflight_bytes_max
-            and self.log.evicted_index < self.next_indexes[state.node] <= self.log.last_index
-            for state in self.peers.values()
-        )
+        log = self.log
+        for state in self.peers.values():
+            if (
+                log.last_index >= self.next_indexes[state.node] > log.evicted_index
+                and state.connected
+                and state.reached
+                and not state.full
+                and state.inflight_bytes < self.settings.inflight_bytes_max
+            ):
+                return True
+        return False

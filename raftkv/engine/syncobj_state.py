@@ -2,7 +2,7 @@
 
 The library starts with an in-memory journal and an inert transport. The constructor then installs
 `RaftLog` and the recovered positions. Role, term, vote, leader and the commit, applied, next and
-match indexes stay in the library's private attributes; the properties here are aliases. `PeerState`
+match indexes stay in the library's private attributes; the names here are aliases. `PeerState`
 holds the per-peer state that PySyncObj lacks.
 
 Each of the other `syncobj_*` modules extends `EngineState` with one responsibility.
@@ -81,18 +81,20 @@ class QuorumView(NamedTuple):
     settled: bool
 
 
-class PeerNode(Node):  # type: ignore[misc]  # the library has no annotations
+class PeerNode(Node, int):  # type: ignore[misc]  # the library has no annotations
     """A PySyncObj node whose hash is the same in every process."""
 
     # The inherited hash is a string hash, which Python salts per process. PySyncObj iterates over
     # sets of nodes when it sends, so the salt would change the message order and a simulator seed
     # would not replay. See tests/sim/test_replay.py.
-    def __init__(self, node_id: str) -> None:
-        super().__init__(node_id)
-        self._hash = zlib.crc32(node_id.encode())
+    # It is an integer only to be hashed without a call into Python, at each lookup in the tables.
+    __hash__ = int.__hash__
 
-    def __hash__(self) -> int:
-        return self._hash
+    def __new__(cls, node_id: str) -> PeerNode:
+        return int.__new__(cls, zlib.crc32(node_id.encode()))
+
+    def __bool__(self) -> bool:
+        return True
 
 
 @dataclass(slots=True)
@@ -164,8 +166,44 @@ class _InertPoller:
     unsubscribe = subscribe
 
 
+# Readable names of the library's attributes.
+_ALIASES = {
+    "role": "_SyncObj__raftState",
+    "term": "_SyncObj__raftCurrentTerm",
+    "commit_index": "_SyncObj__raftCommitIndex",
+    "applied_index": "_SyncObj__raftLastApplied",
+    "noop_index": "_SyncObj__noopIDx",
+    "next_indexes": "_SyncObj__raftNextIndex",
+    "match_indexes": "_SyncObj__raftMatchIndex",
+}
+
+
 class EngineState(SyncObj):  # type: ignore[misc]
-    """A PySyncObj object backed by `RaftLog`, with readable names for its private attributes."""
+    """A PySyncObj object backed by `RaftLog`, with readable names for its private attributes.
+
+    An alias and the library's name share one slot, so they cannot differ, and reading costs no
+    call. Assign only to the library's name.
+
+    Attributes:
+        role: This node's Raft role: FOLLOWER, CANDIDATE or LEADER.
+        leader_id: The leader, if this node knows it.
+        commit_index: Highest index known to be committed.
+        applied_index: Highest index passed to the replica to apply.
+        noop_index: Index of this leader's no-op entry; meaningless on other nodes.
+        next_indexes: For each peer, the next entry to send.
+        match_indexes: For each peer, the highest entry it holds durably.
+    """
+
+    __slots__ = tuple(_ALIASES.values())
+
+    role: int
+    term: Term
+    leader_id: NodeId | None
+    commit_index: Index
+    applied_index: Index
+    noop_index: Index
+    next_indexes: dict[PeerNode, int]
+    match_indexes: dict[PeerNode, int]
 
     def __init__(
         self,
@@ -190,6 +228,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.settings = settings
         self.admitted = admitted
         self.is_witness = is_witness
+        self.is_leader = False
         self.has_witnesses = False
         self.now_ms = now_ms
         self.started_ms = now_ms
@@ -200,7 +239,6 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.sync_progress_ms = now_ms
         self.own_stalls = OwnStalls()
         self.peers: dict[NodeId, PeerState] = {}
-        self.cached_quorum_view: QuorumView | None = None
         self.members_version = 0
         # Removed members, and the time until which the leader keeps notifying each.
         self.removed_members: dict[NodeId, tuple[Member, int]] = {}
@@ -241,64 +279,36 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self._poller = _InertPoller()
         self._SyncObj__needLoadDumpFile = False
         self._SyncObj__raftLog = log
+        self._SyncObj__noopIDx = 0
         self._SyncObj__raftCurrentTerm = log.hard_state.term
         self._SyncObj__votedForNodeId = log.hard_state.vote
         self._SyncObj__raftCommitIndex = commit_index
         self._SyncObj__raftLastApplied = applied_index
         log.setRaftCommitIndex(commit_index)
 
-    # ------------------------------------------- aliases of library attributes
+    # ---------------------------------------- derived from library attributes
+
+    def _SyncObj__setState(self, newState: int) -> None:  # noqa: N802, N803
+        """Change the role. The library changes it nowhere else."""
+        SyncObj._SyncObj__setState(self, newState)
+        self.is_leader = newState == LEADER
 
     @property
-    def role(self) -> int:
-        """This node's Raft role: FOLLOWER, CANDIDATE or LEADER."""
-        return self._SyncObj__raftState  # type: ignore[no-any-return]
+    def _SyncObj__raftLeader(self) -> PeerNode | None:  # noqa: N802
+        return self._leader
 
-    @property
-    def is_leader(self) -> bool:
-        return self._SyncObj__raftState == LEADER  # type: ignore[no-any-return]
-
-    @property
-    def term(self) -> Term:
-        return self._SyncObj__raftCurrentTerm
-
-    @property
-    def commit_index(self) -> Index:
-        """Highest index known to be committed."""
-        return self._SyncObj__raftCommitIndex
-
-    @property
-    def applied_index(self) -> Index:
-        """Highest index passed to the replica to apply."""
-        return self._SyncObj__raftLastApplied
-
-    @property
-    def noop_index(self) -> Index:
-        """Index of this leader's no-op entry; meaningless on other nodes."""
-        return self._SyncObj__noopIDx or Index(0)
-
-    @property
-    def leader_id(self) -> NodeId | None:
-        """The leader, if this node knows it."""
-        leader: PeerNode | None = self._SyncObj__raftLeader
-        return None if leader is None else NodeId(leader.id)
+    @_SyncObj__raftLeader.setter
+    def _SyncObj__raftLeader(self, leader: PeerNode | None) -> None:  # noqa: N802
+        self._leader = leader
+        self.leader_id = None if leader is None else NodeId(leader.id)
 
     @property
     def leader_hold_ms(self) -> int:
         """The extra time that a busy leader has asked this node to wait before an election."""
-        leader: PeerNode | None = self._SyncObj__raftLeader
-        state = None if leader is None else self.peers.get(leader.id)
-        return 0 if state is None else max(0, state.busy_until_ms - self.leader_contact_ms)
-
-    @property
-    def next_indexes(self) -> dict[PeerNode, int]:
-        """For each peer, the next entry to send."""
-        return self._SyncObj__raftNextIndex  # type: ignore[no-any-return]
-
-    @property
-    def match_indexes(self) -> dict[PeerNode, int]:
-        """For each peer, the highest entry it holds durably."""
-        return self._SyncObj__raftMatchIndex  # type: ignore[no-any-return]
+        state = None if self.leader_id is None else self.peers.get(self.leader_id)
+        if state is None or state.busy_until_ms <= self.leader_contact_ms:
+            return 0
+        return state.busy_until_ms - self.leader_contact_ms
 
     @property
     def member(self) -> Member | None:
@@ -342,7 +352,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         Call this whenever that set may have changed: a membership change is appended or committed,
         a node gains or loses the right to vote, a peer connects or disconnects, or a vote arrives.
         """
-        self.cached_quorum_view = None
+        self.__dict__.pop("quorum_view", None)
         self.members_version += 1
 
     def postpone_election(self) -> None:
@@ -365,3 +375,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.prevotes = None
         self._SyncObj__raftLeader = None
         self._SyncObj__setCurrentTerm(term, None)
+
+
+for _alias, _name in _ALIASES.items():
+    setattr(EngineState, _alias, getattr(EngineState, _name))

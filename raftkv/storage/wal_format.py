@@ -331,8 +331,8 @@ def encode_records(records: Sequence[WalRecord]) -> tuple[list[bytes], int]:
     pack = RECORD_HEAD.pack
     for record in records:
         if type(record) is EntryRecord:
-            index, term, payload = record
-            head = pack(RECORD_ENTRY, 0, len(payload), index, term)
+            payload = record.command
+            head = pack(RECORD_ENTRY, 0, len(payload), record.index, record.term)
         elif type(record) is HardStateRecord:
             payload = b"" if record.vote is None else record.vote.encode()
             flag = record.vote is not None

@@ -54,7 +54,7 @@ class LogState:
         """
         for record in records:
             if type(record) is EntryRecord:
-                index, term, _ = record
+                index, term = record.index, record.term
                 if index != self.last_index + 1:
                     raise ValueError(f"entry out of sequence: got {index} after {self.last_index}")
                 self.last_index = index

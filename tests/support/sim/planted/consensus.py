@@ -243,7 +243,7 @@ class _AcknowledgesWhatIsInFlight(SnapshotOverrides):
 
     def _acknowledge(self, node_id: NodeId, message: Append, index: Index) -> None:
         depends = self.log.hard_state_sequence
-        if self.log._records:
+        if self.log.records:
             depends = self.log.acknowledgement_depends(index)
         self._reply(node_id, message.round, success=True, index=index, depends=depends)
 
@@ -260,16 +260,16 @@ class _LogByIndex(RaftLog):
         super().add(command, idx, term)
         if idx > self._reached[-1]:
             self._reached.append(idx)
-            self._reached_by.append(self._last_sequence + 1)
+            self._reached_by.append(self.last_sequence + 1)
 
     def durable_index(self) -> Index:
-        position = bisect_right(self._reached_by, self._synced) - 1
+        position = bisect_right(self._reached_by, self.synced) - 1
         return Index(min(self._reached[position], self.last_index))
 
     def acknowledgement_depends(self, index: int) -> WriteSequence:
         position = bisect_left(self._reached, index)
         sequence = self._reached_by[min(position, len(self._reached_by) - 1)]
-        return WriteSequence(max(sequence, self._hard_state_sequence))
+        return WriteSequence(max(sequence, self.hard_state_sequence))
 
 
 _mutant("durable by index", "durability is tracked by write sequence, never by index")(
@@ -422,6 +422,7 @@ class _ConfigurationOnceAppliedCore(RaftCore):
         known = [one for one in history._stack if one[0] <= engine.applied_index]
         engine.unapplied = tuple(history._stack[len(known) :])
         history._stack = known or history._stack[:1]
+        history.last_index, history.in_force = history._stack[-1]
         engine.refresh_members()
 
 
@@ -513,7 +514,7 @@ _engine("E check-quorum", "a leader steps down without replies from a quorum")(_
 class _ReadsBeforeNoop(RaftCore):
     def _register_reads(self, ready: Ready, *, reads: bool) -> None:
         super()._register_reads(ready, reads=reads)
-        waiting = self._reads._waiting
+        waiting = self._reads.pending
         if reads and waiting:
             last = waiting.pop()
             self._reads.register(last.ticket, self._engine.commit_index)
