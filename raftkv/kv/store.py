@@ -362,19 +362,19 @@ class KvStore:
             has not advanced, and the store accepts no further entries.
         """
         self._check_next(index)
-        batch = decode_batch(payload, commands)
+        log_time_ms, lease_time_ms, seed, batch, keeps_history = decode_batch(payload, commands)
         keyspace = self._keyspace
         system, local = keyspace.system, keyspace.local
-        version = cluster_version.VERSION_2 if batch.keeps_history else cluster_version.VERSION_1
+        version = cluster_version.VERSION_2 if keeps_history else cluster_version.VERSION_1
         self._failed = True
-        keyspace.begin_batch(batch.log_time_ms, batch.lease_time_ms, batch.seed, version)
+        keyspace.begin_batch(log_time_ms, lease_time_ms, seed, version)
         keyspace.expect_keys_in(payload)
         queue = self.event_queue
         if (system.settings or queue.has_own_flags) and queue.begin_batch(
             system.settings, keyspace.cluster_version
         ):
             local.events = queue
-        keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch.commands))
+        keyspace.expire_due(EXPIRE_SLICE_KEYS + len(batch))
         system.sessions.expire_due(keyspace.lease_time_ms)
         if system.chunks:
             chunked_commands.discard_overdue(keyspace)
@@ -382,16 +382,16 @@ class KvStore:
             keyspace.record()
         keyspace.leases.undo.clear()
         hits, misses = local.hits, local.misses
-        results = self._run(index, batch.commands)
+        results = self._run(index, batch)
         local.events = None
         if commands is None:
             # These reads were requested on another node, which counts them.
             local.hits, local.misses = hits, misses
-        if batch.keeps_history:
+        if keeps_history:
             keyspace.history.enforce()
         else:
             keyspace.history.cut(keyspace.revision)
-        self._seal(index, payload, batch.commands, results)
+        self._seal(index, payload, batch, results)
         self._failed = False
         return results
 
@@ -502,7 +502,6 @@ class KvStore:
         """Advance the applied index and the state hash past an executed batch."""
         keyspace = self._keyspace
         digest = begin_digest(self.state_hash, index, keyspace, payload)
-        before = digest.copy()
         try:
             hash_results(digest.update, results, keyspace.expired)
         except MACHINE_ERRORS:
@@ -510,10 +509,11 @@ class KvStore:
         except Exception:
             # Earlier versions stopped here, so none of them has another hash for this entry.
             self._replace_unhashable(index, commands, results)
-            digest = before
+            digest = begin_digest(self.state_hash, index, keyspace, payload)
             hash_results(digest.update, results, keyspace.expired)
-        keyspace.local.expired_count += len(keyspace.expired)
-        keyspace.expired.clear()
+        if keyspace.expired:
+            keyspace.local.expired_count += len(keyspace.expired)
+            keyspace.expired.clear()
         if keyspace.system.sessions.expired:
             hash_expired_sessions(digest.update, keyspace.system.sessions.expired)
             keyspace.system.sessions.expired.clear()

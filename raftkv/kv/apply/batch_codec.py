@@ -25,7 +25,8 @@ BATCH_VERSION: Final = 2
 # before the history existed.
 BATCH_VERSION_WITHOUT_HISTORY: Final = 1
 _VERSIONS: Final = (BATCH_VERSION_WITHOUT_HISTORY, BATCH_VERSION)
-_HEADER: Final = struct.Struct("<B3xQQQ")
+# The version and the zero bytes are read as one number.
+_HEADER: Final = struct.Struct("<IQQQ")
 HEADER_SIZE: Final = _HEADER.size
 _ENCODER: Final = msgspec.msgpack.Encoder()
 # Replaces a command that has an argument of an invalid type. No command will ever use this opcode.
@@ -95,19 +96,19 @@ def decode_batch(payload: bytes | memoryview, commands: Sequence[Command] | None
     """
     try:
         version, log_time_ms, lease_time_ms, seed = _HEADER.unpack_from(payload)
-        if version not in _VERSIONS or payload[1:4] != b"\0\0\0":
+        if version not in _VERSIONS:
             raise ProtocolError(f"batch version {version} is not known")
-        keeps_history = version == BATCH_VERSION
-        if commands is not None:
-            return Batch(log_time_ms, lease_time_ms, seed, commands, keeps_history)
-        body = memoryview(payload)[HEADER_SIZE:]
-        try:
-            commands = _DECODER.decode(body)
-        except msgspec.ValidationError:
-            commands = list(map(_checked, _ANY_DECODER.decode(body)))
+        if commands is None:
+            body = memoryview(payload)[HEADER_SIZE:]
+            try:
+                commands = _DECODER.decode(body)
+            except msgspec.ValidationError:
+                commands = list(map(_checked, _ANY_DECODER.decode(body)))
     except (struct.error, msgspec.DecodeError, UnicodeDecodeError) as error:
         raise ProtocolError(f"cannot decode a batch of commands: {error}") from error
-    return Batch(log_time_ms, lease_time_ms, seed, commands, keeps_history)
+    # Twice as fast as the constructor of a named tuple.
+    fields = (log_time_ms, lease_time_ms, seed, commands, version == BATCH_VERSION)
+    return tuple.__new__(Batch, fields)
 
 
 def log_time_of(payload: bytes | memoryview) -> int:

@@ -35,6 +35,7 @@ _SKIP_PREFIX: Final = struct.Struct("<Q4s")
 _SMALL_TYPES: Final = frozenset((int, float, str, type(None), ErrorReply))
 _FLAT_TYPES: Final = _SMALL_TYPES | {bytes, bool}
 _ARRAY_OF_TWO: Final = b"\x92"
+_empty_digest: Final = blake2b(digest_size=STATE_HASH_BYTES).copy
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 Update = Callable[[bytes], object]
@@ -46,8 +47,8 @@ class _TooManyError(Exception):
 
 def hash_skipped(previous: bytes, index: int) -> bytes:
     """Return the state hash after a log entry without commands, such as a no-op."""
-    digest = blake2b(previous, digest_size=STATE_HASH_BYTES)
-    digest.update(_SKIP_PREFIX.pack(index, b"skip"))
+    digest = _empty_digest()
+    digest.update(previous + _SKIP_PREFIX.pack(index, b"skip"))
     return digest.digest()
 
 
@@ -55,14 +56,17 @@ def begin_digest(
     previous: bytes, index: int, keyspace: Keyspace, payload: bytes | memoryview
 ) -> blake2b:
     """Start the state hash of an executed batch; the caller then adds the results."""
-    digest = blake2b(previous, digest_size=STATE_HASH_BYTES)
-    digest.update(
-        _ENTRY_PREFIX.pack(
-            index, keyspace.log_time_ms, keyspace.lease_time_ms, keyspace.revision, len(payload)
-        )
+    size = len(payload)
+    head = previous + _ENTRY_PREFIX.pack(
+        index, keyspace.log_time_ms, keyspace.lease_time_ms, keyspace.revision, size
     )
+    digest = _empty_digest()
+    digest.update(head)
+    if size <= _DIGEST_SLICE_BYTES:
+        digest.update(payload)
+        return digest
     view = memoryview(payload)
-    for position in range(0, len(view), _DIGEST_SLICE_BYTES):
+    for position in range(0, size, _DIGEST_SLICE_BYTES):
         digest.update(view[position : position + _DIGEST_SLICE_BYTES])
     return digest
 
