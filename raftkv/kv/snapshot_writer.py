@@ -40,6 +40,7 @@ from raftkv.kv.acl.users import Users, pack_user
 from raftkv.kv.algorithms.long_string import LongString
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.snapshot_large_strings import encode_around, holds_long
+from raftkv.kv.snapshot_strings import BLOCK_KEYS, Block, string_sections
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.collection import parts_of
 from raftkv.kv.state.edits import Edits, Moved
@@ -100,7 +101,7 @@ _ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=LongString.__bytes__)
 
 T = TypeVar("T")
 LeaseRow = tuple[int, int, int, list[bytes]]
-Section = tuple[int, int, dict[bytes, Any]]
+Section = tuple[int, int, dict[bytes, Any] | msgspec.Raw]
 # A section, its weight in keys, and its bytes.
 Measured = tuple[Section, int, int]
 # A change in the history: revision, kind, key, type code, previous entry.
@@ -160,7 +161,7 @@ class StateSnapshot:
         image_hash: 16-byte digest of all pieces; None until the last one is produced.
     """
 
-    __slots__ = ("_chunks", "_digest", "_leased", "_view", "image_hash", "meta")
+    __slots__ = ("_chunks", "_digest", "_entry_count", "_leased", "_view", "image_hash", "meta")
 
     def __init__(self, meta: StateHeader, view: View, chunks: list[Chunk]) -> None:
         """Take ownership of a frozen view of the keys, and of the history frozen with it."""
@@ -169,6 +170,7 @@ class StateSnapshot:
         self._chunks = chunks
         self._digest = blake2b(digest_size=SNAPSHOT_HASH_BYTES)
         self._leased: dict[int, list[bytes]] = {}  # keys by lease, filled by `_sections`
+        self._entry_count = 0  # counted by `_sections`
         self.image_hash: bytes | None = None
 
     @classmethod
@@ -209,13 +211,11 @@ class StateSnapshot:
         """
         try:
             yield from self._piece(PIECE_META, self.meta.body())
-            entry_count = 0
             for sections in _grouped(self._sections()):
-                entry_count += sum(len(held) for _, code, held in sections if code < CONTINUED)
                 yield from self._piece(PIECE_KEYS, sections)
             if self.meta.format != FORMAT_WITHOUT_HISTORY:
                 yield from self._later_pieces()
-            (last,) = self._piece(PIECE_END, (entry_count,))
+            (last,) = self._piece(PIECE_END, (self._entry_count,))
             self.image_hash = self._digest.digest()
             yield last
         finally:
@@ -252,6 +252,7 @@ class StateSnapshot:
             bucket = self._view.take_next()
             if not bucket:
                 continue
+            self._entry_count += len(bucket)
             for key, lease_id in self._view.leases.bindings.items():
                 self._leased.setdefault(lease_id, []).append(key)
             yield from _sections_of(number, bucket)
@@ -398,19 +399,27 @@ def _session_parts(session: OnceSession, version: int) -> Iterator[tuple[Any, in
 
 def _sections_of(number: int, bucket: Bucket) -> Iterator[Measured]:
     """Sort a bucket by type and key, and split it into sections that each fit a snapshot piece."""
-    strings, collections = bucket, []
-    values = list(map(_value_of, bucket.values()))
-    if not _STRINGS.issuperset(map(type, values)):
-        strings = {key: entry for key, entry in bucket.items() if type(entry[VALUE]) in _STRINGS}
-        collections = [
-            (bucket[key][VALUE].type_code, key) for key in bucket.keys() - strings.keys()
-        ]
-        values = list(map(_value_of, strings.values()))
-    size = sum(map(len, strings)) + sum(map(len, values))
-    for part, part_size in _parts_of(strings, size):
-        yield (number, TYPE_STRING, part), len(part), part_size
+    collections: list[tuple[int, bytes]] = []
+    blocks = _string_blocks(bucket, collections)
+    for content, count, size in string_sections(blocks, _ENCODER, PIECE_KEYS_MAX, PIECE_BYTES_MAX):
+        yield (number, TYPE_STRING, content), count, size
     for _, key in sorted(collections):
         yield from _collection(number, key, bucket[key])
+
+
+def _string_blocks(bucket: Bucket, collections: list[tuple[int, bytes]]) -> Iterator[Block]:
+    """Yield a bucket's strings in key order, and add the type code and key of all else."""
+    keys = sorted(bucket)
+    for first in range(0, len(keys), BLOCK_KEYS):
+        block = {key: bucket[key] for key in keys[first : first + BLOCK_KEYS]}
+        values = list(map(_value_of, block.values()))
+        if not _STRINGS.issuperset(map(type, values)):
+            for key, value in zip(list(block), values, strict=True):
+                if type(value) not in _STRINGS:
+                    collections.append((value.type_code, key))
+                    del block[key]
+            values = list(map(_value_of, block.values()))
+        yield block, list(map(len, values))
 
 
 def _collection(number: int, key: bytes, entry: Entry) -> Iterator[Measured]:
@@ -436,32 +445,3 @@ def _collection_parts(entry: Entry) -> Iterator[tuple[int, Any, int, int]]:
         )
         yield code, held, 1 + len(part) // _ITEMS_LIKE_A_KEY, size
         code = value.type_code + CONTINUED
-
-
-def _parts_of(bucket: Bucket, size: int) -> Iterator[tuple[Bucket, int]]:
-    """Sort a bucket by key, and split it into parts that each fit a snapshot piece; usually one.
-
-    Args:
-        bucket: Holds only strings.
-        size: Total bytes of its keys and values.
-
-    Yields:
-        Each part and its bytes.
-    """
-    if len(bucket) <= PIECE_KEYS_MAX and size <= PIECE_BYTES_MAX:
-        if bucket:
-            # Keys are unique, so entries are never compared.
-            yield dict(sorted(bucket.items())), size
-        return
-    part: Bucket = {}
-    size = 0
-    for key in sorted(bucket):
-        entry = bucket[key]
-        entry_size = len(key) + len(entry[VALUE])
-        if part and (len(part) == PIECE_KEYS_MAX or size + entry_size > PIECE_BYTES_MAX):
-            yield part, size
-            part, size = {}, 0
-        part[key] = entry
-        size += entry_size
-    if part:
-        yield part, size
