@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 
 from raftkv.cli.migrate.jsonl import PART_BYTES, PART_ELEMENTS, Command, Kind, Part, flat_commands
 from raftkv.cli.migrate.redis_records import Record, kind_of
-from raftkv.kv.commands.streams.value import LOWEST
+from raftkv.kv.commands.streams.packing import LOWEST
 from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import Reader, groups_of

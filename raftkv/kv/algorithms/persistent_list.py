@@ -279,11 +279,11 @@ def first_from(node: Node, bound: Any) -> Any:
     return node[position] if position < len(node) else following  # type: ignore[arg-type, index]
 
 
-def starting_with(node: Node, prefixes: Iterable[tuple[Any, ...]]) -> dict[Any, Any]:
-    """Find the tuples that start with given prefixes in a sorted tree, visiting each leaf once.
+def starting_with(node: Node, prefixes: Iterable[Sequence[Any]]) -> dict[Any, Any]:
+    """Find the elements that start with given prefixes in a sorted tree, visiting each leaf once.
 
     Args:
-        node: Ascending tuples, at most one of which starts with each prefix.
+        node: Ascending tuples or bytes, at most one of which starts with each prefix.
         prefixes: In any order; may repeat.
 
     Returns:

@@ -18,15 +18,9 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.algorithms.interruptible import in_order
 from raftkv.kv.algorithms.numbers import INT64_MAX
-from raftkv.kv.commands.streams.value import (
-    LOWEST,
-    Consumer,
-    Delivery,
-    Group,
-    Id,
-    Stream,
-    StreamEntry,
-)
+from raftkv.kv.commands.streams.group_value import Consumer, Delivery, Group
+from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.listpack import listpack
 from raftkv.kv.rdb.reader import STREAM_1, STREAM_3, Reader, read_length, read_string
 
@@ -72,14 +66,8 @@ class StoredStream(NamedTuple):
 
 def build_stream(stored: StoredStream) -> Stream:
     """Convert a `StoredStream` into a value for the store."""
-    stream = Stream([], 0, stored.last, stored.added, stored.removed).extended(stored.entries)
     groups = {group.name: _build_group(group) for group in stored.groups}
-    content = sum(len(name) + group.weight for name, group in groups.items())
-    return stream.changed(
-        groups=groups,
-        content_bytes=stream.content_bytes + content,
-        group_items=sum(group.size for group in groups.values()),
-    )
+    return Stream.of(stored.last, stored.added, stored.removed, groups).extended(stored.entries)
 
 
 def _build_group(stored: StoredGroup) -> Group:
@@ -91,7 +79,7 @@ def _build_group(stored: StoredGroup) -> Group:
         for name, seen_ms in stored.consumers.items()
     }
     pending = persistent_list.replaced([], 0, 0, list(stored.pending))
-    return Group(stored.last, stored.read, pending, consumers, sum(map(len, consumers)))
+    return Group.of(stored.last, stored.read, pending, consumers)
 
 
 # ---------------------------------------------------------------- reading

@@ -12,7 +12,9 @@ from typing import Final
 
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.commands.hash_expire_value import ExpiringHash
-from raftkv.kv.commands.streams.value import LOWEST, Group, Stream, StreamEntry
+from raftkv.kv.commands.streams.group_value import Group
+from raftkv.kv.commands.streams.packing import LOWEST, StreamEntry, unpack_all
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, TIME_BYTES
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STRING, VERY_LONG, ZSET
@@ -81,12 +83,12 @@ def _expiring_hash(value: ExpiringHash) -> Iterator[bytes]:
 
 
 def _stream(stream: Stream) -> Iterator[bytes]:
-    nodes = list(_nodes(stream))
+    nodes = [
+        write_string(_ID.pack(*node[0][:2])) + write_string(_node(node)) for node in _nodes(stream)
+    ]
     yield _length(len(nodes))
-    for node in nodes:
-        yield write_string(_ID.pack(*node[0][:2]))
-        yield write_string(_node(node))
-    first = nodes[0][0][:2] if nodes else LOWEST
+    yield from nodes
+    first = stream.first if stream.length else LOWEST
     yield _length(stream.length)
     yield _numbers(*stream.last, *first, *stream.removed, stream.added, len(stream.groups))
     for name, group in sorted(stream.groups.items()):
@@ -103,7 +105,7 @@ def _nodes(stream: Stream) -> Iterator[list[StreamEntry]]:
     node: list[StreamEntry] = []
     size = 0
     for leaf in persistent_list.leaves(stream.root):
-        for entry in leaf:
+        for entry in unpack_all(leaf):
             entry_size = sum(map(len, entry[2]))
             if node and (len(node) == _NODE_ENTRIES_MAX or size + entry_size > _NODE_BYTES_MAX):
                 yield node

@@ -37,14 +37,9 @@ from raftkv.kv.commands.streams.group_rules import (
     with_attempt,
     with_seen,
 )
-from raftkv.kv.commands.streams.value import (
-    LOWEST,
-    Delivery,
-    Group,
-    Id,
-    Stream,
-    StreamEntry,
-)
+from raftkv.kv.commands.streams.group_value import Delivery, Group
+from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -150,7 +145,7 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     gone = pending_among(group, [id_ for id_ in ids if id_ not in entries])
     gone += [before[id_] for id_ in claimed if id_ in before]
     added = list(claimed.values())
-    changed = group._replace(last=max(group.last, last))
+    changed = group.moved(max(group.last, last), group.read)
     if not added:
         changed = with_attempt(keyspace, changed, consumer)
     elif consumer not in group.consumers or not is_before_4(keyspace):
@@ -158,7 +153,7 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     if gone != added or is_before_4(keyspace):
         changed = changed.updated(gone, added, updater(keyspace))
     if changed != group:
-        store_group(keyspace, key, name, changed)
+        store_group(keyspace, key, stream.with_group(name, changed, (consumer,), gone, added))
     return _claimed(given, only_ids=claim.only_ids)
 
 
@@ -225,7 +220,9 @@ def xautoclaim(keyspace: Keyspace, command: Command) -> object:
     if gone or changed is not group:
         more = int(not only_ids)
         added = [Delivery(one.ms, one.number, consumer, now_ms, one.times + more) for one in taken]
-        store_group(keyspace, key, name, changed.updated(gone + taken, added, updater(keyspace)))
+        lost = gone + taken
+        changed = changed.updated(lost, added, updater(keyspace))
+        store_group(keyspace, key, stream.with_group(name, changed, (consumer,), lost, added))
     deleted = [format_id(one[:2]) for one in gone]
     return [format_id(following), _claimed(given, only_ids=only_ids), deleted]
 
@@ -235,7 +232,7 @@ def _pending_entries(
 ) -> Iterator[tuple[Delivery, StreamEntry | None]]:
     """Yield deliveries from position `first`, each with its entry, or None if that was deleted."""
     for page in pages(group.pending, first, wanted):
-        entries = stream.entries(held[:2] for held in page)
+        entries = stream.entries([held[:2] for held in page])
         for held in page:
             yield held, entries.get(held[:2])
 

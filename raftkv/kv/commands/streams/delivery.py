@@ -15,7 +15,6 @@ from raftkv.kv.catalog.arguments import (
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.streams.entries import (
     charged,
-    entries_after,
     entries_result,
     format_id,
     ids_of,
@@ -27,23 +26,20 @@ from raftkv.kv.commands.streams.group_rules import (
     NO_GROUP,
     charge_each,
     entries_until,
-    has_gaps,
     is_before_4,
+    last_gap,
     no_group,
     pending_among,
     updater,
     with_attempt,
     with_seen,
 )
-from raftkv.kv.commands.streams.value import (
-    Delivery,
-    Group,
-    Id,
-    Stream,
-    stream_of,
-)
+from raftkv.kv.commands.streams.group_value import Delivery, Group
+from raftkv.kv.commands.streams.packing import Id, StreamEntry
+from raftkv.kv.commands.streams.value import Edited, Stream, stream_of
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change
+from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray, Table
 
@@ -76,74 +72,91 @@ def xreadgroup(keyspace: Keyspace, command: Command) -> object:
 
     A nil id is `>`: the entries not yet delivered to the group.
     """
-    _, max_count, acknowledges, name, consumer, count, *rest = command
-    keys, ids = rest[:count], paired(rest[count:])
-    streams: list[Stream] = []
-    for key in keys:
-        stream = stream_of(keyspace.find_for_write(key))
-        if stream is None or name not in stream.groups:
-            raise no_group(NO_GROUP_TO_READ, keyspace, key, name)
-        streams.append(stream)
+    _, max_count, acknowledges, name, consumer, count = command[:6]
+    keys, ids = command[6 : 6 + count], paired(command[6 + count :])
+    if count > 1:
+        # Nothing may change unless all streams have the group.
+        for key in keys:
+            _stream_to_read(keyspace, key, name)
     found = Table()
     revision = keyspace.revision + 1
-    for key, (ms, number) in zip(keys, ids, strict=True):
-        entry = keyspace.find_for_write(key)
-        stream = stream_of(entry)
-        assert stream is not None
-        group = stream.groups[name]
-        if ms is None and not entries_after(stream, group.last, 1):
-            changed = with_attempt(keyspace, group, consumer)
-            if changed is not group:
-                change(keyspace, key, entry, stream.with_group(name, changed), revision)
-            continue
-        group = with_seen(keyspace, group, consumer, is_active=ms is None and not acknowledges)
-        if ms is None:
-            group, result = _deliver_new(
-                keyspace, stream, group, consumer, max_count, bool(acknowledges)
-            )
+    for key, after in zip(keys, ids, strict=True):
+        entry, stream = _stream_to_read(keyspace, key, name)
+        if after[0] is None:
+            edited, result = _deliver_new(keyspace, stream, name, consumer, max_count, acknowledges)
         else:
-            group, result = _redeliver_pending(
-                keyspace, stream, group, consumer, (ms, number), max_count
-            )
-        if result or ms is not None:
+            edited, result = _redeliver_pending(keyspace, stream, name, consumer, after, max_count)
+        if result or after[0] is not None:
             found += (key, result)
-        change(keyspace, key, entry, stream.with_group(name, group), revision)
+        if edited is not None:
+            change(keyspace, key, entry, edited[0], revision, edit=edited[1])
     return found if found else NullArray()
+
+
+def _stream_to_read(keyspace: Keyspace, key: bytes, name: bytes) -> tuple[Entry | None, Stream]:
+    """Return the entry of a key and its stream, which must have the group."""
+    entry = keyspace.find_for_write(key)
+    stream = stream_of(entry)
+    if stream is None or name not in stream.groups:
+        raise no_group(NO_GROUP_TO_READ, keyspace, key, name)
+    return entry, stream
 
 
 def _deliver_new(
     keyspace: Keyspace,
     stream: Stream,
-    group: Group,
+    name: bytes,
     consumer: bytes,
     max_count: int,
-    acknowledges: bool,
-) -> tuple[Group, list[list[object]]]:
-    """Deliver new entries to a consumer."""
-    entries = charged(keyspace, entries_after(stream, group.last, max_count))
-    last, read, is_legacy = group.last, group.read, is_before_4(keyspace)
-    was_trimmed = bool(entries) and last < stream.first and not is_legacy
+    acknowledges: int,
+) -> tuple[Edited | None, list[list[object]]]:
+    """Deliver new entries to a consumer; the first result is None if nothing changes."""
+    group = stream.groups[name]
+    first = stream.rank_after(group.last)
+    if first == stream.length:
+        seen = with_attempt(keyspace, group, consumer)
+        return None if seen is group else stream.with_group(name, seen, (consumer,), (), ()), []
+    entries = charged(keyspace, stream.page(first, max_count))
+    group = _advanced(keyspace, stream, group, entries, may_have_missed=not first)
+    group = with_seen(keyspace, group, consumer, is_active=not acknowledges)
+    gone: list[Delivery] = []
+    added: list[Delivery] = []
+    if not acknowledges:
+        now_ms = keyspace.log_time_ms
+        added = [Delivery(ms, number, consumer, now_ms, 1) for ms, number, _ in entries]
+        if persistent_list.first_from(group.pending, entries[0][:2]) is not None:
+            # After XGROUP SETID, some of them may be pending already.
+            gone = list(group.deliveries(entry[:2] for entry in entries).values())
+        group = group.updated(gone, added, updater(keyspace))
+    return stream.with_group(name, group, (consumer,), gone, added), entries_result(entries)
+
+
+def _advanced(
+    keyspace: Keyspace,
+    stream: Stream,
+    group: Group,
+    entries: list[StreamEntry],
+    *,
+    may_have_missed: bool,
+) -> Group:
+    """Return the group moved past `entries`, before which others may have been trimmed unread."""
+    last, read, gap, is_legacy = group.last, group.read, last_gap(stream), is_before_4(keyspace)
+    was_trimmed = may_have_missed and not is_legacy
     for entry in entries:
         id_ = entry[:2]
-        if read is not None and not (was_trimmed or has_gaps(stream, id_ if is_legacy else last)):
+        if read is not None and not was_trimmed and (id_ if is_legacy else last) > gap:
             read += 1
         elif stream.added:
             read = entries_until(stream, id_)
         last, was_trimmed = id_, False
-    group = group._replace(last=last, read=read)
-    if not acknowledges:
-        now_ms = keyspace.log_time_ms
-        added = [Delivery(ms, number, consumer, now_ms, 1) for ms, number, _ in entries]
-        # After XGROUP SETID, some of them may be pending already.
-        held = group.deliveries(entry[:2] for entry in entries)
-        group = group.updated(list(held.values()), added, updater(keyspace))
-    return group, entries_result(entries)
+    return group.moved(last, read)
 
 
 def _redeliver_pending(
-    keyspace: Keyspace, stream: Stream, group: Group, consumer: bytes, after: Id, max_count: int
-) -> tuple[Group, list[list[object]]]:
+    keyspace: Keyspace, stream: Stream, name: bytes, consumer: bytes, after: Id, max_count: int
+) -> tuple[Edited, list[list[object]]]:
     """Deliver a consumer's pending entries again."""
+    group = with_seen(keyspace, stream.groups[name], consumer, is_active=False)
     pending = group.consumers[consumer].pending
     first = persistent_list.rank_of(pending, (after[0], after[1] + 1))
     size = persistent_list.size_of(pending)
@@ -156,7 +169,8 @@ def _redeliver_pending(
     held = list(group.deliveries(entries).values())
     now_ms = keyspace.log_time_ms
     again = [Delivery(one.ms, one.number, consumer, now_ms, one.times + 1) for one in held]
-    return group.updated(held, again, updater(keyspace)), result
+    group = group.updated(held, again, updater(keyspace))
+    return stream.with_group(name, group, (consumer,), held, again), result
 
 
 def parse_xack(arguments: list[bytes], limits: Limits) -> Command:
@@ -167,16 +181,17 @@ def parse_xack(arguments: list[bytes], limits: Limits) -> Command:
 
 def xack(keyspace: Keyspace, command: Command) -> object:
     """Execute XACK. Operands: key, group, ids."""
-    _, key, name, *numbers = command
+    key, name = command[1:3]
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
     group = None if stream is None else stream.groups.get(name)
     if stream is None or group is None:
         return 0
-    done = pending_among(group, paired(numbers))
+    done = pending_among(group, paired(command[3:]))
     if done:
         changed = group.updated(done, (), updater(keyspace))
-        change(keyspace, key, entry, stream.with_group(name, changed))
+        stream, edit = stream.with_group(name, changed, (), done, ())
+        change(keyspace, key, entry, stream, edit=edit)
     return len(done)
 
 

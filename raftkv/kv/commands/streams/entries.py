@@ -7,6 +7,7 @@ exact, even with `~`, which allows Redis to keep extra entries.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from raftkv.config.schema import Limits
@@ -24,7 +25,8 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode, TrimKind
 from raftkv.kv.commands.generic import NO_SUCH_KEY
-from raftkv.kv.commands.streams.value import HIGHEST, LOWEST, Id, Stream, StreamEntry, stream_of
+from raftkv.kv.commands.streams.packing import HIGHEST, LOWEST, Id, StreamEntry
+from raftkv.kv.commands.streams.value import Stream, stream_of
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change, charge
 from raftkv.kv.state.keyspace import Keyspace
@@ -67,6 +69,7 @@ NEW_ID_WITHOUT_GROUP: Final = (
     "<consumer> option."
 )
 
+_BY_ID: Final = int(TrimKind.ID)
 _SPECIAL_IDS: Final = {b"$": (None, None), b"+": (None, 1)}
 _ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
 
@@ -93,12 +96,15 @@ def format_id(id_: Id | StreamEntry) -> bytes:
 
 def entries_result(entries: list[StreamEntry]) -> list[list[object]]:
     """Convert entries to their reply format."""
-    return [[format_id(entry), list(entry[2])] for entry in entries]
+    return [[b"%d-%d" % (ms, number), [*fields]] for ms, number, fields in entries]
 
 
 def charged(keyspace: Keyspace, entries: list[StreamEntry]) -> list[StreamEntry]:
     """Count `entries` against the result size limit, and return them."""
-    charge(keyspace, len(entries), sum(len(item) for entry in entries for item in entry[2]))
+    size = 0
+    for _, _, fields in entries:
+        size += sum(map(len, fields))
+    charge(keyspace, len(entries), size)
     return entries
 
 
@@ -218,7 +224,7 @@ def xadd(keyspace: Keyspace, command: Command) -> object:
 
     The id's sequence number, or both of its numbers, may be nil to have them generated.
     """
-    _, key, makes_stream, *trimming, ms, number = command[:9]
+    _, key, makes_stream, kind, threshold, threshold_number, limit, ms, number = command[:9]
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
     if stream is None:
@@ -226,23 +232,21 @@ def xadd(keyspace: Keyspace, command: Command) -> object:
             return None
         stream = Stream.empty()
     id_ = _next_id(stream, ms, number, keyspace.log_time_ms)
-    stream = stream.with_entry(id_, tuple(command[9:]))
-    change(keyspace, key, entry, _trimmed(stream, *trimming)[0])
-    return format_id(id_)
+    stream, edit = stream.with_entry(id_, command[9:])
+    if kind and (count := _excess(stream, kind, threshold, threshold_number, limit)):
+        stream, trimming = stream.without_first(count)
+        edit = edit and trimming and (*edit, *trimming)
+    change(keyspace, key, entry, stream, edit=edit)
+    return b"%d-%d" % id_
 
 
-def _trimmed(
-    stream: Stream, kind: int, threshold: int, number: int, limit: int
-) -> tuple[Stream, int]:
-    """Trim the oldest entries; return the new stream and the number removed."""
-    if kind == TrimKind.NONE:
-        return stream, 0
-    end = max(stream.length - threshold, 0)
-    if kind == TrimKind.ID:
-        end = stream.rank_of((threshold, number))
-    if limit:
-        end = min(end, limit)
-    return (stream.without_ranks(0, end), end) if end else (stream, 0)
+def _excess(stream: Stream, kind: int, threshold: int, number: int, limit: int) -> int:
+    """Return how many of the oldest entries to trim; `kind` is not `TrimKind.NONE`."""
+    if kind == _BY_ID:
+        count = stream.rank_of((threshold, number))
+    else:
+        count = max(stream.length - threshold, 0)
+    return min(count, limit) if limit else count
 
 
 def parse_xtrim(arguments: list[bytes], limits: Limits) -> Command:
@@ -257,14 +261,15 @@ def xtrim(keyspace: Keyspace, command: Command) -> object:
 
     Operands: key, TrimKind, MAXLEN or the time part of MINID, sequence part of MINID, limit or 0.
     """
-    _, key, *trimming = command
+    _, key, kind, threshold, number, limit = command
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
-    if stream is None:
+    if stream is None or not kind:
         return 0
-    trimmed, count = _trimmed(stream, *trimming)
+    count = _excess(stream, kind, threshold, number, limit)
     if count:
-        change(keyspace, key, entry, trimmed)
+        stream, edit = stream.without_first(count)
+        change(keyspace, key, entry, stream, edit=edit)
     return count
 
 
@@ -273,8 +278,10 @@ def ids_of(args: list[bytes]) -> list[int]:
     return [part for arg in args for part in parse_id(arg)]
 
 
-def paired(numbers: tuple[Any, ...] | list[Any]) -> list[Any]:
+def paired(numbers: Sequence[Any]) -> list[Any]:
     """Group a flat list of numbers into ids; the inverse of `ids_of`."""
+    if len(numbers) == 2:
+        return [tuple(numbers)]
     return list(zip(numbers[::2], numbers[1::2], strict=True))
 
 
@@ -286,14 +293,15 @@ def parse_xdel(arguments: list[bytes], limits: Limits) -> Command:
 
 def xdel(keyspace: Keyspace, command: Command) -> object:
     """Execute XDEL. Operands: key, ids."""
-    _, key, *numbers = command
+    key = command[1]
     entry = keyspace.find_for_write(key)
     stream = stream_of(entry)
     if stream is None:
         return 0
-    gone = list(stream.entries(paired(numbers)).values())
+    gone = stream.find(paired(command[2:]))
     if gone:
-        change(keyspace, key, entry, stream.without(gone))
+        stream, edit = stream.without(gone)
+        change(keyspace, key, entry, stream, edit=edit)
     return len(gone)
 
 
@@ -329,16 +337,15 @@ def xsetid(keyspace: Keyspace, command: Command) -> object:
         raise CommandError(NO_SUCH_KEY)
     if (ms, number) < stream.removed and keyspace.cluster_version >= cluster_version.VERSION_4:
         raise CommandError(SETID_IS_DELETED)
-    if stream.length and (ms, number) < stream.part(stream.length - 1, stream.length)[0][:2]:
+    if stream.rank_after((ms, number)) < stream.length:
         raise CommandError(SETID_IS_SMALL)
     if added is not None and added < stream.length:
         raise CommandError(ADDED_IS_SMALL)
-    fields: dict[str, object] = {"last": (ms, number)}
-    if added is not None:
-        fields["added"] = added
-    if removed_ms is not None and (removed_ms, removed_number) != LOWEST:
-        fields["removed"] = (removed_ms, removed_number)
-    change(keyspace, key, entry, stream.changed(**fields))
+    removed = (removed_ms, removed_number)
+    if removed_ms is None or removed == LOWEST:
+        removed = stream.removed
+    stream, edit = stream.with_head((ms, number), stream.added if added is None else added, removed)
+    change(keyspace, key, entry, stream, edit=edit)
     return OK
 
 
@@ -399,27 +406,13 @@ def xrange(keyspace: Keyspace, command: Command) -> object:
     if not max_count:
         return NullArray()
     first = stream.rank_of((low_ms, low_number))
-    end = _rank_after(stream, (high_ms, high_number))
+    end = stream.rank_after((high_ms, high_number))
     if max_count > 0 and reverse:
         first = max(first, end - max_count)
     elif max_count > 0:
         end = min(end, first + max_count)
     entries = charged(keyspace, stream.part(first, end))
     return entries_result(entries[::-1] if reverse else entries)
-
-
-def _rank_after(stream: Stream, id_: Id) -> int:
-    """Return the number of entries up to and including `id_`."""
-    if id_ == HIGHEST:
-        return stream.length
-    ms, number = id_
-    return stream.rank_of((ms, number + 1) if number < HIGHEST[1] else (ms + 1, 0))
-
-
-def entries_after(stream: Stream, id_: Id, max_count: int) -> list[StreamEntry]:
-    """Return up to `max_count` entries after `id_`; 0 means all."""
-    first = _rank_after(stream, id_)
-    return stream.part(first, min(first + max_count, stream.length) if max_count else stream.length)
 
 
 def xread(keyspace: Keyspace, command: Command) -> object:
@@ -436,7 +429,7 @@ def xread(keyspace: Keyspace, command: Command) -> object:
         if ms is None:
             entries = stream.part(max(stream.length - 1, 0), stream.length)
         else:
-            entries = entries_after(stream, (ms, number), max_count)
+            entries = stream.page(stream.rank_after((ms, number)), max_count)
         if entries:
             found += (key, entries_result(charged(keyspace, entries)))
     return found if found else NullArray()

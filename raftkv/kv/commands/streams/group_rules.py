@@ -9,16 +9,9 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import legacy_persistent_list, persistent_list
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.utf8 import quoted, quoted_key
-from raftkv.kv.commands.streams.value import (
-    LOWEST,
-    NEVER,
-    Delivery,
-    Group,
-    Id,
-    Stream,
-    StreamEntry,
-    stream_of,
-)
+from raftkv.kv.commands.streams.group_value import NEVER, Delivery, Group
+from raftkv.kv.commands.streams.packing import LOWEST, Id, StreamEntry
+from raftkv.kv.commands.streams.value import Edited, Stream, stream_of
 from raftkv.kv.state.collection import change, charge
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -28,9 +21,11 @@ NO_GROUP_OF_KEY: Final = "NOGROUP No such consumer group '{group}' for key name 
 # Limit: a read or claim that finds nothing updates the consumer's seen time at most this often.
 # Each update is a revision, so a polling consumer would otherwise flood the history.
 _SEEN_INTERVAL_MS: Final = 50
+_NO_GAP: Final[Id] = (-1, -1)
 
 
 def no_group(text: str, keyspace: Keyspace, key: bytes, name: bytes) -> CommandError:
+    """Return the error `text` for a missing group."""
     version = keyspace.cluster_version
     return CommandError(text.format(key=quoted_key(key, version), group=quoted(name, version)))
 
@@ -52,18 +47,17 @@ def group_of(keyspace: Keyspace, key: bytes, name: bytes) -> tuple[Stream, Group
 
 
 def named_group(keyspace: Keyspace, stream: Stream, key: bytes, name: bytes) -> Group:
+    """Return a group of an existing stream, or raise NOGROUP."""
     group = stream.groups.get(name)
     if group is None:
         raise no_group(NO_GROUP_OF_KEY, keyspace, key, name)
     return group
 
 
-def store_group(keyspace: Keyspace, key: bytes, name: bytes, group: Group) -> None:
-    """Store a changed group in its stream."""
-    entry = keyspace.find_for_write(key)
-    stream = stream_of(entry)
-    assert stream is not None
-    change(keyspace, key, entry, stream.with_group(name, group))
+def store_group(keyspace: Keyspace, key: bytes, edited: Edited) -> None:
+    """Store a stream in which a group has changed."""
+    stream, edit = edited
+    change(keyspace, key, keyspace.find_for_write(key), stream, edit=edit)
 
 
 def updater(keyspace: Keyspace) -> persistent_list.Update:
@@ -74,6 +68,7 @@ def updater(keyspace: Keyspace) -> persistent_list.Update:
 
 
 def is_before_4(keyspace: Keyspace) -> bool:
+    """Whether the cluster version is one in which groups follow Redis 7.0."""
     return keyspace.cluster_version < cluster_version.VERSION_4
 
 
@@ -96,12 +91,12 @@ def with_attempt(keyspace: Keyspace, group: Group, consumer: bytes) -> Group:
     return with_seen(keyspace, group, consumer, is_active=False)
 
 
-def has_gaps(stream: Stream, start: Id) -> bool:
-    """Whether XDEL may have left a gap between entries at or after `start`."""
+def last_gap(stream: Stream) -> Id:
+    """Return the highest id at which XDEL may have left a gap, or else one below all ids."""
     removed = stream.removed
-    if not stream.length or removed == LOWEST or start > removed:
-        return False
-    return stream.first <= removed
+    if removed == LOWEST or not stream.length or removed < stream.first:
+        return _NO_GAP
+    return removed
 
 
 def entries_until(stream: Stream, id_: Id) -> int | None:
@@ -129,6 +124,9 @@ def charge_each(keyspace: Keyspace, entries: Iterable[StreamEntry]) -> None:
 
 def pending_among(group: Group, ids: list[Id]) -> list[Delivery]:
     """Return the pending entries for `ids`, without duplicates, in request order."""
+    if len(ids) == 1:
+        found = persistent_list.first_from(group.pending, ids[0])
+        return [found] if found and found[:2] == ids[0] else []
     held = group.deliveries(ids)
     return [held.pop(id_) for id_ in ids if id_ in held]
 

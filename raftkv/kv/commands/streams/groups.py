@@ -6,7 +6,6 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.catalog.arguments import (
     Parser,
     check_key,
@@ -24,13 +23,9 @@ from raftkv.kv.commands.streams.group_rules import (
     updater,
     with_seen,
 )
-from raftkv.kv.commands.streams.value import (
-    HIGHEST,
-    LOWEST,
-    Group,
-    Stream,
-    stream_of,
-)
+from raftkv.kv.commands.streams.group_value import Group
+from raftkv.kv.commands.streams.packing import HIGHEST, LOWEST
+from raftkv.kv.commands.streams.value import Stream, stream_of
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import change
 from raftkv.kv.state.keyspace import Keyspace
@@ -112,7 +107,8 @@ def xgroup_create(keyspace: Keyspace, command: Command) -> object:
     if name in stream.groups:
         raise CommandError(GROUP_EXISTS)
     last = stream.last if ms is None else (ms, number)
-    change(keyspace, key, entry, stream.with_group(name, Group(last, read, [], {})))
+    stream, edit = stream.with_new_group(name, Group.of(last, read, [], {}))
+    change(keyspace, key, entry, stream, edit=edit)
     return OK
 
 
@@ -122,7 +118,7 @@ def xgroup_setid(keyspace: Keyspace, command: Command) -> object:
     stream = _stream_for(keyspace, key)
     group = named_group(keyspace, stream, key, name)
     last = stream.last if ms is None else (ms, number)
-    store_group(keyspace, key, name, group._replace(last=last, read=read))
+    store_group(keyspace, key, stream.with_group(name, group.moved(last, read), (), (), ()))
     return OK
 
 
@@ -132,29 +128,33 @@ def xgroup_destroy(keyspace: Keyspace, command: Command) -> object:
     stream = _stream_for(keyspace, key)
     if name not in stream.groups:
         return 0
-    change(keyspace, key, keyspace.find_for_write(key), stream.with_group(name, None))
+    store_group(keyspace, key, stream.without_group(name))
     return 1
 
 
 def xgroup_createconsumer(keyspace: Keyspace, command: Command) -> object:
     """Execute XGROUP CREATECONSUMER. Operands: key, group, consumer."""
     _, key, name, consumer = command
-    group = named_group(keyspace, _stream_for(keyspace, key), key, name)
+    stream = _stream_for(keyspace, key)
+    group = named_group(keyspace, stream, key, name)
     if consumer in group.consumers:
         return 0
-    store_group(keyspace, key, name, with_seen(keyspace, group, consumer, is_active=False))
+    group = with_seen(keyspace, group, consumer, is_active=False)
+    store_group(keyspace, key, stream.with_group(name, group, (consumer,), (), ()))
     return 1
 
 
 def xgroup_delconsumer(keyspace: Keyspace, command: Command) -> object:
     """Execute XGROUP DELCONSUMER. Operands: key, group, consumer."""
     _, key, name, consumer = command
-    group = named_group(keyspace, _stream_for(keyspace, key), key, name)
+    stream = _stream_for(keyspace, key)
+    group = named_group(keyspace, stream, key, name)
     if consumer not in group.consumers:
         return 0
-    count = persistent_list.size_of(group.consumers[consumer].pending)
-    store_group(keyspace, key, name, group.without_consumer(consumer, updater(keyspace)))
-    return count
+    owned = group.deliveries_of(consumer)
+    group = group.without_consumer(consumer, owned, updater(keyspace))
+    store_group(keyspace, key, stream.with_group(name, group, (consumer,), owned, ()))
+    return len(owned)
 
 
 PARSERS: Final[dict[bytes, Parser]] = {

@@ -18,7 +18,6 @@ from raftkv.kv.catalog.opcodes import Command, InfoKind, Opcode
 from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.commands.streams.entries import (
     charged,
-    entries_after,
     entries_result,
     format_id,
     parse_bound,
@@ -26,21 +25,15 @@ from raftkv.kv.commands.streams.entries import (
 from raftkv.kv.commands.streams.group_rules import (
     entries_until,
     group_of,
-    has_gaps,
     is_before_4,
+    last_gap,
     named_group,
     pages,
     unknown_option,
 )
-from raftkv.kv.commands.streams.value import (
-    LOWEST,
-    NEVER,
-    Consumer,
-    Delivery,
-    Group,
-    Stream,
-    stream_of,
-)
+from raftkv.kv.commands.streams.group_value import NEVER, Consumer, Delivery, Group
+from raftkv.kv.commands.streams.packing import LOWEST
+from raftkv.kv.commands.streams.value import Stream, stream_of
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
@@ -93,7 +86,7 @@ def _lag(keyspace: Keyspace, stream: Stream, group: Group) -> int | None:
         # Entries that were trimmed away will never be delivered.
         return stream.length
     read = group.read
-    if read is None or has_gaps(stream, group.last):
+    if read is None or group.last <= last_gap(stream):
         read = entries_until(stream, group.last)
     return None if read is None else stream.added - read
 
@@ -206,7 +199,8 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
     if kind == InfoKind.LAST:
         return format_id(stream.last)
     if kind == InfoKind.NEWS:
-        return len(entries_after(stream, named_group(keyspace, stream, key, name).last, max_count))
+        count = stream.length - stream.rank_after(named_group(keyspace, stream, key, name).last)
+        return min(count, max_count) if max_count else count
     if kind == InfoKind.GROUPS:
         return [
             Pairs((
@@ -234,7 +228,7 @@ def xinfo(keyspace: Keyspace, command: Command) -> object:
         )
         described += (b"groups", len(stream.groups), b"first-entry", first, b"last-entry", last)
         return described
-    entries = charged(keyspace, stream.part(0, min(max_count or stream.length, stream.length)))
+    entries = charged(keyspace, stream.page(0, max_count))
     groups = [
         _describe_group(keyspace, stream, one, group, max_count)
         for one, group in sorted(stream.groups.items())

@@ -1,36 +1,39 @@
-"""The stream type, including consumer groups, as in Redis 7.
+"""The stream type, and the edits that revert its changes.
 
-Values are immutable. The entries and the pending entry lists of groups and consumers are persistent
-sequences that share structure with earlier versions. An id is a pair of 64-bit numbers.
+Values are immutable. The entries are a persistent sequence that shares structure with earlier
+versions. Each method that serves a command returns the new stream together with its edit, which is
+None if the history should keep the previous stream whole.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import groupby, pairwise
-from typing import Any, Final, NamedTuple, TypeAlias
+from itertools import groupby
+from typing import Any, Final, TypeAlias
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.commands.streams.group_value import Consumer, Delivery, Group
+from raftkv.kv.commands.streams.packing import (
+    LOWEST,
+    Id,
+    Packed,
+    StreamEntry,
+    bound_after,
+    bytes_of,
+    pack,
+    prefix_of,
+    unpack,
+    unpack_all,
+)
 from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part
+from raftkv.kv.state.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
 
-Id: TypeAlias = tuple[int, int]
-# Milliseconds, sequence number, and alternating fields and values.
-StreamEntry: TypeAlias = tuple[int, int, tuple[bytes, ...]]
+Edited: TypeAlias = "tuple[Stream, Edit | None]"
 
-LOWEST: Final[Id] = (0, 0)
-HIGHEST: Final[Id] = ((1 << 64) - 1, (1 << 64) - 1)
-
-# The active time of a consumer that has not taken any entry.
-NEVER: Final = -1
-
-# Accounted memory overhead per entry, per field or value, per pending entry and per name.
+# Accounted memory overhead per entry.
 _ENTRY_BYTES: Final = 160
-_ITEM_BYTES: Final = 41
-_PENDING_BYTES: Final = 60
-_NAME_BYTES: Final = 300
 _PART_ITEMS: Final = 256
 
 # Tags of the items in a snapshot; part of its format. Entries have no tag: they start with a
@@ -41,6 +44,13 @@ _GROUP: Final = "group"
 _CONSUMER: Final = "consumer"
 _PENDING: Final = "pending"
 
+# Kinds of edit, named after the change that they revert; part of the snapshot format.
+_ADDED: Final = 0
+_REMOVED: Final = 1
+_HEAD_SET: Final = 2
+_GROUP_CREATED: Final = 3
+_GROUP_CHANGED: Final = 4
+
 
 def _kind_of(item: Any) -> str:
     """Return the tag that identifies the kind of a stream item in a snapshot."""
@@ -48,281 +58,221 @@ def _kind_of(item: Any) -> str:
     return _ENTRY if type(kind) is int else kind
 
 
-def _bytes_of(fields: tuple[bytes, ...]) -> int:
-    """Return the accounted memory of an entry's fields and values."""
-    return sum(map(len, fields)) + _ITEM_BYTES * len(fields)
-
-
-class Delivery(NamedTuple):
-    """A pending entry: delivered to a consumer but not acknowledged."""
-
-    ms: int
-    number: int
-    consumer: bytes
-    since_ms: int
-    times: int
-
-
-def _ids_by_consumer(deliveries: Iterable[Delivery]) -> defaultdict[bytes, list[Id]]:
-    ids: defaultdict[bytes, list[Id]] = defaultdict(list)
-    for one in deliveries:
-        ids[one.consumer].append(one[:2])
-    return ids
-
-
-class Consumer(NamedTuple):
-    """A consumer in a group.
-
-    Attributes:
-        seen_ms: Log time of its last command.
-        pending: Ids of its unacknowledged entries, ascending.
-        active_ms: Log time at which it last took an entry, or `NEVER`. None if that was not
-            recorded, as before cluster version 4.
-    """
-
-    seen_ms: int
-    pending: persistent_list.Node
-    active_ms: int | None = None
-
-    @property
-    def last_active_ms(self) -> int:
-        """When the consumer last took an entry, or its seen time if that is unknown."""
-        return self.seen_ms if self.active_ms is None else self.active_ms
-
-    @property
-    def times(self) -> tuple[int, ...]:
-        """The consumer's seen and active times, as stored in a snapshot."""
-        return (self.seen_ms,) if self.active_ms is None else (self.seen_ms, self.active_ms)
-
-
-class Group(NamedTuple):
-    """A consumer group.
-
-    Attributes:
-        last: Id of the last entry delivered to any consumer.
-        read: Entries delivered, counted from the stream's first entry ever; None if unknown.
-        pending: A `Delivery` for each unacknowledged entry, ascending.
-        consumers: Consumers by name; never mutated once the group is visible.
-        name_bytes: Total length of the consumer names.
-    """
-
-    last: Id
-    read: int | None
-    pending: persistent_list.Node
-    consumers: dict[bytes, Consumer]
-    name_bytes: int = 0
-
-    @property
-    def size(self) -> int:
-        """Number of items that this group occupies in a snapshot."""
-        return 1 + len(self.consumers) + persistent_list.size_of(self.pending)
-
-    @property
-    def weight(self) -> int:
-        """Accounted memory in bytes."""
-        names = _NAME_BYTES * (1 + len(self.consumers)) + self.name_bytes
-        return names + _PENDING_BYTES * persistent_list.size_of(self.pending)
-
-    def deliveries(self, ids: Iterable[Id]) -> dict[Id, Delivery]:
-        """Return the pending entries among `ids`, keyed by id."""
-        return persistent_list.starting_with(self.pending, ids)
-
-    def with_seen(self, name: bytes, now_ms: int, active_ms: int | None) -> Group:
-        """Return the group with a consumer's times set, creating the consumer if needed."""
-        before = self.consumers.get(name)
-        seen = Consumer(now_ms, [] if before is None else before.pending, active_ms)
-        return self._replace(
-            consumers={**self.consumers, name: seen},
-            name_bytes=self.name_bytes + (len(name) if before is None else 0),
-        )
-
-    def without_consumer(self, name: bytes, update: persistent_list.Update) -> Group:
-        """Return the group without a consumer and its pending entries."""
-        others = self.consumers.copy()
-        owned = others.pop(name).pending
-        gone = self.deliveries(id_ for leaf in persistent_list.leaves(owned) for id_ in leaf)
-        return self._replace(
-            pending=update(self.pending, list(gone.values()), ()),
-            consumers=others,
-            name_bytes=self.name_bytes - len(name),
-        )
-
-    def updated(
-        self, gone: Sequence[Delivery], added: Sequence[Delivery], update: persistent_list.Update
-    ) -> Group:
-        """Return the group with pending entries removed and added.
-
-        Args:
-            gone: Distinct pending entries to remove.
-            added: Entries to add, for existing consumers. Each is in `gone` or not pending.
-            update: Updates a sequence; called once for the group and once per consumer.
-        """
-        if not gone and not added:
-            return self
-        lost, got = _ids_by_consumer(gone), _ids_by_consumer(added)
-        consumers = self.consumers.copy()
-        for name in lost.keys() | got.keys():
-            seen_ms, owned, active_ms = consumers[name]
-            consumers[name] = Consumer(seen_ms, update(owned, lost[name], got[name]), active_ms)
-        return self._replace(pending=update(self.pending, gone, added), consumers=consumers)
-
-    def with_loaded_consumers(self, seen: list[tuple[bytes, Consumer]]) -> Group:
-        """Return the group with consumers from a snapshot added. Invalidates `self`.
-
-        Raises:
-            ValueError: A consumer is a duplicate.
-        """
-        before = len(self.consumers)
-        self.consumers.update(seen)
-        if len(self.consumers) != before + len(seen):
-            raise ValueError("duplicate consumer in a group")
-        return self._replace(name_bytes=self.name_bytes + sum(len(name) for name, _ in seen))
-
-    def with_loaded_deliveries(self, deliveries: list[Delivery]) -> Group:
-        """Return the group with pending entries from a snapshot added. Invalidates `self`.
-
-        Raises:
-            ValueError: The entries are out of order, or name an unknown consumer.
-        """
-        consumers, pending = self.consumers, persistent_list.size_of(self.pending)
-        last = persistent_list.part(self.pending, pending - 1, pending) if pending else []
-        if any(one[:2] >= other[:2] for one, other in pairwise(last + deliveries)):
-            raise ValueError("the pending entries of a group are out of order")
-        owned = _ids_by_consumer(deliveries)
-        if not consumers.keys() >= owned.keys():
-            raise ValueError("a pending entry belongs to an unknown consumer")
-        for name, ids in owned.items():
-            held = consumers[name].pending
-            end = persistent_list.size_of(held)
-            consumers[name] = consumers[name]._replace(
-                pending=persistent_list.replaced(held, end, end, ids)
-            )
-        return self._replace(
-            pending=persistent_list.replaced(self.pending, pending, pending, deliveries)
-        )
+def _pack_all(items: Iterable[Sequence[Any]]) -> tuple[list[Packed], int]:
+    """Pack entries from a snapshot or an edit; also return the accounted size of their fields."""
+    packed, total = [], 0
+    for ms, number, fields in items:
+        size = bytes_of(fields)
+        packed.append(pack((ms, number, tuple(fields)), size))
+        total += size
+    return packed, total
 
 
 class Stream(Collection):
-    """A Redis stream; `root` is a sequence of entries in id order.
+    """A Redis stream; `root` is a sequence of packed entries in id order.
 
     Attributes:
         last: Id of the last entry ever added, or the id set by XSETID.
         added: Number of entries ever added.
         removed: Highest id that XDEL has removed.
         groups: Consumer groups by name; never mutated once the stream is visible.
-        group_items: Total number of snapshot items of the groups.
+        length: Number of entries.
+        size: Number of items in a snapshot: the header, the entries and those of the groups.
     """
 
-    __slots__ = ("added", "group_items", "groups", "last", "removed")
+    __slots__ = ("added", "groups", "last", "length", "removed", "size")
 
     type_name = "stream"
     type_code = 6
     width = 1
     overhead_bytes = _ENTRY_BYTES
+    size: int
 
     def __init__(
         self,
         root: persistent_list.Node,
         content_bytes: int,
-        last: Id = LOWEST,
-        added: int = 0,
-        removed: Id = LOWEST,
-        groups: dict[bytes, Group] | None = None,
-        group_items: int = 0,
+        length: int,
+        size: int,
+        last: Id,
+        added: int,
+        removed: Id,
+        groups: dict[bytes, Group],
     ) -> None:
-        super().__init__(root, content_bytes)
+        self.root = root
+        self.content_bytes = content_bytes
+        self.length = length
+        self.size = size
         self.last = last
         self.added = added
         self.removed = removed
-        self.groups = groups or {}
-        self.group_items = group_items
+        self.groups = groups
 
     @classmethod
     def empty(cls) -> Stream:
-        return cls([], 0)
+        return cls.of(LOWEST, 0, LOWEST, {})
 
-    @property
-    def length(self) -> int:
-        """Number of entries."""
-        return persistent_list.size_of(self.root)
-
-    @property
-    def first(self) -> Id:
-        """Id of the first entry. The stream must not be empty."""
-        ms, number, _ = persistent_list.element_at(self.root, 0)
-        return ms, number
-
-    @property
-    def size(self) -> int:
-        """Number of items that the stream occupies in a snapshot; at least 1, for the header."""
-        return 1 + self.length + self.group_items
+    @classmethod
+    def of(cls, last: Id, added: int, removed: Id, groups: dict[bytes, Group]) -> Stream:
+        """Return a stream without entries."""
+        content = sum(len(name) + group.weight for name, group in groups.items())
+        size = 1 + sum(group.size for group in groups.values())
+        return cls([], content, 0, size, last, added, removed, groups)
 
     @property
     def encoding(self) -> bytes:
         return b"stream"
 
-    def changed(self, **fields: Any) -> Stream:
-        """Return a copy with the given attributes replaced."""
-        return Stream(
-            fields.get("root", self.root),
-            fields.get("content_bytes", self.content_bytes),
-            fields.get("last", self.last),
-            fields.get("added", self.added),
-            fields.get("removed", self.removed),
-            fields.get("groups", self.groups),
-            fields.get("group_items", self.group_items),
-        )
-
-    def with_group(self, name: bytes, group: Group | None) -> Stream:
-        """Return the stream with group `name` set, or removed if `group` is None."""
-        groups = self.groups.copy()
-        before = groups.pop(name, None)
-        content, items = self.content_bytes, self.group_items
-        if before is not None:
-            content -= len(name) + before.weight
-            items -= before.size
-        if group is not None:
-            groups[name] = group
-            content += len(name) + group.weight
-            items += group.size
-        return self.changed(groups=groups, content_bytes=content, group_items=items)
-
-    def with_entry(self, id_: Id, fields: tuple[bytes, ...]) -> Stream:
-        """Return the stream with an entry appended."""
-        length = self.length
-        root = persistent_list.replaced(self.root, length, length, [(*id_, fields)])
-        content = self.content_bytes + _bytes_of(fields)
-        return self.changed(root=root, content_bytes=content, last=id_, added=self.added + 1)
-
-    def without_ranks(self, first: int, end: int) -> Stream:
-        """Return the stream without the entries from `first` to `end - 1`."""
-        gone = sum(_bytes_of(entry[2]) for entry in self.part(first, end))
-        root = persistent_list.replaced(self.root, first, end, [])
-        return self.changed(root=root, content_bytes=self.content_bytes - gone)
-
-    def without(self, entries: list[StreamEntry]) -> Stream:
-        """Return the stream without `entries`, which must be distinct and present."""
-        return self.changed(
-            root=persistent_list.updated(self.root, entries, ()),
-            content_bytes=self.content_bytes - sum(_bytes_of(entry[2]) for entry in entries),
-            removed=max(self.removed, *(entry[:2] for entry in entries)),
-        )
-
-    def rank_of(self, id_: Id) -> int:
-        """Return the number of entries before `id_`."""
-        return persistent_list.rank_of(self.root, id_)
-
-    def part(self, first: int, end: int) -> list[StreamEntry]:
-        """Return the entries from `first` to `end - 1`."""
-        return persistent_list.part(self.root, first, end) if first < end else []
-
-    def entries(self, ids: Iterable[Id]) -> dict[Id, StreamEntry]:
-        """Return the existing stream entries among `ids`, keyed by id."""
-        return persistent_list.starting_with(self.root, ids)
-
     def roots(self) -> tuple[object, ...]:
         owned = (one.pending for group in self.groups.values() for one in group.consumers.values())
         return (self.root, *(group.pending for group in self.groups.values()), *owned)
+
+    # --------------------------------------------------------- reading
+
+    @property
+    def first(self) -> Id:
+        """Id of the first entry. The stream must not be empty."""
+        return unpack(persistent_list.element_at(self.root, 0))[:2]
+
+    def rank_of(self, id_: Id) -> int:
+        """Return the number of entries before `id_`."""
+        return persistent_list.rank_of(self.root, prefix_of(id_))
+
+    def rank_after(self, id_: Id) -> int:
+        """Return the number of entries up to and including `id_`."""
+        return persistent_list.rank_of(self.root, bound_after(id_))
+
+    def part(self, first: int, end: int) -> list[StreamEntry]:
+        """Return the entries from `first` to `end - 1`."""
+        return unpack_all(persistent_list.part(self.root, first, end)) if first < end else []
+
+    def page(self, first: int, max_count: int) -> list[StreamEntry]:
+        """Return up to `max_count` entries from position `first`; 0 means all."""
+        return self.part(first, min(first + max_count, self.length) if max_count else self.length)
+
+    def find(self, ids: Sequence[Id]) -> list[Packed]:
+        """Return the existing entries among `ids`, ascending and still packed."""
+        if len(ids) == 1:
+            prefix = prefix_of(ids[0])
+            found = persistent_list.first_from(self.root, prefix)
+            return [found] if found and found.startswith(prefix) else []
+        return list(persistent_list.starting_with(self.root, map(prefix_of, ids)).values())
+
+    def entries(self, ids: Sequence[Id]) -> dict[Id, StreamEntry]:
+        """Return the existing entries among `ids`, keyed by id."""
+        return {entry[:2]: entry for entry in unpack_all(self.find(ids))}
+
+    # --------------------------------------------------------- changing entries
+
+    def with_entry(self, id_: Id, fields: tuple[bytes, ...]) -> Edited:
+        """Append an entry."""
+        length, size = self.length, bytes_of(fields)
+        entry = pack((id_[0], id_[1], fields), size)
+        root = persistent_list.replaced(self.root, length, length, [entry])
+        longer = Stream(
+            root, self.content_bytes + size, length + 1, self.size + 1,
+            id_, self.added + 1, self.removed, self.groups,
+        )  # fmt: skip
+        return longer, (_ADDED, self.last)
+
+    def without_first(self, count: int) -> Edited:
+        """Remove the oldest entries."""
+        root = persistent_list.replaced(self.root, 0, count, [])
+        return self._without(persistent_list.part(self.root, 0, count), root, self.removed)
+
+    def without(self, gone: list[Packed]) -> Edited:
+        """Remove the entries that `find` returned, at least one."""
+        root = persistent_list.updated(self.root, gone, ())
+        return self._without(gone, root, max(self.removed, unpack(gone[-1])[:2]))
+
+    def _without(self, gone: list[Packed], root: persistent_list.Node, removed: Id) -> Edited:
+        count, size = len(gone), 0
+        kept = unpack_all(gone) if is_worth_an_edit(count, self.size) else None
+        for _, _, fields in kept or map(unpack, gone):
+            size += bytes_of(fields)
+        shorter = Stream(
+            root, self.content_bytes - size, self.length - count, self.size - count,
+            self.last, self.added, removed, self.groups,
+        )  # fmt: skip
+        return shorter, (_REMOVED, self.removed, kept) if kept else None
+
+    def with_head(self, last: Id, added: int, removed: Id) -> Edited:
+        """Set the attributes of these names."""
+        changed = Stream(
+            self.root, self.content_bytes, self.length, self.size, last, added, removed, self.groups
+        )
+        return changed, (_HEAD_SET, self.last, self.added, self.removed)
+
+    # --------------------------------------------------------- changing groups
+
+    def with_new_group(self, name: bytes, group: Group) -> Edited:
+        """Add a group."""
+        return self._with_group(name, group), (_GROUP_CREATED, name)
+
+    def with_group(
+        self,
+        name: bytes,
+        group: Group | None,
+        consumers: Sequence[bytes],
+        gone: Sequence[Delivery],
+        added: Sequence[Delivery],
+    ) -> Edited:
+        """Replace an existing group. The last three arguments are those of `Group.edit`."""
+        changed = self._with_group(name, group)
+        count = len(consumers) + max(len(gone), len(added))
+        if not is_worth_an_edit(count, max(self.size, changed.size)):
+            return changed, None
+        return changed, (_GROUP_CHANGED, name, self.groups[name].edit(consumers, gone, added))
+
+    def without_group(self, name: bytes) -> Edited:
+        """Remove a group."""
+        group = self.groups[name]
+        if not is_worth_an_edit(group.size, self.size):
+            return self._with_group(name, None), None
+        pending = persistent_list.part(group.pending, 0, persistent_list.size_of(group.pending))
+        return self.with_group(name, None, sorted(group.consumers), pending, ())
+
+    def _with_group(self, name: bytes, group: Group | None) -> Stream:
+        """Return the stream with group `name` set, or removed if `group` is None."""
+        groups, content, size = self.groups.copy(), self.content_bytes, self.size
+        before = groups.pop(name, None)
+        if before is not None:
+            content -= len(name) + before.weight
+            size -= before.size
+        if group is not None:
+            groups[name] = group
+            content += len(name) + group.weight
+            size += group.size
+        return Stream(
+            self.root, content, self.length, size, self.last, self.added, self.removed, groups
+        )
+
+    # --------------------------------------------------------- edits
+
+    def reverted(self, edit: Edit) -> Stream:
+        kind, *operands = edit
+        if kind == _ADDED:
+            # If XADD also trimmed the stream, that edit follows.
+            last, *trimming = operands
+            longer = self.reverted(trimming) if trimming else self
+            shorter, _ = longer.without(longer.find([self.last]))
+            return shorter.with_head(tuple(last), self.added - 1, self.removed)[0]
+        if kind == _REMOVED:
+            removed, entries = operands
+            packed, size = _pack_all(entries)
+            return Stream(
+                persistent_list.updated(self.root, (), packed), self.content_bytes + size,
+                self.length + len(packed), self.size + len(packed),
+                self.last, self.added, tuple(removed), self.groups,
+            )  # fmt: skip
+        if kind == _HEAD_SET:
+            last, added, removed = operands
+            return self.with_head(tuple(last), added, tuple(removed))[0]
+        if kind == _GROUP_CREATED:
+            return self._with_group(operands[0], None)
+        name, group_edit = operands
+        group = self.groups.get(name) or Group.of(LOWEST, None, [], {})
+        return self._with_group(name, group.reverted(group_edit))
 
     # --------------------------------------------------------- snapshots
 
@@ -332,7 +282,7 @@ class Stream(Collection):
         Items other than entries start with a tag.
         """
         yield [(_HEAD, *self.last, self.added, *self.removed)]
-        yield from persistent_list.leaves(self.root)
+        yield from map(unpack_all, persistent_list.leaves(self.root))
         for name, group in sorted(self.groups.items()):
             yield [(_GROUP, name, *group.last, group.read)]
             names = sorted(group.consumers)
@@ -354,7 +304,7 @@ class Stream(Collection):
         for kind, run in groupby(part, _kind_of):
             items = list(run)
             if kind == _ENTRY:
-                self._add_entries([(ms, number, tuple(fields)) for ms, number, fields in items])
+                self._add_entries(*_pack_all(items))
             elif kind == _HEAD:
                 ((_, last_ms, last_number, self.added, removed_ms, removed_number),) = items
                 self.last, self.removed = (last_ms, last_number), (removed_ms, removed_number)
@@ -362,12 +312,12 @@ class Stream(Collection):
                 for _, name, last_ms, last_number, read in items:
                     if name in self.groups:
                         raise ValueError("duplicate consumer group in a stream")
-                    self._add_group(name, Group((last_ms, last_number), read, [], {}))
+                    self._add_group(name, Group.of((last_ms, last_number), read, [], {}))
             elif kind in (_CONSUMER, _PENDING) and self.groups:
                 # These items belong to the most recently loaded group.
                 name, group = self.groups.popitem()
                 self.content_bytes -= len(name) + group.weight
-                self.group_items -= group.size
+                self.size -= group.size
                 if kind == _CONSUMER:
                     group = group.with_loaded_consumers(
                         [(one, Consumer(seen, [], *active)) for _, one, seen, *active in items]
@@ -379,15 +329,16 @@ class Stream(Collection):
                 raise ValueError("unknown or misplaced item in a stream")
         return self
 
-    def _add_entries(self, entries: list[StreamEntry]) -> None:
-        length = self.length
-        self.root = persistent_list.replaced(self.root, length, length, entries)
-        self.content_bytes += sum(_bytes_of(entry[2]) for entry in entries)
+    def _add_entries(self, entries: list[Packed], size: int) -> None:
+        self.root = persistent_list.replaced(self.root, self.length, self.length, entries)
+        self.content_bytes += size
+        self.length += len(entries)
+        self.size += len(entries)
 
     def _add_group(self, name: bytes, group: Group) -> None:
         self.groups[name] = group
         self.content_bytes += len(name) + group.weight
-        self.group_items += group.size
+        self.size += group.size
 
 
 def stream_of(entry: Entry | None) -> Stream | None:

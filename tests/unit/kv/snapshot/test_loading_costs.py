@@ -17,7 +17,8 @@ from raftkv.kv.commands.hashes import Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
-from raftkv.kv.commands.streams.value import Delivery, Stream
+from raftkv.kv.commands.streams.group_value import Delivery
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
 from raftkv.kv.state.collection import Collection, parts_of
 from tests.support.costs import assert_cheaper

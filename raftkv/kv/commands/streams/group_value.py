@@ -1,0 +1,248 @@
+"""A consumer group with its consumers and pending entries, and the edits that revert its changes.
+
+Groups are immutable. The pending entry lists of the group and of each consumer are persistent
+sequences that share structure with earlier versions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import pairwise
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.commands.streams.packing import Id
+
+# The active time of a consumer that has not taken any entry.
+NEVER: Final = -1
+
+# Accounted memory overhead per pending entry and per name.
+_PENDING_BYTES: Final = 60
+_NAME_BYTES: Final = 300
+
+_id_of: Final = itemgetter(0, 1)
+
+
+class Delivery(NamedTuple):
+    """A pending entry: delivered to a consumer but not acknowledged."""
+
+    ms: int
+    number: int
+    consumer: bytes
+    since_ms: int
+    times: int
+
+
+def _ids_by_consumer(deliveries: Iterable[Delivery]) -> dict[bytes, list[Id]]:
+    ids: dict[bytes, list[Id]] = {}
+    for ms, number, name, _, _ in deliveries:
+        if name in ids:
+            ids[name].append((ms, number))
+        else:
+            ids[name] = [(ms, number)]
+    return ids
+
+
+class Consumer(Struct, frozen=True):
+    """A consumer in a group.
+
+    Attributes:
+        seen_ms: Log time of its last command.
+        pending: Ids of its unacknowledged entries, ascending.
+        active_ms: Log time at which it last took an entry, or `NEVER`. None if that was not
+            recorded, as before cluster version 4.
+    """
+
+    seen_ms: int
+    pending: persistent_list.Node
+    active_ms: int | None = None
+
+    @property
+    def last_active_ms(self) -> int:
+        """When the consumer last took an entry, or its seen time if that is unknown."""
+        return self.seen_ms if self.active_ms is None else self.active_ms
+
+    @property
+    def times(self) -> tuple[int, ...]:
+        """The consumer's seen and active times, as stored in a snapshot."""
+        return (self.seen_ms,) if self.active_ms is None else (self.seen_ms, self.active_ms)
+
+
+class Group(Struct, frozen=True):
+    """A consumer group.
+
+    Attributes:
+        last: Id of the last entry delivered to any consumer.
+        read: Entries delivered, counted from the stream's first entry ever; None if unknown.
+        pending: A `Delivery` for each unacknowledged entry, ascending.
+        consumers: Consumers by name; never mutated once the group is visible.
+        size: Number of items that the group occupies in a snapshot.
+        weight: Accounted memory in bytes.
+    """
+
+    last: Id
+    read: int | None
+    pending: persistent_list.Node
+    consumers: dict[bytes, Consumer]
+    size: int
+    weight: int
+
+    @classmethod
+    def of(
+        cls,
+        last: Id,
+        read: int | None,
+        pending: persistent_list.Node,
+        consumers: dict[bytes, Consumer],
+    ) -> Group:
+        """Return a group with its size and weight counted."""
+        names, count = 1 + len(consumers), persistent_list.size_of(pending)
+        weight = _NAME_BYTES * names + sum(map(len, consumers)) + _PENDING_BYTES * count
+        return cls(last, read, pending, consumers, names + count, weight)
+
+    def deliveries(self, ids: Iterable[Id]) -> dict[Id, Delivery]:
+        """Return the pending entries among `ids`, keyed by id."""
+        return persistent_list.starting_with(self.pending, ids)
+
+    def deliveries_of(self, name: bytes) -> list[Delivery]:
+        """Return the pending entries of a consumer."""
+        owned = persistent_list.leaves(self.consumers[name].pending)
+        return list(self.deliveries(id_ for leaf in owned for id_ in leaf).values())
+
+    def moved(self, last: Id, read: int | None) -> Group:
+        """Return the group at another position in its stream."""
+        return Group(last, read, self.pending, self.consumers, self.size, self.weight)
+
+    def with_seen(self, name: bytes, now_ms: int, active_ms: int | None) -> Group:
+        """Return the group with a consumer's times set, creating the consumer if needed."""
+        consumers, size, weight = self.consumers.copy(), self.size, self.weight
+        if name in consumers:
+            consumers[name] = Consumer(now_ms, consumers[name].pending, active_ms)
+        else:
+            consumers[name] = Consumer(now_ms, [], active_ms)
+            size, weight = size + 1, weight + _NAME_BYTES + len(name)
+        return Group(self.last, self.read, self.pending, consumers, size, weight)
+
+    def without_consumer(
+        self, name: bytes, owned: Sequence[Delivery], update: persistent_list.Update
+    ) -> Group:
+        """Return the group without a consumer and its pending entries, which are `owned`."""
+        others = self.consumers.copy()
+        del others[name]
+        return Group.of(self.last, self.read, update(self.pending, owned, ()), others)
+
+    def updated(
+        self, gone: Sequence[Delivery], added: Sequence[Delivery], update: persistent_list.Update
+    ) -> Group:
+        """Return the group with pending entries removed and added.
+
+        Args:
+            gone: Distinct pending entries to remove.
+            added: Entries to add, for existing consumers. Each is in `gone` or not pending.
+            update: Updates a sequence; called once for the group and once per consumer.
+        """
+        if not gone and not added:
+            return self
+        consumers = self.consumers.copy()
+        got = _ids_by_consumer(added) if added else {}
+        if gone:
+            for name, lost in _ids_by_consumer(gone).items():
+                one = consumers[name]
+                owned = update(one.pending, lost, got.pop(name, ()))
+                consumers[name] = Consumer(one.seen_ms, owned, one.active_ms)
+        for name, ids in got.items():
+            one = consumers[name]
+            consumers[name] = Consumer(one.seen_ms, update(one.pending, (), ids), one.active_ms)
+        grown = len(added) - len(gone)
+        size, weight = self.size + grown, self.weight + _PENDING_BYTES * grown
+        pending = update(self.pending, gone, added)
+        return Group(self.last, self.read, pending, consumers, size, weight)
+
+    # --------------------------------------------------------- edits
+
+    def edit(
+        self, names: Iterable[bytes], gone: Iterable[Delivery], added: Iterable[Delivery]
+    ) -> tuple[Any, ...]:
+        """Return the operands with which `reverted` restores this group after a change.
+
+        Args:
+            names: The consumers that the change may create, remove, or set the times of.
+            gone: The pending entries that it removes or replaces.
+            added: The pending entries that it adds.
+        """
+        seen: list[tuple[Any, ...]] = []
+        for name in names:
+            one = self.consumers.get(name)
+            seen.append((name,) if one is None else (name, one.seen_ms, one.active_ms))
+        # By consumer, so that a long name is not repeated for each entry.
+        restored: dict[bytes, list[tuple[int, int, int, int]]] = {}
+        for ms, number, name, since_ms, times in gone:
+            restored.setdefault(name, []).append((ms, number, since_ms, times))
+        return (self.last, self.read, seen, [*map(_id_of, added)], restored)
+
+    def reverted(self, operands: Sequence[Any]) -> Group:
+        """Return the group as it was before a change; `operands` are from `edit`."""
+        (last_ms, last_number), read, seen, added, restored = operands
+        consumers, update = self.consumers.copy(), persistent_list.updated
+        for name, *times in seen:
+            if times:
+                owned = consumers[name].pending if name in consumers else []
+                consumers[name] = Consumer(times[0], owned, times[1])
+        group = Group.of((last_ms, last_number), read, self.pending, consumers).updated(
+            list(self.deliveries(map(tuple, added)).values()),
+            [
+                Delivery(ms, number, name, since_ms, count)
+                for name, held in restored.items()
+                for ms, number, since_ms, count in held
+            ],
+            update,
+        )
+        for name, *times in seen:
+            if not times and name in group.consumers:
+                group = group.without_consumer(name, (), update)
+        return group
+
+    # --------------------------------------------------------- snapshots
+
+    def with_loaded_consumers(self, seen: list[tuple[bytes, Consumer]]) -> Group:
+        """Return the group with consumers from a snapshot added. Invalidates `self`.
+
+        Raises:
+            ValueError: A consumer is a duplicate.
+        """
+        before = len(self.consumers)
+        self.consumers.update(seen)
+        if len(self.consumers) != before + len(seen):
+            raise ValueError("duplicate consumer in a group")
+        weight = sum(_NAME_BYTES + len(name) for name, _ in seen)
+        return replace(self, size=self.size + len(seen), weight=self.weight + weight)
+
+    def with_loaded_deliveries(self, deliveries: list[Delivery]) -> Group:
+        """Return the group with pending entries from a snapshot added. Invalidates `self`.
+
+        Raises:
+            ValueError: The entries are out of order, or name an unknown consumer.
+        """
+        consumers, pending = self.consumers, persistent_list.size_of(self.pending)
+        last = persistent_list.part(self.pending, pending - 1, pending) if pending else []
+        if any(one[:2] >= other[:2] for one, other in pairwise(last + deliveries)):
+            raise ValueError("the pending entries of a group are out of order")
+        owned = _ids_by_consumer(deliveries)
+        if not consumers.keys() >= owned.keys():
+            raise ValueError("a pending entry belongs to an unknown consumer")
+        for name, ids in owned.items():
+            held = consumers[name].pending
+            end = persistent_list.size_of(held)
+            consumers[name] = replace(
+                consumers[name], pending=persistent_list.replaced(held, end, end, ids)
+            )
+        return replace(
+            self,
+            pending=persistent_list.replaced(self.pending, pending, pending, deliveries),
+            size=self.size + len(deliveries),
+            weight=self.weight + _PENDING_BYTES * len(deliveries),
+        )
