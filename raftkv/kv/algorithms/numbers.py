@@ -25,6 +25,8 @@ _INFINITE: Final = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 
 # Source: the buffer of string2ld() in Redis 7.
 _FLOAT_TEXT_BYTES_MAX: Final = 5 * 1024 - 1
+# Digits and a point of this length can neither overflow nor underflow a double.
+_PLAIN_BYTES_MAX: Final = 300
 # Properties of the x87 extended format.
 _MANTISSA_BITS: Final = 64
 _EXPONENT_MAX: Final = 16384
@@ -72,7 +74,8 @@ def parse_double(text: bytes) -> float | None:
         None for NaN, and if `strtod` would not consume the whole text or would report overflow or
         underflow.
     """
-    if is_infinite(text):
+    is_plain = len(text) <= _PLAIN_BYTES_MAX and text.replace(b".", b"", 1).isdigit()
+    if is_plain or is_infinite(text):
         return float(text)
     if _DECIMAL.fullmatch(text) is not None:
         number = float(text)
@@ -95,6 +98,8 @@ def parse_c_double(text: bytes) -> float | None:
     Returns:
         None if the text has trailing characters or is not a number.
     """
+    if text.isdigit():
+        return float(text)
     text = text.split(b"\0", 1)[0]
     if not text:
         return 0.0
