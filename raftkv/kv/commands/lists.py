@@ -5,8 +5,9 @@ A variable named `end` is a side of the list: 0 for the left (head), 1 for the r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
+from operator import length_hint
 from typing import Any, Final
 
 from raftkv.config.schema import Limits
@@ -33,6 +34,7 @@ from raftkv.kv.catalog.opcodes import OK, Command, ListFlag, Opcode
 from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.collection import WRONG_TYPE, Collection, Part, change, charge, positions_of
+from raftkv.kv.state.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray
@@ -49,24 +51,38 @@ LEFT: Final = 0
 _ENDS: Final = {b"LEFT": 0, b"RIGHT": 1}
 _XX: Final = int(ListFlag.XX)
 
+# Changing one element costs about as much as copying this many.
+_REBUILD_RATIO: Final = 64
+
+# The kinds of edits; part of the snapshot format.
+_SPLICE: Final = 0  # then, once or more: first position, end position, the elements to put there
+_REINSERT: Final = 1  # then an element, and the ascending positions that it had
+
 
 class List(Collection):
     """A Redis list; `root` is a persistent sequence of its elements."""
 
-    __slots__ = ()
+    __slots__ = ("size",)
 
     type_name = "list"
     type_code = 3
     width = 1
     overhead_bytes = 42
 
+    size: int
+
+    def __init__(self, root: persistent_list.Node, content_bytes: int, size: int) -> None:
+        self.root = root
+        self.content_bytes = content_bytes
+        self.size = size
+
     @classmethod
     def empty(cls) -> List:
-        return cls([], 0)
+        return cls([], 0, 0)
 
-    @property
-    def size(self) -> int:
-        return persistent_list.size_of(self.root)
+    @classmethod
+    def of(cls, elements: list[bytes]) -> List:
+        return cls.empty().replaced(0, 0, elements)
 
     @property
     def encoding(self) -> bytes:
@@ -80,53 +96,80 @@ class List(Collection):
             raise TypeError("a stored list has an element that is not bytes")
         return self.replaced(self.size, self.size, part)
 
+    def reverted(self, edit: Edit) -> List:
+        if edit[0] == _REINSERT:
+            return self._reinserted(edit[1], edit[2])
+        value = self
+        for first, end, elements in zip(edit[1::3], edit[2::3], edit[3::3], strict=True):
+            value = value.replaced(first, end, elements)
+        return value
+
+    def _reinserted(self, element: bytes, positions: list[int]) -> List:
+        """Return the list with `element` inserted so that it is at `positions`."""
+        first, end = positions[0], positions[-1] + 1 - len(positions)
+        if len(positions) > (end - first) // _REBUILD_RATIO:
+            others = iter(self.part(first, end))
+            merged: list[bytes] = []
+            for position in positions:
+                merged += islice(others, position - first - len(merged))
+                merged.append(element)
+            return self.replaced(first, end, merged)
+        value = self
+        for position in positions:
+            value = value.replaced(position, position, [element])
+        return value
+
     def part(self, first: int, end: int) -> list[bytes]:
         """Return the elements from `first` to `end - 1`."""
         return persistent_list.part(self.root, first, end) if first < end else []
 
     def replaced(self, first: int, end: int, elements: list[bytes]) -> List:
         """Return the list with positions `first` to `end - 1` replaced by `elements`."""
-        change_bytes = sum(map(len, elements))
-        if end > first:
-            size = self.size
-            kept = size - (end - first)
-            # Measure the kept or the removed elements, whichever are fewer.
-            if kept < end - first:
-                kept_bytes = sum(map(len, self.part(0, first) + self.part(end, size)))
-                change_bytes += kept_bytes - self.content_bytes
-            else:
-                change_bytes -= sum(map(len, self.part(first, end)))
+        content_bytes = self.content_bytes + sum(map(len, elements))
+        kept = self.size - (end - first)
+        # Measure the kept or the removed elements, whichever are fewer.
+        if kept < end - first:
+            others = self.part(0, first) + self.part(end, self.size)
+            content_bytes += sum(map(len, others)) - self.content_bytes
+        elif first < end:
+            content_bytes -= sum(map(len, self.part(first, end)))
         root = persistent_list.replaced(self.root, first, end, elements)
-        return List(root, self.content_bytes + change_bytes)
+        return List(root, content_bytes, kept + len(elements))
 
-    def without(self, positions: list[int]) -> List:
-        """Return the list without the elements at `positions`, which must be ascending."""
-        if len(positions) > self.size // 64:
+    def without(self, element: bytes, positions: list[int]) -> List:
+        """Return the list without `positions`, which must be ascending and hold `element`."""
+        count, root = len(positions), self.root
+        if count > 1 + self.size // _REBUILD_RATIO:
             gone = dict_from_keys(positions)
-            kept = [one for offset, one in enumerate(self.part(0, self.size)) if offset not in gone]
-            return List(persistent_list.replaced([], 0, 0, kept), sum(map(len, kept)))
-        value = self
+            return List.of(
+                [one for at, one in enumerate(self.part(0, self.size)) if at not in gone]
+            )
         for position in reversed(positions):
-            value = value.replaced(position, position + 1, [])
-        return value
+            root = persistent_list.replaced(root, position, position + 1, [])
+        return List(root, self.content_bytes - count * len(element), self.size - count)
 
-    def find(self, element: bytes) -> Iterator[int]:
-        """Yield the positions of an element, ascending."""
-        start = 0
-        for leaf in persistent_list.leaves(self.root):
-            if element in leaf:
-                yield from (start + offset for offset, one in enumerate(leaf) if one == element)
-            start += len(leaf)
+    def find(self, element: bytes, count: int, reach: int) -> list[int]:
+        """Return positions of an element, in the order in which a search from one end meets them.
 
-    def find_last(self, element: bytes) -> Iterator[int]:
-        """Yield the positions of an element, descending."""
-        end = self.size
-        for leaf in reversed(list(persistent_list.leaves(self.root))):
-            end -= len(leaf)
-            if element in leaf:
-                for offset in range(len(leaf) - 1, -1, -1):
-                    if leaf[offset] == element:
-                        yield end + offset
+        Args:
+            element: What to look for.
+            count: The most positions to return; negative to search from the right.
+            reach: How many elements to examine.
+        """
+        found: list[int] = []
+        is_forward, passed = count > 0, 0
+        leaves = persistent_list.leaves if is_forward else persistent_list.leaves_backward
+        for leaf in (self.root,) if type(self.root) is list else leaves(self.root):
+            passed += len(leaf)
+            rest = iter(leaf) if is_forward else reversed(leaf)
+            # `in` consumes the iterator up to the match.
+            while element in rest and (distance := passed - length_hint(rest)) <= reach:
+                found.append(distance - 1 if is_forward else self.size - distance)
+                if len(found) == abs(count):
+                    return found
+            if passed >= reach:
+                break
+        return found
 
 
 _EMPTY: Final = List.empty()
@@ -146,22 +189,38 @@ def list_of(entry: Entry | None) -> List:
     return value
 
 
-def _pushed(value: List, elements: list[bytes], end: int) -> List:
-    """Return the list with `elements` pushed one by one onto `end`."""
+def _bytes_of(elements: list[bytes]) -> int:
+    return len(elements[0]) if len(elements) == 1 else sum(map(len, elements))
+
+
+def _pushed(value: List, elements: list[bytes], end: int) -> tuple[List, Edit]:
+    """Return the list with `elements` pushed one by one onto `end`, and the inverse edit."""
+    size, count = value.size, len(elements)
+    position = size
     if end == LEFT:
-        return value.replaced(0, 0, elements[::-1])
-    return value.replaced(value.size, value.size, elements)
+        position, elements = 0, elements[::-1]
+    root = persistent_list.replaced(value.root, position, position, elements)
+    longer = List(root, value.content_bytes + _bytes_of(elements), size + count)
+    return longer, (_SPLICE, position, position + count, ())
 
 
-def _popped(keyspace: Keyspace, value: List, count: int, end: int) -> tuple[list[bytes], List]:
-    """Pop up to `count` elements from `end`; return them in pop order, and the remaining list."""
+def _popped(
+    keyspace: Keyspace, value: List, count: int, end: int
+) -> tuple[list[bytes], List, Edit]:
+    """Pop up to `count` elements from `end`.
+
+    Returns:
+        The elements in pop order, the remaining list, and the inverse edit.
+    """
     size = value.size
-    count = min(count, size)
+    if count > size:
+        count = size
     charge(keyspace, count)
-    first, stop = (0, count) if end == LEFT else (size - count, size)
-    elements = value.part(first, stop)
-    rest = value.replaced(first, stop, [])
-    return (elements if end == LEFT else elements[::-1]), rest
+    first = 0 if end == LEFT else size - count
+    gone = persistent_list.part(value.root, first, first + count)
+    root = persistent_list.replaced(value.root, first, first + count, [])
+    rest = List(root, value.content_bytes - _bytes_of(gone), size - count)
+    return (gone if end == LEFT else gone[::-1]), rest, (_SPLICE, first, first, gone)
 
 
 def _parse_push(end: int, flags: int) -> Parser:
@@ -185,10 +244,10 @@ def push(keyspace: Keyspace, command: Command) -> object:
     _, key, end, flags, *elements = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
-    if entry is None and flags & ListFlag.XX:
+    if entry is None and flags & _XX:
         return 0
-    value = _pushed(before, elements, end)
-    change(keyspace, key, entry, value)
+    value, edit = _pushed(before, elements, end)
+    change(keyspace, key, entry, value, edit=edit)
     return value.size
 
 
@@ -220,8 +279,9 @@ def pop(keyspace: Keyspace, command: Command) -> object:
         return None if count is None else NullArray()
     if count == 0:
         return []
-    elements, value = _popped(keyspace, before, 1 if count is None else count, end)
-    change(keyspace, key, entry, value)
+    elements, value, edit = _popped(keyspace, before, 1 if count is None else count, end)
+    is_small = count is None or is_worth_an_edit(len(elements), before.size)
+    change(keyspace, key, entry, value, edit=edit if is_small else None)
     return elements[0] if count is None else elements
 
 
@@ -238,8 +298,9 @@ def lmpop(keyspace: Keyspace, command: Command) -> list[Any]:
         entry = keyspace.find_for_write(key)
         before = list_of(entry)
         if entry is not None:
-            elements, value = _popped(keyspace, before, count, end)
-            change(keyspace, key, entry, value)
+            elements, value, edit = _popped(keyspace, before, count, end)
+            is_small = is_worth_an_edit(len(elements), before.size)
+            change(keyspace, key, entry, value, edit=edit if is_small else None)
             return [key, elements]
     return NullArray()
 
@@ -290,13 +351,14 @@ def lmove(keyspace: Keyspace, command: Command) -> object:
         return None
     target_entry = keyspace.find_for_write(target)
     destination = list_of(target_entry)
-    elements, rest = _popped(keyspace, before, 1, source_end)
+    elements, rest, put_back = _popped(keyspace, before, 1, source_end)
     if source == target:
-        change(keyspace, source, source_entry, _pushed(rest, elements, target_end))
+        rotated, take_off = _pushed(rest, elements, target_end)
+        change(keyspace, source, source_entry, rotated, edit=(*take_off, *put_back[1:]))
     else:
-        change(keyspace, source, source_entry, rest)
-        added = _pushed(destination, elements, target_end)
-        change(keyspace, target, target_entry, added, keyspace.revision)
+        change(keyspace, source, source_entry, rest, edit=put_back)
+        longer, take_off = _pushed(destination, elements, target_end)
+        change(keyspace, target, target_entry, longer, keyspace.revision, edit=take_off)
     return elements[0]
 
 
@@ -325,7 +387,8 @@ def lset(keyspace: Keyspace, command: Command) -> object:
         position += before.size
     if not 0 <= position < before.size:
         raise CommandError(OUT_OF_RANGE)
-    change(keyspace, key, entry, before.replaced(position, position + 1, [element]))
+    edit = (_SPLICE, position, position + 1, before.part(position, position + 1))
+    change(keyspace, key, entry, before.replaced(position, position + 1, [element]), edit=edit)
     return OK
 
 
@@ -347,12 +410,12 @@ def linsert(keyspace: Keyspace, command: Command) -> object:
     before = list_of(entry)
     if entry is None:
         return 0
-    position = next(before.find(pivot), None)
-    if position is None:
+    found = before.find(pivot, 1, before.size)
+    if not found:
         return -1
-    position += distance
+    position = found[0] + distance
     value = before.replaced(position, position, [element])
-    change(keyspace, key, entry, value)
+    change(keyspace, key, entry, value, edit=(_SPLICE, position, position + 1, ()))
     return value.size
 
 
@@ -375,12 +438,13 @@ def lrem(keyspace: Keyspace, command: Command) -> object:
     _, key, count, element = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
-    if count < 0:
-        positions = list(islice(before.find_last(element), min(-count, before.size)))[::-1]
-    else:
-        positions = list(islice(before.find(element), min(count, before.size) or None))
+    positions = before.find(element, count or before.size, before.size)
     if positions:
-        change(keyspace, key, entry, before.without(positions))
+        if count < 0:
+            positions.reverse()
+        is_small = is_worth_an_edit(len(positions), before.size)
+        edit = (_REINSERT, element, positions) if is_small else None
+        change(keyspace, key, entry, before.without(element, positions), edit=edit)
     return len(positions)
 
 
@@ -401,10 +465,14 @@ def ltrim(keyspace: Keyspace, command: Command) -> object:
     _, key, first, last = command
     entry = keyspace.find_for_write(key)
     before = list_of(entry)
-    start, end = positions_of(first, last, before.size)
-    if end - start < before.size:
-        kept = before.replaced(end, before.size, []) if end < before.size else before
-        change(keyspace, key, entry, kept.replaced(0, start, []) if start else kept)
+    size = before.size
+    start, end = positions_of(first, last, size)
+    if end - start < size:
+        kept = before.replaced(end, size, []) if end < size else before
+        edit = None
+        if is_worth_an_edit(size - (end - start), size):
+            edit = (_SPLICE, 0, 0, before.part(0, start), end, end, before.part(end, size))
+        change(keyspace, key, entry, kept.replaced(0, start, []) if start else kept, edit=edit)
     return OK
 
 
@@ -488,21 +556,11 @@ def lpos(keyspace: Keyspace, command: Command) -> object:
     _, key, element, rank, count, max_length = command
     value = list_of(keyspace.find(key))
     size = value.size
-    reach = min(max_length or size, size)
-    find: Callable[[bytes], Iterator[int]] = value.find if rank > 0 else value.find_last
     wanted = 1 if count is None else count or size
     charge(keyspace, min(wanted, size))
     skipped = abs(rank) - 1
-    found: list[int] = []
-    for position in find(element):
-        if (position if rank > 0 else size - 1 - position) >= reach:
-            break
-        if skipped:
-            skipped -= 1
-            continue
-        found.append(position)
-        if len(found) >= wanted:
-            break
+    matches = skipped + wanted
+    found = value.find(element, matches if rank > 0 else -matches, max_length or size)[skipped:]
     if count is not None:
         return found
     return found[0] if found else None

@@ -108,7 +108,7 @@ def sort_store(keyspace: Keyspace, command: Command) -> object:
     """Execute SORT with STORE. Operands: target, then the operands of SORT."""
     rows = _rows(keyspace, command[2:], needs_order=True)
     found = [b"" if row is None else row for row in rows]
-    return store_result(keyspace, command[1], List.empty().replaced(0, 0, found))
+    return store_result(keyspace, command[1], List.of(found))
 
 
 def _rows(keyspace: Keyspace, args: Command, *, needs_order: bool) -> list[bytes | None]:

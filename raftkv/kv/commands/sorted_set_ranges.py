@@ -25,9 +25,9 @@ from raftkv.kv.catalog.arguments import (
     integer_argument,
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode, RangeFlag, RangeKind
-from raftkv.kv.commands.sorted_sets import Ranked, SortedSet, couples, sorted_set_of
+from raftkv.kv.commands.sorted_sets import Ranked, SortedSet, couples, remove_ranks, sorted_set_of
 from raftkv.kv.commands.strings import Handler
-from raftkv.kv.state.collection import change, charge, positions_of, store_result
+from raftkv.kv.state.collection import charge, positions_of, store_result
 from raftkv.kv.state.keyspace import Keyspace
 
 NOT_A_SCORE_RANGE: Final = "ERR min or max is not a float"
@@ -40,6 +40,12 @@ WITHSCORES_WITH_BYLEX: Final = (
 )
 
 _NAME: Final = itemgetter(1)
+
+# Plain integers, because testing a member of `IntFlag` takes a microsecond.
+_BY_RANK: Final = int(RangeKind.RANK)
+_BY_SCORE: Final = int(RangeKind.SCORE)
+_REVERSE: Final = int(RangeFlag.REVERSE)
+_WITH_SCORES: Final = int(RangeFlag.WITH_SCORES)
 
 
 def score_bound(text: bytes) -> tuple[float, bool]:
@@ -73,6 +79,8 @@ def lex_bound(text: bytes) -> tuple[bytes | None, bool]:
 
 def _score_rank(value: SortedSet, text: bytes, *, upper: bool) -> int:
     """Return the rank at which a score range starts or, with `upper`, its exclusive end."""
+    if text == b"-inf" and not upper:
+        return 0
     score, excluded = score_bound(text)
     if upper is not excluded:
         if score == inf:
@@ -100,9 +108,9 @@ def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> in
 
 def _ranks(value: SortedSet, kind: int, low: Any, high: Any, version: int) -> tuple[int, int]:
     """Convert a range to (start rank, exclusive end rank); they are equal if it is empty."""
-    if kind == RangeKind.RANK:
+    if kind == _BY_RANK:
         return positions_of(low, high, value.size)
-    if kind == RangeKind.SCORE:
+    if kind == _BY_SCORE:
         first, end = _score_rank(value, low, upper=False), _score_rank(value, high, upper=True)
     else:
         first = _lex_rank(value, low, version, upper=False)
@@ -181,10 +189,10 @@ def _parse_range(form: _Form) -> Parser:
         if chosen.reverse and chosen.kind != RangeKind.RANK:
             first, second = second, first
         bounds = _bounds(chosen.kind, first, second, limits)
-        flags = RangeFlag.REVERSE * chosen.reverse | RangeFlag.WITH_SCORES * chosen.with_scores
+        flags = _REVERSE * chosen.reverse | _WITH_SCORES * chosen.with_scores
         opcode = Opcode.ZRANGESTORE if form.stores else Opcode.ZRANGE
         limited = (chosen.offset, chosen.limit)
-        return (int(opcode), *keys, int(chosen.kind), int(flags), *bounds, *limited)
+        return (int(opcode), *keys, int(chosen.kind), flags, *bounds, *limited)
 
     return parse
 
@@ -192,9 +200,9 @@ def _parse_range(form: _Form) -> Parser:
 def _selected(value: SortedSet, command: Command, version: int) -> tuple[int, int]:
     """Return the (start, exclusive end) ranks selected by a range, its offset and its limit."""
     kind, flags, low, high, offset, limit = command
-    reverse = flags & RangeFlag.REVERSE
+    reverse = flags & _REVERSE
     first, end = _ranks(value, kind, low, high, version)
-    if kind == RangeKind.RANK:
+    if kind == _BY_RANK:
         return (value.size - end, value.size - first) if reverse and end else (first, end)
     if offset < 0 or offset >= end - first:
         return 0, 0
@@ -221,9 +229,9 @@ def zrange(keyspace: Keyspace, command: Command) -> object:
     charge(keyspace, 2 * (end - first), (end - first) * (value.content_bytes // value.size))
     ranked = value.part(first, end)
     flags = command[3]
-    if flags & RangeFlag.REVERSE:
+    if flags & _REVERSE:
         ranked.reverse()
-    if flags & RangeFlag.WITH_SCORES:
+    if flags & _WITH_SCORES:
         return couples(ranked)
     return [member for _, member in ranked]
 
@@ -264,8 +272,8 @@ def zremrange(keyspace: Keyspace, command: Command) -> object:
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
     first, end = _ranks(before, kind, low, high, keyspace.cluster_version)
-    if first < end:
-        change(keyspace, key, entry, before.without_ranks(first, end))
+    if entry is not None and first < end:
+        remove_ranks(keyspace, key, entry, first, end)
     return end - first
 
 

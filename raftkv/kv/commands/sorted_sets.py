@@ -48,6 +48,7 @@ from raftkv.kv.state.collection import (
     charge,
     scan_page,
 )
+from raftkv.kv.state.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray, PairList
@@ -62,24 +63,39 @@ ONE_PAIR_ONLY: Final = "ERR INCR option supports a single increment-element pair
 LOWEST: Final = 0
 _ENDS: Final = {b"MIN": 0, b"MAX": 1}
 
+# Plain integers, because testing a member of `IntFlag` takes a microsecond.
+_NX: Final = int(ZaddFlag.NX)
+_XX: Final = int(ZaddFlag.XX)
+_GT: Final = int(ZaddFlag.GT)
+_LT: Final = int(ZaddFlag.LT)
+_CH: Final = int(ZaddFlag.CH)
+_INCR: Final = int(ZaddFlag.INCR)
+_OPTIONS: Final = {b"NX": _NX, b"XX": _XX, b"GT": _GT, b"LT": _LT, b"CH": _CH, b"INCR": _INCR}
+
 
 class SortedSet(Collection):
     """Members with scores; `root` maps each member to its score.
+
+    An edit is a pair: the members to remove, and the (score, member) pairs to restore.
 
     Attributes:
         order: Sequence of (score, member), ascending.
     """
 
-    __slots__ = ("order",)
+    __slots__ = ("order", "size")
 
     type_name = "zset"
     type_code = 5
     width = 2
     overhead_bytes = 220
 
+    size: int
+
     def __init__(self, root: Any, order: persistent_list.Node, content_bytes: int) -> None:
-        super().__init__(root, content_bytes)
+        self.root = root
         self.order = order
+        self.content_bytes = content_bytes
+        self.size = len(order) if type(order) is list else order.size  # type: ignore[union-attr]
 
     @classmethod
     def empty(cls) -> SortedSet:
@@ -87,11 +103,9 @@ class SortedSet(Collection):
 
     @classmethod
     def of(cls, scores: dict[bytes, float]) -> SortedSet:
-        return cls.empty().updated(scores)
-
-    @property
-    def size(self) -> int:
-        return persistent_map.size_of(self.root)
+        """Return a sorted set; negative zero becomes zero, as in Redis' small sorted sets."""
+        scores = {member: score + 0.0 for member, score in scores.items()}
+        return cls.empty().updated(scores, [], sum(map(len, scores)))
 
     @property
     def encoding(self) -> bytes:
@@ -123,6 +137,14 @@ class SortedSet(Collection):
         order = persistent_list.replaced(self.order, size, size, ranked)
         return SortedSet(root, order, self.content_bytes + sum(map(len, members)))
 
+    def reverted(self, edit: Edit) -> SortedSet:
+        members, ranked = edit
+        value = self.without(self.ranked(members))
+        scores = {member: score for score, member in ranked}
+        gone = value.ranked(scores)
+        new_bytes = sum(map(len, scores)) - sum(len(member) for _, member in gone)
+        return value.updated(scores, gone, new_bytes)
+
     def roots(self) -> tuple[object, ...]:
         return (self.root, self.order)
 
@@ -135,45 +157,57 @@ class SortedSet(Collection):
         """Return the scores and members at ranks `first` to `end - 1`."""
         return persistent_list.part(self.order, first, end) if first < end else []
 
+    def ranked(self, members: Iterable[bytes]) -> list[Ranked]:
+        """Return those of `members` that exist, with their scores."""
+        found = []
+        for member in members:
+            score = persistent_map.leaf_of(self.root, member).get(member)
+            if score is not None:
+                found.append((score, member))
+        return found
+
     def updated(
-        self, scores: dict[bytes, float], update: persistent_list.Update = persistent_list.updated
+        self,
+        scores: dict[bytes, float],
+        gone: list[Ranked],
+        new_bytes: int,
+        update: persistent_list.Update = persistent_list.updated,
     ) -> SortedSet:
-        """Return the sorted set with members added or their scores changed."""
-        # Negative zero becomes zero, as in Redis' small sorted sets.
-        scores = {member: score + 0.0 for member, score in scores.items()}
-        gone, new_bytes = [], 0
-        for member in scores:
-            before = self.get(member)
-            if before is None:
-                new_bytes += len(member)
-            else:
-                gone.append((before, member))
-        added = [(score, member) for member, score in scores.items()]
-        order = update(self.order, gone, added)
-        return SortedSet(
-            persistent_map.updated(self.root, scores), order, self.content_bytes + new_bytes
-        )
+        """Return the sorted set with members added or their scores changed.
+
+        Args:
+            scores: The members and their new scores.
+            gone: Those of them that exist, with their present scores.
+            new_bytes: The total length of the others.
+            update: Changes `order`.
+        """
+        if len(scores) == 1:
+            ((member, score),) = scores.items()
+            root, added = persistent_map.with_entry(self.root, member, score)[0], [(score, member)]
+        else:
+            root = persistent_map.updated(self.root, scores)
+            added = [(score, member) for member, score in scores.items()]
+        return SortedSet(root, update(self.order, gone, added), self.content_bytes + new_bytes)
 
     def without(
-        self, members: Iterable[bytes], update: persistent_list.Update = persistent_list.updated
+        self, gone: list[Ranked], update: persistent_list.Update = persistent_list.updated
     ) -> SortedSet:
-        """Return the sorted set without `members`, which must be distinct and present."""
-        members = list(members)
-        gone = [(self.get(member), member) for member in members]
-        return SortedSet(
-            persistent_map.without(self.root, members),
-            update(self.order, gone, []),
-            self.content_bytes - sum(map(len, members)),
-        )
+        """Return the sorted set without `gone`, which must be distinct and present."""
+        return self._without(gone, update(self.order, gone, ()))
 
-    def without_ranks(self, first: int, end: int) -> SortedSet:
-        """Return the sorted set without the members at ranks `first` to `end - 1`."""
-        members = [member for _, member in self.part(first, end)]
-        return SortedSet(
-            persistent_map.without(self.root, members),
-            persistent_list.replaced(self.order, first, end, []),
-            self.content_bytes - sum(map(len, members)),
-        )
+    def without_ranks(self, first: int, end: int) -> tuple[SortedSet, list[Ranked]]:
+        """Return the sorted set without ranks `first` to `end - 1`, and what they held."""
+        gone = persistent_list.part(self.order, first, end)
+        return self._without(gone, persistent_list.replaced(self.order, first, end, [])), gone
+
+    def _without(self, gone: list[Ranked], order: persistent_list.Node) -> SortedSet:
+        if len(gone) == 1:
+            member = gone[0][1]
+            root, gone_bytes = persistent_map.without_key(self.root, member), len(member)
+        else:
+            members = [member for _, member in gone]
+            root, gone_bytes = persistent_map.without(self.root, members), sum(map(len, members))
+        return SortedSet(root, order, self.content_bytes - gone_bytes)
 
 
 _EMPTY: Final = SortedSet.empty()
@@ -206,13 +240,9 @@ def _parse_zadd(preset: int) -> Parser:
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         check_key(arguments[1], limits)
-        flags = ZaddFlag(preset)
-        position = 2
-        while position < len(arguments):
-            name = arguments[position].upper()
-            if name not in (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"):
-                break
-            flags |= ZaddFlag[name.decode()]
+        flags, position = preset, 2
+        while position < len(arguments) and (flag := _OPTIONS.get(arguments[position].upper())):
+            flags |= flag
             position += 1
         pairs = arguments[position:]
         if len(pairs) % 2 or not pairs:
@@ -224,20 +254,18 @@ def _parse_zadd(preset: int) -> Parser:
                 raise CommandError(NOT_A_FLOAT)
         for member in pairs[1::2]:
             check_value(member, limits)
-        return (int(Opcode.ZADD), arguments[1], int(flags), *pairs)
+        return (int(Opcode.ZADD), arguments[1], flags, *pairs)
 
     return parse
 
 
-def _check_zadd(flags: ZaddFlag, pairs: int) -> None:
+def _check_zadd(flags: int, pairs: int) -> None:
     """Reject mutually exclusive options."""
-    has_nx = bool(flags & ZaddFlag.NX)
-    has_gt, has_lt = bool(flags & ZaddFlag.GT), bool(flags & ZaddFlag.LT)
-    if has_nx and flags & ZaddFlag.XX:
+    if flags & _NX and flags & _XX:
         raise CommandError(NX_XX_CONFLICT)
-    if (has_nx and (has_gt or has_lt)) or (has_gt and has_lt):
+    if (flags & (_NX | _GT | _LT)).bit_count() > 1:
         raise CommandError(GT_LT_CONFLICT)
-    if flags & ZaddFlag.INCR and pairs > 1:
+    if flags & _INCR and pairs > 1:
         raise CommandError(ONE_PAIR_ONLY)
 
 
@@ -256,37 +284,40 @@ def zadd(keyspace: Keyspace, command: Command) -> object:
 
     Operands: key, ZaddFlag bits, score as text, member, score as text, member, ...
     """
-    _, key, flags = command[:3]
+    key, flags = command[1], command[2]
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
     scores: dict[bytes, float] = {}
-    added = updated = 0
+    new: list[bytes] = []
+    gone: list[Ranked] = []
+    changed = new_bytes = 0
     result: float | None = None
-    for text, member in zip(command[3::2], command[4::2], strict=True):
+    for position in range(3, len(command), 2):
+        member = command[position + 1]
         old = scores[member] if member in scores else before.get(member)
-        score = _new_score(flags, old, _score(text))
+        score = parse_double(command[position])
         if score is None:
+            raise CommandError(NOT_A_FLOAT)
+        if flags and (score := _new_score(flags, old, score)) is None:
             continue
         result = score
         if old is None:
-            added += 1
-        elif score != old:
-            updated += 1
-        else:
+            new.append(member)
+            new_bytes += len(member)
+        elif score == old:
             continue
-        scores[member] = score
+        elif member not in scores:
+            gone.append((old, member))
+        changed += 1
+        # Negative zero becomes zero, as in Redis' small sorted sets.
+        scores[member] = score + 0.0
     if scores:
-        change(keyspace, key, entry, before.updated(scores, _update(keyspace)))
-    if flags & ZaddFlag.INCR:
+        value = before.updated(scores, gone, new_bytes, _update(keyspace))
+        edit = (new, gone) if is_worth_an_edit(len(scores), before.size) else None
+        change(keyspace, key, entry, value, edit=edit)
+    if flags & _INCR:
         return result
-    return added + updated if flags & ZaddFlag.CH else added
-
-
-def _score(text: bytes) -> float:
-    score = parse_double(text)
-    if score is None:
-        raise CommandError(NOT_A_FLOAT)
-    return score
+    return changed if flags & _CH else len(new)
 
 
 def _new_score(flags: int, old: float | None, score: float) -> float | None:
@@ -294,43 +325,51 @@ def _new_score(flags: int, old: float | None, score: float) -> float | None:
 
     Source: zsetAdd() of Redis 7.
     """
-    if not flags:
-        return score
     if old is None:
-        return None if flags & ZaddFlag.XX else score
-    if flags & ZaddFlag.NX:
+        return None if flags & _XX else score
+    if flags & _NX:
         return None
-    if flags & ZaddFlag.INCR:
+    if flags & _INCR:
         score += old
         if isnan(score):
             raise CommandError(NAN_SCORE)
-    if (flags & ZaddFlag.LT and score >= old) or (flags & ZaddFlag.GT and score <= old):
+    if (flags & _LT and score >= old) or (flags & _GT and score <= old):
         return None
     return score
 
 
 def zrem(keyspace: Keyspace, command: Command) -> object:
     """Execute ZREM. Operands: key, member, ..."""
-    key = command[1]
+    key, members = command[1], command[2:]
     entry = keyspace.find_for_write(key)
     before = sorted_set_of(entry)
-    gone = [member for member in dict_from_keys(command[2:]) if before.get(member) is not None]
+    gone = before.ranked(members if len(members) == 1 else dict_from_keys(members))
     if gone:
-        change(keyspace, key, entry, before.without(gone, _update(keyspace)))
+        edit = ((), gone) if is_worth_an_edit(len(gone), before.size) else None
+        change(keyspace, key, entry, before.without(gone, _update(keyspace)), edit=edit)
     return len(gone)
 
 
-def _popped(
-    keyspace: Keyspace, value: SortedSet, count: int, end: int
-) -> tuple[list[Ranked], SortedSet]:
-    """Pop up to `count` members from `end`; return them in pop order, and the remaining set."""
-    size = value.size
-    count = min(count, size)
+def remove_ranks(
+    keyspace: Keyspace, key: bytes, entry: Entry, first: int, end: int
+) -> list[Ranked]:
+    """Remove ranks `first` to `end - 1` from the sorted set in `entry`; return what they held."""
+    before: SortedSet = entry[VALUE]
+    value, gone = before.without_ranks(first, end)
+    edit = ((), gone) if is_worth_an_edit(end - first, before.size) else None
+    change(keyspace, key, entry, value, edit=edit)
+    return gone
+
+
+def _pop(keyspace: Keyspace, key: bytes, entry: Entry, count: int, end: int) -> list[Ranked]:
+    """Pop up to `count` members from `end`; return them in pop order."""
+    size = sorted_set_of(entry).size
+    if count > size:
+        count = size
     charge(keyspace, 2 * count)
-    first, stop = (0, count) if end == LOWEST else (size - count, size)
-    ranked = value.part(first, stop)
-    rest = value.without_ranks(first, stop)
-    return (ranked if end == LOWEST else ranked[::-1]), rest
+    if end == LOWEST:
+        return remove_ranks(keyspace, key, entry, 0, count)
+    return remove_ranks(keyspace, key, entry, size - count, size)[::-1]
 
 
 def _parse_zpop(end: int) -> Parser:
@@ -348,12 +387,13 @@ def zpop(keyspace: Keyspace, command: Command) -> object:
     """Execute ZPOPMIN or ZPOPMAX. Operands: key, side (0 for MIN, 1 for MAX), count or nil."""
     _, key, end, count = command
     entry = keyspace.find_for_write(key)
-    before = sorted_set_of(entry)
     if entry is None or count == 0:
+        sorted_set_of(entry)  # checks the type
         return []
-    ranked, value = _popped(keyspace, before, 1 if count is None else count, end)
-    change(keyspace, key, entry, value)
-    return list(couples(ranked)) if count is None else couples(ranked)
+    if count is None:
+        ((score, member),) = _pop(keyspace, key, entry, 1, end)
+        return [member, score]
+    return couples(_pop(keyspace, key, entry, count, end))
 
 
 def parse_zmpop(arguments: list[bytes], limits: Limits) -> Command:
@@ -370,10 +410,8 @@ def zmpop(keyspace: Keyspace, command: Command) -> list[Any]:
     _, end, count, *keys = command
     for key in keys:
         entry = keyspace.find_for_write(key)
-        before = sorted_set_of(entry)
         if entry is not None:
-            ranked, value = _popped(keyspace, before, count, end)
-            change(keyspace, key, entry, value)
+            ranked = _pop(keyspace, key, entry, count, end)
             return [key, [[member, score] for score, member in ranked]]
     return NullArray()
 
@@ -485,7 +523,7 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"ZADD": _parse_zadd(0),
-    b"ZINCRBY": _parse_zadd(int(ZaddFlag.INCR)),
+    b"ZINCRBY": _parse_zadd(_INCR),
     b"ZREM": parse_key_and_elements(Opcode.ZREM),
     b"ZPOPMIN": _parse_zpop(_ENDS[b"MIN"]),
     b"ZPOPMAX": _parse_zpop(_ENDS[b"MAX"]),
