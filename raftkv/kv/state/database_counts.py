@@ -23,10 +23,7 @@ def key_counts(keyspace: Keyspace) -> dict[int, int]:
     if keyspace.databases is None:
         return {0: keyspace.key_count()}
     counts = keyspace.databases.counts.copy()
-    due = keyspace.deadlines.irange(None, (keyspace.log_time_ms + 1, b""))
-    # An item with a third element is the deadline of a hash field, not of the key.
-    expired = {key for _, key, *fields in due if not fields}
-    for key in expired | keyspace.lost_keys():
+    for key in keyspace.lost_keys().union(keyspace.due_keys(keyspace.log_time_ms)):
         counts[database_of(key)] -= 1
     return counts
 
@@ -37,9 +34,7 @@ def expiring_count(keyspace: Keyspace, database: int) -> int:
         return 0 if database else keyspace.expiring_count()
     deadlines = keyspace.deadlines
     step = 1 + len(deadlines) // _SAMPLED_MAX
-    return step * sum(
-        not fields and database_of(key) == database for _, key, *fields in deadlines[::step]
-    )
+    return step * sum(database_of(key) == database for _, key in deadlines.every(step))
 
 
 def has_other_databases(keyspace: Keyspace) -> bool:

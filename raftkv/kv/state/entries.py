@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Any, Final, TypeAlias
 
-from sortedcontainers import SortedList
-
 from raftkv.kv.algorithms.long_string import LongString
 
 Value: TypeAlias = Any  # immutable: a `long_string.String` or a `collection.Collection`
@@ -21,10 +19,6 @@ MODIFY_REVISION: Final = 3
 VERSION: Final = 4
 
 Bucket: TypeAlias = dict[bytes, Entry]
-# Sorted: (deadline, key) for every expiring key, and (deadline, key, FIELDS) for the earliest
-# expiring field of every hash.
-Deadlines: TypeAlias = "SortedList[tuple[int, bytes] | tuple[int, bytes, int]]"
-FIELDS: Final = 1
 
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 

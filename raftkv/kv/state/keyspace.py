@@ -5,7 +5,7 @@ which `record` turns into history or `roll_back` reverts. The one exception is `
 docs/internals/store.md.
 
 Invariants:
-* `deadlines` holds exactly one item per expiring key and one per hash with expiring fields.
+* `deadlines` holds one item per expiring key, `field_deadlines` one per hash with expiring fields.
 * A key is expired once its deadline has passed or its lease has ended. It stays in its bucket,
   invisible to commands, until a batch removes it.
 * No result depends on the order of the keys in a bucket.
@@ -15,11 +15,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Mapping
-from itertools import islice
+from itertools import chain
 from typing import Final, TypeVar
 from zlib import crc32
-
-from sortedcontainers import SortedList
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, database_of
@@ -27,13 +25,12 @@ from raftkv.kv.state import lost_keys
 from raftkv.kv.state.batch import BatchState
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
 from raftkv.kv.state.database_index import DatabaseIndex
+from raftkv.kv.state.deadline_index import NEVER, DeadlineIndex
 from raftkv.kv.state.edits import EDITS_BYTES_MAX, SHORT_BYTES, Edit, outweigh, pack
 from raftkv.kv.state.entries import (
     DEADLINE,
-    FIELDS,
     VALUE,
     Bucket,
-    Deadlines,
     Entry,
     Value,
     own_deadline,
@@ -94,7 +91,7 @@ class Keyspace:
         "databases",  # None until there may be keys outside database 0
         "deadlines",
         "expiring_hashes",  # len(field_deadlines); 0 in most stores
-        "field_deadlines",  # the hash field items of `deadlines`, for counting
+        "field_deadlines",  # of the earliest expiring field of each hash
         "key_order",  # None until a range is read
         "orders",  # cache of `scan_order`
         "undo_intervals",  # how often `undo` was due for `drop_intermediate`
@@ -137,8 +134,8 @@ class Keyspace:
 
         self.buckets: list[Bucket] = [{} for _ in range(BUCKET_COUNT)]
         self.databases: DatabaseIndex | None = None
-        self.deadlines: Deadlines = SortedList()
-        self.field_deadlines: Deadlines = SortedList()
+        self.deadlines = DeadlineIndex()
+        self.field_deadlines = DeadlineIndex()
         self.expiring_hashes = 0
         self.key_order: SortedKeys | None = None
         self.orders: dict[int, tuple[list[int], list[bytes]]] = {}
@@ -213,23 +210,18 @@ class Keyspace:
 
     def expiring_count(self) -> int:
         """Return the number of live keys that have a deadline."""
-        expiring = len(self.deadlines) - self.expiring_hashes
-        return expiring - self._expired_count() - self._lost_counts()[1]
+        return len(self.deadlines) - self._expired_count() - self._lost_counts()[1]
 
     def average_ttl_ms(self) -> int:
         """Estimate the average TTL of expiring keys from a sample."""
         deadlines = self.deadlines
-        sample = deadlines[:: max(1, len(deadlines) // _TTL_SAMPLES)]
+        sample = list(deadlines.every(max(1, len(deadlines) // _TTL_SAMPLES)))
         if not sample:
             return 0
-        return sum(max(0, due_ms - self.log_time_ms) for due_ms, *_ in sample) // len(sample)
+        return sum(max(0, due_ms - self.log_time_ms) for due_ms, _ in sample) // len(sample)
 
     def _expired_count(self) -> int:
-        if not self.deadlines:
-            return 0
-        end = (self.log_time_ms + 1, b"")
-        count = self.deadlines.bisect_left(end)
-        return count - self.field_deadlines.bisect_left(end) if self.expiring_hashes else count
+        return self.deadlines.count_until(self.log_time_ms)
 
     def _lost_counts(self) -> tuple[int, int]:
         return lost_keys.count(
@@ -259,7 +251,7 @@ class Keyspace:
         self.views = [other for other in self.views if other is not view]
         if buckets and buckets is not self.buckets:
             # After a flush, the view held the last reference to the whole old dataset.
-            self.lazy_free.discard_flushed(buckets, SortedList(), [], {})
+            self.lazy_free.discard_flushed(buckets, DeadlineIndex(), [], {})
 
     @property
     def is_viewed(self) -> bool:
@@ -365,43 +357,53 @@ class Keyspace:
         number = bucket_of(key)
         bucket = self.buckets[number]
         old = bucket.get(key)
-        size = bytes_of(key, value, deadline_ms)
-        if size > SMALL_BYTES:
-            self._count_large(size, shares=shares)
-        packed = (
-            None
-            if edit is None or old is None
-            else self._packed(edit, old[VALUE], value_bytes(value) - value_bytes(old[VALUE]))
-        )
+        grown = bytes_of(key, value, deadline_ms)
+        if grown > SMALL_BYTES:
+            self._count_large(grown, shares=shares)
+        if old is None:
+            self._create(number, key, value, deadline_ms, revision)
+            self.dataset_bytes += grown
+            return
+        before, before_ms, create_revision, _, version = old
+        grown -= bytes_of(key, before, before_ms)
+        packed = None if edit is None else self._packed(edit, before, grown)
         if self.views:
             self.notify_views(number, key, old)
         self.undo.append((key, old, 0, packed))
-        if value.__class__ is not bytes and key in self.local.awaited:
+        if value.__class__ is not bytes or before.__class__ is not bytes:
+            self._note_collection(key, old, value)
+            if not shares and edit is None and before is not value and type(before) is not bytes:
+                self.lazy_free.discard(before)
+        if before_ms != deadline_ms:
+            if before_ms:
+                self.deadlines.discard(before_ms, key)
+            if deadline_ms:
+                deadline_ms = self.deadlines.add(deadline_ms, key)
+        bucket[key] = (value, deadline_ms, create_revision, revision, version + 1)
+        self.dataset_bytes += grown
+
+    def _create(
+        self, number: int, key: bytes, value: Value, deadline_ms: int, revision: int
+    ) -> None:
+        if self.views:
+            self.notify_views(number, key, None)
+        self.undo.append((key, None, 0, None))
+        if value.__class__ is not bytes:
+            self._note_collection(key, None, value)
+        if self.databases is not None or key.startswith(MARK):
+            self.expect_databases().add(key)
+        if deadline_ms:
+            deadline_ms = self.deadlines.add(deadline_ms, key)
+        self.buckets[number][key] = (value, deadline_ms, revision, revision, 1)
+        if self.orders:
+            self.orders.pop(number, None)
+
+    def _note_collection(self, key: bytes, before: Entry | None, value: Value) -> None:
+        """Wake blocked clients and index field deadlines, when a collection comes or goes."""
+        if key in self.local.awaited:
             self.local.ready[key] = None
         if self.expiring_hashes or (value.__class__ is not bytes and value.due_ms):
-            self._update_field_deadline(key, old, value)
-        if old is None:
-            if self.databases is not None or key.startswith(MARK):
-                self.expect_databases().add(key)
-            bucket[key] = (value, deadline_ms, revision, revision, 1)
-            self.dataset_bytes += size
-            if self.orders:
-                self.orders.pop(number, None)
-            if deadline_ms:
-                self.deadlines.add((deadline_ms, key))
-        else:
-            old_value, old_deadline_ms, create_revision, _, version = old
-            bucket[key] = (value, deadline_ms, create_revision, revision, version + 1)
-            self.dataset_bytes += size - bytes_of(key, old_value, old_deadline_ms)
-            if not shares and type(old_value) is not bytes and old_value is not value:
-                self.lazy_free.discard(old_value)
-                if key in self.local.awaited:
-                    self.local.ready[key] = None
-            if old_deadline_ms != deadline_ms:
-                if old_deadline_ms:
-                    self.deadlines.remove((old_deadline_ms, key))
-                if deadline_ms:
-                    self.deadlines.add((deadline_ms, key))
+            self._update_field_deadline(key, before, value)
 
     def update(self, key: bytes, value: Value, revision: int, edit: Edit | None) -> None:
         """Store a new version of a live collection, and advance to `revision`.
@@ -469,12 +471,10 @@ class Keyspace:
         new_ms = 0 if value is None or type(value) is bytes else value.due_ms
         if old_ms == new_ms:
             return
-        old_item, new_item = (old_ms, key, FIELDS), (new_ms, key, FIELDS)
-        for deadlines in (self.deadlines, self.field_deadlines):
-            if old_ms:
-                deadlines.remove(old_item)
-            if new_ms:
-                deadlines.add(new_item)
+        if old_ms:
+            self.field_deadlines.discard(old_ms, key)
+        if new_ms:
+            self.field_deadlines.add(new_ms, key)
         self.expiring_hashes = len(self.field_deadlines)
 
     def remove(self, key: bytes, move: Move | None = None) -> None:
@@ -512,7 +512,7 @@ class Keyspace:
             if key in self.local.awaited:
                 self.local.ready[key] = None
         if has_deadline and deadline_ms:
-            self.deadlines.remove((deadline_ms, key))
+            self.deadlines.discard(deadline_ms, key)
         if self.expiring_hashes:
             self._update_field_deadline(key, old, None)
         if self.leases.bound:
@@ -551,8 +551,8 @@ class Keyspace:
             # Pass a copy of the list of bindings: open views still read the original.
             self.lazy_free.discard_flushed(self.buckets, self.deadlines, list(bindings), lease_keys)
             self.buckets = [{} for _ in range(BUCKET_COUNT)]
-            self.deadlines = SortedList()
-            self.field_deadlines, self.expiring_hashes = SortedList(), 0
+            self.deadlines = DeadlineIndex()
+            self.field_deadlines, self.expiring_hashes = DeadlineIndex(), 0
             self.dataset_bytes = 0
             self.orders.clear()
         return count
@@ -560,7 +560,7 @@ class Keyspace:
     def flush_keys(self, keys: list[bytes]) -> None:
         """Remove the given existing keys; this counts as a flush, so it truncates the history."""
         self._begin_flush()
-        self.lazy_free.discard_flushed([], SortedList(), [], {})
+        self.lazy_free.discard_flushed([], DeadlineIndex(), [], {})
         for key in keys:
             self.remove(key)
 
@@ -586,10 +586,12 @@ class Keyspace:
                 self.leases.unbind(number, key)
             buckets.append(kept)
             gone.append(going)
-        self.lazy_free.discard_flushed(gone, SortedList(), [], {})
+        self.lazy_free.discard_flushed(gone, DeadlineIndex(), [], {})
         self.buckets = buckets
-        self.deadlines = SortedList(one for one in self.deadlines if not goes(one[1]))
-        self.field_deadlines = SortedList(one for one in self.field_deadlines if not goes(one[1]))
+        self.deadlines = DeadlineIndex(one for one in self.deadlines if not goes(one[1]))
+        self.field_deadlines = DeadlineIndex(
+            one for one in self.field_deadlines if not goes(one[1])
+        )
         self.expiring_hashes = len(self.field_deadlines)
         self.orders.clear()
 
@@ -606,24 +608,26 @@ class Keyspace:
     @property
     def next_deadline_ms(self) -> int | None:
         """Earliest deadline of a key or hash field, including those already past."""
-        return self.deadlines[0][0] if self.deadlines else None
+        first_ms = min(self.deadlines.first_ms, self.field_deadlines.first_ms)
+        return None if first_ms == NEVER else first_ms
 
     def has_due(self) -> bool:
         """Whether an expired key, hash field or lease awaits removal."""
-        return self._is_deadline_due() or self.leases.has_expired(self.lease_time_ms)
-
-    def _is_deadline_due(self) -> bool:
-        deadlines = self.deadlines
-        return bool(deadlines) and deadlines[0][0] <= self.log_time_ms
+        now_ms = self.log_time_ms
+        return (
+            self.deadlines.first_ms <= now_ms
+            or self.field_deadlines.first_ms <= now_ms
+            or self.leases.has_expired(self.lease_time_ms)
+        )
 
     def due_count(self, now_ms: int) -> int:
         """Return the number of key and hash field deadlines at or before `now_ms`."""
-        return self.deadlines.bisect_left((now_ms + 1, b""))
+        return self.deadlines.count_until(now_ms) + self.field_deadlines.count_until(now_ms)
 
     def due_keys(self, now_ms: int, *, with_fields: bool = False) -> Iterator[bytes]:
         """Yield the keys whose own deadline, or optionally a field's, is at or before `now_ms`."""
-        due = islice(self.deadlines, self.due_count(now_ms))
-        return (item[1] for item in due if with_fields or len(item) == 2)
+        due = self.deadlines.keys_until(now_ms)
+        return chain(due, self.field_deadlines.keys_until(now_ms)) if with_fields else due
 
     def expire_due(self, keys_max: int) -> None:
         """Remove expired keys, hash fields and leases, earliest first, under one revision.
@@ -637,14 +641,15 @@ class Keyspace:
             return
         before = self.revision
         removed = 0
-        while removed < keys_max and self._is_deadline_due():
+        deadlines, fields, now_ms = self.deadlines, self.field_deadlines, self.log_time_ms
+        while removed < keys_max and (deadlines.first_ms <= now_ms or fields.first_ms <= now_ms):
             self.revision = before + 1
-            if self.expiring_hashes and len(self.deadlines[0]) > 2:
-                removed += self._expire_fields(self.deadlines[0][1], keys_max - removed)
-                continue
-            # Popping the head of a sorted list is three times as fast as removing by value.
-            self._expire(self.deadlines.pop(0)[1], has_deadline=False)
-            removed += 1
+            # In the order of (deadline, key); a key goes before its own fields.
+            if fields.first_ms <= now_ms and (not deadlines or fields.first < deadlines.first):
+                removed += self._expire_fields(fields.first[1], keys_max - removed)
+            else:
+                self._expire(deadlines.pop_first(), has_deadline=False)
+                removed += 1
         leases = self.leases
         while removed < keys_max and leases.has_expired(self.lease_time_ms):
             _, lease_id = leases.due[0]
@@ -739,7 +744,7 @@ class Keyspace:
         if present is not None:
             self.dataset_bytes -= bytes_of(key, present[VALUE], present[DEADLINE])
             if present[DEADLINE] and has_moved:
-                self.deadlines.discard((present[DEADLINE], key))
+                self.deadlines.discard(present[DEADLINE], key)
         if self.expiring_hashes or (before is not None and type(before[VALUE]) is not bytes):
             self._update_field_deadline(key, present, None if before is None else before[VALUE])
         if self.databases is not None and (before is None) != (present is None):
@@ -750,7 +755,7 @@ class Keyspace:
             bucket[key] = before
             self.dataset_bytes += bytes_of(key, before[VALUE], before[DEADLINE])
             if before[DEADLINE] and has_moved:
-                self.deadlines.add((before[DEADLINE], key))
+                self.deadlines.add(before[DEADLINE], key)
         self.orders.pop(number, None)
 
     # ------------------------------------------------------------ loading a snapshot
@@ -758,10 +763,13 @@ class Keyspace:
     def load_entries(self, number: int, entries: Bucket) -> None:
         """Add keys to bucket `number` without recording undo or history; may take over the dict."""
         size = 0
-        for key, (value, deadline_ms, _, _, _) in entries.items():
+        for key, (value, deadline_ms, created, modified, version) in entries.items():
             size += bytes_of(key, value, deadline_ms)
-            if deadline_ms:
-                self.deadlines.add((deadline_ms, key))
+            # Equal numbers share one object, as they do on the node that wrote the snapshot.
+            if deadline_ms or created == modified:
+                shared_ms = deadline_ms and self.deadlines.add(deadline_ms, key)
+                last = created if created == modified else modified
+                entries[key] = (value, shared_ms, created, last, version)
             if value.__class__ is not bytes and value.due_ms:
                 self._update_field_deadline(key, None, value)
             if self.databases is not None:

@@ -15,7 +15,8 @@ from itertools import repeat
 from sys import getrefcount
 from typing import Any, Final
 
-from raftkv.kv.state.entries import VALUE, Bucket, Deadlines, Value
+from raftkv.kv.state.deadline_index import DeadlineIndex
+from raftkv.kv.state.entries import VALUE, Bucket, Value
 from raftkv.kv.state.history import BEFORE, CHUNK_CHANGES, Change, Chunk
 from raftkv.kv.state.leases import Bindings, LeaseKeys, free_keys
 
@@ -69,7 +70,7 @@ class LazyFree:
     )
 
     def __init__(self) -> None:
-        self.flushed: list[tuple[list[Bucket], Deadlines, Bindings, LeaseKeys]] = []
+        self.flushed: list[tuple[list[Bucket], DeadlineIndex, Bindings, LeaseKeys]] = []
         self.nodes: list[Any] = []
         self.command_chunks: list[tuple[Any, ...]] = []
         self.unread: list[Chunk] = []
@@ -89,7 +90,11 @@ class LazyFree:
         self._skips_slice = len(self.flushed) <= 1
 
     def discard_flushed(
-        self, buckets: list[Bucket], deadlines: Deadlines, bindings: Bindings, lease_keys: LeaseKeys
+        self,
+        buckets: list[Bucket],
+        deadlines: DeadlineIndex,
+        bindings: Bindings,
+        lease_keys: LeaseKeys,
     ) -> None:
         """Queue the structures that a flush replaced for lazy free, except for empty buckets.
 
@@ -210,8 +215,9 @@ class LazyFree:
                 if not is_viewed:
                     freed = self._free_nodes(freed, limit)
             elif deadlines:
-                for _ in repeat(None, min(FREE_SLICE_DEADLINES, len(deadlines))):
-                    deadlines.pop()
+                rest = max(0, len(deadlines) - FREE_SLICE_DEADLINES)
+                while len(deadlines) > rest:
+                    deadlines.drop_chunk()
                 break
             elif bindings:
                 freed += _ENTRY * (1 + len(bindings.pop()))

@@ -7,12 +7,13 @@ command. So `Leases.counted` keeps the last count, and these functions bring it 
 from __future__ import annotations
 
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.entries import DEADLINE, Bucket, Deadlines
+from raftkv.kv.state.deadline_index import DeadlineIndex
+from raftkv.kv.state.entries import DEADLINE, Bucket
 from raftkv.kv.state.leases import Leases, LostCount
 
 
 def count(
-    leases: Leases, buckets: list[Bucket], deadlines: Deadlines, log_ms: int, lease_ms: int
+    leases: Leases, buckets: list[Bucket], deadlines: DeadlineIndex, log_ms: int, lease_ms: int
 ) -> tuple[int, int]:
     """Count the keys that are expired only through their lease, and how many of them have a TTL."""
     if not leases.bound or not leases.has_expired(lease_ms):
@@ -23,9 +24,8 @@ def count(
         more, more_expiring = _count_lease(leases, buckets, lease_id, before.log_time_ms)
         lost += more
         expiring += more_expiring
-    first, end = (before.log_time_ms + 1, b""), (log_ms + 1, b"")
-    for _, key, *fields in deadlines.irange(first, end, inclusive=(True, False)):
-        if not fields and leases.is_lost(bucket_of(key), key, lease_ms):
+    for key in deadlines.keys_until(log_ms, before.log_time_ms):
+        if leases.is_lost(bucket_of(key), key, lease_ms):
             lost -= 1
             expiring -= 1
     leases.counted = LostCount(lease_ms, log_ms, lost, expiring)

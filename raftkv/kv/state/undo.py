@@ -6,8 +6,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
 from raftkv.kv.state.database_index import DatabaseIndex
+from raftkv.kv.state.deadline_index import DeadlineIndex
 from raftkv.kv.state.edits import Edits, Moved, outweigh
-from raftkv.kv.state.entries import VALUE, Bucket, Deadlines, Entry
+from raftkv.kv.state.entries import VALUE, Bucket, Entry
 from raftkv.kv.state.entry_memory import FLUSH_BYTES
 from raftkv.kv.state.history import DELETE, EXPIRE, PUT, History
 
@@ -43,8 +44,8 @@ class BeforeFlush(NamedTuple):
     """The keyspace attributes that a flush replaced."""
 
     buckets: list[Bucket]
-    deadlines: Deadlines
-    field_deadlines: Deadlines
+    deadlines: DeadlineIndex
+    field_deadlines: DeadlineIndex
     databases: DatabaseIndex | None
     dataset_bytes: int
 

@@ -18,7 +18,6 @@ from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.edits import Edits, type_name
-from raftkv.kv.state.entries import FIELDS
 from raftkv.kv.state.history import ChangeKind, change_bytes
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import bytes_of
@@ -87,9 +86,9 @@ def check_invariants(store: KvStore) -> None:
                 with_deadline.append((deadline_ms, key))
             if isinstance(entry[0], ExpiringHash):
                 _check_times(entry[0], deadline_ms)
-                with_fields.append((entry[0].due_ms, key, FIELDS))
+                with_fields.append((entry[0].due_ms, key))
     assert keyspace.dataset_bytes == size
-    assert list(keyspace.deadlines) == sorted(with_deadline + with_fields)
+    assert list(keyspace.deadlines) == sorted(with_deadline)
     assert list(keyspace.field_deadlines) == sorted(with_fields)
     assert keyspace.expiring_hashes == len(with_fields)
     check_leases(keyspace)

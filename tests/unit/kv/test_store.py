@@ -513,7 +513,7 @@ def test_another_result_gives_another_hash() -> None:
 
 def test_another_set_of_expired_keys_gives_another_hash() -> None:
     usual, other = filled_store(), filled_store()
-    other._keyspace.deadlines.remove((50_000, b"doomed"))
+    other._keyspace.deadlines.discard(50_000, b"doomed")
     for store in (usual, other):
         apply(store, [], at_ms=55_000)
     assert usual.state_hash != other.state_hash

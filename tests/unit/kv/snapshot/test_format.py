@@ -139,8 +139,9 @@ def test_every_attribute_is_in_the_image_or_derived() -> None:
     restored = reload(store)
     for name in ("applied_index", "state_hash", "key_count", "next_deadline_ms"):
         assert getattr(store, name) == getattr(restored, name)
-    for name in (*(KEYSPACE_IN_IMAGE - {"history", "leases", "system"}), "deadlines"):
+    for name in KEYSPACE_IN_IMAGE - {"history", "leases", "system"}:
         assert getattr(store._keyspace, name) == getattr(restored._keyspace, name)
+    assert list(store._keyspace.deadlines) == list(restored._keyspace.deadlines)
     assert set(BatchState.__slots__) == BATCH_DERIVED
     assert set(NodeLocal.__slots__) == LOCAL_DERIVED
     assert set(SystemState.__slots__) == SYSTEM_IN_IMAGE

@@ -1,0 +1,142 @@
+"""Keys in the order of their deadlines; keys with the same deadline are in byte order.
+
+Deadlines and keys are held in parallel lists, so a key costs two references and no object of its
+own. The lists are cut into chunks, which bounds what an insertion moves. Chunk boundaries are not
+observable.
+
+Invariants: no chunk is empty; `_bounds[n]` is at or above every item of chunk `n`, and below every
+item of the next.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Final
+
+# Later than any deadline and any log time.
+NEVER: Final = 1 << 64
+# A chunk is halved when it outgrows this.
+CHUNK_ITEMS_MAX: Final = 512
+
+
+class DeadlineIndex:
+    """A sorted set of (deadline, key).
+
+    Attributes:
+        first_ms: The earliest deadline, or `NEVER`.
+    """
+
+    __slots__ = ("_bounds", "_count", "_keys", "_times", "first_ms")
+
+    def __init__(self, ordered: Iterable[tuple[int, bytes]] = ()) -> None:
+        self._times: list[list[int]] = []
+        self._keys: list[list[bytes]] = []
+        # One fewer than there are chunks: the last has no bound.
+        self._bounds: list[tuple[int, bytes]] = []
+        items = iter(ordered)
+        while chunk := list(islice(items, CHUNK_ITEMS_MAX)):
+            self._times.append([deadline_ms for deadline_ms, _ in chunk])
+            self._keys.append([key for _, key in chunk])
+            self._bounds.append(chunk[-1])
+        del self._bounds[-1:]
+        self._count = sum(map(len, self._times))
+        self.first_ms = self._times[0][0] if self._times else NEVER
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[tuple[int, bytes]]:
+        return chain.from_iterable(map(zip, self._times, self._keys))
+
+    @property
+    def first(self) -> tuple[int, bytes]:
+        """The earliest deadline and its key; the index must not be empty."""
+        return self.first_ms, self._keys[0][0]
+
+    def add(self, deadline_ms: int, key: bytes) -> int:
+        """Add a new item.
+
+        Returns:
+            The deadline. If other keys have it too, this is their object, which saves memory.
+        """
+        if not self._count:
+            self._times, self._keys = [[]], [[]]
+        number = bisect_left(self._bounds, (deadline_ms, key))
+        times, keys = self._times[number], self._keys[number]
+        position = bisect_right(times, deadline_ms)
+        if position and times[position - 1] == deadline_ms:
+            deadline_ms = times[position - 1]
+            position = bisect_left(keys, key, bisect_left(times, deadline_ms), position)
+        times.insert(position, deadline_ms)
+        keys.insert(position, key)
+        self._count += 1
+        if deadline_ms < self.first_ms:
+            self.first_ms = deadline_ms
+        if len(times) > CHUNK_ITEMS_MAX:
+            half = len(times) // 2
+            self._times[number : number + 1] = times[:half], times[half:]
+            self._keys[number : number + 1] = keys[:half], keys[half:]
+            self._bounds.insert(number, (times[half - 1], keys[half - 1]))
+        return deadline_ms
+
+    def discard(self, deadline_ms: int, key: bytes) -> None:
+        """Remove an item if it is there."""
+        if not self._count:
+            return
+        number = bisect_left(self._bounds, (deadline_ms, key))
+        times, keys = self._times[number], self._keys[number]
+        end = bisect_right(times, deadline_ms)
+        position = bisect_left(keys, key, bisect_left(times, deadline_ms, 0, end), end)
+        if position == end or keys[position] != key:
+            return
+        del times[position], keys[position]
+        self._count -= 1
+        if not times:
+            self.drop_chunk(number)
+        elif not position:
+            self.first_ms = self._times[0][0]
+
+    def pop_first(self) -> bytes:
+        """Remove the first item and return its key; faster than `discard`."""
+        times, key = self._times[0], self._keys[0].pop(0)
+        del times[0]
+        self._count -= 1
+        if times:
+            self.first_ms = times[0]
+        else:
+            self.drop_chunk(0)
+        return key
+
+    def drop_chunk(self, number: int = -1) -> None:
+        """Remove the items of one chunk; lazy free empties an index this way."""
+        del self._keys[number]
+        self._count -= len(self._times.pop(number))
+        if self._bounds:
+            del self._bounds[min(number, len(self._bounds) - 1)]
+        self.first_ms = self._times[0][0] if self._times else NEVER
+
+    def count_until(self, time_ms: int) -> int:
+        """Return the number of deadlines at or before `time_ms`."""
+        if time_ms < self.first_ms:
+            return 0
+        number = bisect_left(self._bounds, (time_ms + 1,))
+        return sum(map(len, self._times[:number])) + bisect_right(self._times[number], time_ms)
+
+    def keys_until(self, time_ms: int, after_ms: int = 0) -> Iterator[bytes]:
+        """Yield the keys whose deadline is after `after_ms`, and at or before `time_ms`."""
+        for number in range(bisect_left(self._bounds, (after_ms + 1,)), len(self._times)):
+            times = self._times[number]
+            end = bisect_right(times, time_ms)
+            yield from self._keys[number][bisect_right(times, after_ms) : end]
+            if end < len(times):
+                return
+
+    def every(self, step: int) -> Iterator[tuple[int, bytes]]:
+        """Yield the first item and every `step`-th after it."""
+        first = 0
+        for times, keys in zip(self._times, self._keys, strict=True):
+            if first < len(times):
+                yield from zip(times[first::step], keys[first::step], strict=True)
+            first = (first - len(times)) % step
