@@ -291,15 +291,21 @@ def starting_with(node: Node, prefixes: Iterable[Sequence[Any]]) -> dict[Any, An
     """
     found = {}
     leaf: Leaf = []
+    position = 0
     for prefix in in_order(prefixes):
+        position += 1
+        # A run of neighbors, such as the ids of one XACK, needs no search.
+        if position < len(leaf) and leaf[position][: len(prefix)] == prefix:
+            found[prefix] = leaf[position]
+            continue
         if not leaf or leaf[-1] < prefix:
             rank = rank_of(node, prefix)
             if rank == size_of(node):
                 break
             leaf = _leaf_at(node, rank)
-        element = leaf[bisect_left(leaf, prefix)]
-        if element[: len(prefix)] == prefix:
-            found[prefix] = element
+        position = bisect_left(leaf, prefix)
+        if leaf[position][: len(prefix)] == prefix:
+            found[prefix] = leaf[position]
     return found
 
 

@@ -135,6 +135,7 @@ def test_updates_of_a_tall_tree(
         check(node, model)
         check(before, held)
         wanted = [(number,) for number in chooser.choices(range(-5, 2005), k=100)]
+        wanted += [one[:1] for one in model[step : step + 20]]
         found = [(one[:1], one) for one in model if one[:1] in wanted]
         assert list(persistent_list.starting_with(node, wanted).items()) == found
 
