@@ -27,7 +27,7 @@ from raftkv.kv.apply.batch_codec import BATCH_VERSION_WITHOUT_HISTORY, encode_ba
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version, opcodes
 from raftkv.kv.catalog.key_specs import key_positions, name_of, sort_patterns, takes_keys
-from raftkv.kv.commands.hash_expire_value import ExpiringHash
+from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, is_of_valkey, seal, unseal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import Reader

@@ -68,6 +68,13 @@ def leaf_of(node: Node, key: bytes) -> Leaf:
     return node  # type: ignore[return-value]
 
 
+def values_of(node: Node, keys: Iterable[bytes]) -> Leaf:
+    """Map each of `keys` to its value, or to None if it is missing."""
+    if type(node) is dict:
+        return {key: node.get(key) for key in keys}
+    return {key: leaf_of(node, key).get(key) for key in keys}
+
+
 def with_entry(node: Node, key: bytes, value: Any) -> tuple[Node, Any]:
     """Like `updated` for one entry; also return the value that it replaces, or None."""
     path = []
@@ -231,6 +238,8 @@ def key_at(node: Node, position: int) -> bytes:
 
 def keys_at(node: Node, positions: list[int]) -> list[bytes]:
     """Return the keys at the given positions in iteration order."""
+    if len(positions) == 1:
+        return [key_at(node, positions[0])]
     if type(node) is not Branch or len(positions) * _FAN > node.size:
         ordered = keys(node)
         return [ordered[position] for position in positions]

@@ -40,6 +40,8 @@ def random_positions(seed: int, size: int, count: int) -> list[int]:
         return positions
     if count >= size:
         return list(range(size))
+    if count == 1:
+        return [next_random(seed)[1] % size]
     chosen: dict[int, None] = {}
     for top in range(size - count, size):
         seed, number = next_random(seed)

@@ -19,7 +19,7 @@ from raftkv.kv.commands import (
     generic,
     geo,
     hash_expire,
-    hash_expire_value,
+    hash_value,
     hashes,
     hyperloglog,
     leases,
@@ -48,8 +48,8 @@ from raftkv.kv.state.collection import Collection
 COLLECTIONS: Final[dict[int, type[Collection]]] = {
     family.type_code: family
     for family in (
-        hashes.Hash,
-        hash_expire_value.ExpiringHash,
+        hash_value.Hash,
+        hash_value.ExpiringHash,
         lists.List,
         sets.Set,
         sorted_sets.SortedSet,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.commands.hash_expire import DEADLINE_MAX_MS
-from raftkv.kv.commands.hash_expire_value import ExpiringHash, with_times
+from raftkv.kv.commands.hash_value import ExpiringHash, with_times
 from raftkv.kv.state.entries import VALUE, own_deadline, with_deadline
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -18,7 +18,7 @@ def postpone_deadlines(keyspace: Keyspace, delay_ms: int) -> None:
         value, deadline_ms = entry[VALUE], own_deadline(entry)
         if isinstance(value, ExpiringHash):
             times = persistent_map.items(value.times)
-            value = with_times(
+            value, _ = with_times(
                 value, {field: min(ms + delay_ms, DEADLINE_MAX_MS) for field, ms in times}
             )
         deadline_ms = deadline_ms and min(deadline_ms + delay_ms, INT64_MAX)

@@ -1,6 +1,6 @@
 """Hash field expiration commands (HEXPIRE, HTTL, ...), with the semantics of Redis 7.4 and 8.0.
 
-`hash_expire_value` describes how other commands treat expired fields.
+`hash_value` describes how other commands treat expired fields.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import Command, ExpireFlag, FieldFlag, Opcode
 from raftkv.kv.commands.expire import is_allowed
-from raftkv.kv.commands.hash_expire_value import change_expiring, with_times
-from raftkv.kv.commands.hashes import Hash, hash_of
+from raftkv.kv.commands.hash_value import Hash, change_expiring, joined, with_times
+from raftkv.kv.commands.hashes import hash_of
 from raftkv.kv.commands.strings import Handler
+from raftkv.kv.state.edits import UNCHANGED, Edit
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -204,13 +205,19 @@ def _store(
     entry: Entry | None,
     value: Hash,
     deadlines: dict[bytes, int],
+    edit: Edit | None = UNCHANGED,
 ) -> None:
-    """Store a hash with new `deadlines` for existing fields; `_DELETE` deletes a field."""
+    """Store a hash with new `deadlines` for existing fields; `_DELETE` deletes a field.
+
+    `edit` leads from `value` back to the value in `entry`.
+    """
     gone = [field for field, deadline_ms in deadlines.items() if deadline_ms == _DELETE]
     if gone:
-        value = value.without({field: value.get(field) or b"" for field in gone})
+        value, removal = value.without({field: value.get(field) or b"" for field in gone})
+        edit = joined(edit, removal)
         deadlines = {field: one for field, one in deadlines.items() if one != _DELETE}
-    change_expiring(keyspace, key, entry, with_times(value, deadlines))
+    value, last = with_times(value, deadlines)
+    change_expiring(keyspace, key, entry, value, edit=joined(edit, last))
 
 
 def hexpire(keyspace: Keyspace, command: Command) -> object:
@@ -295,10 +302,10 @@ def hsetex(keyspace: Keyspace, command: Command) -> object:
         return 0
     if flags & FieldFlag.FXX and any(before.get(field) is None for field in fields):
         return 0
-    value = (
+    value, edit = (
         before.updated_keeping_ttl(fields) if flags & FieldFlag.KEEPTTL else before.updated(fields)
     )
-    _store(keyspace, key, entry, value, dict_from_keys(fields, wanted_ms) if has_time else {})
+    _store(keyspace, key, entry, value, dict_from_keys(fields, wanted_ms) if has_time else {}, edit)
     return 1
 
 
@@ -315,7 +322,8 @@ def hgetdel(keyspace: Keyspace, command: Command) -> object:
             gone[field] = text
         results.append(text)
     if gone:
-        value.change(keyspace, key, entry, value.without(gone))
+        smaller, edit = value.without(gone)
+        value.change(keyspace, key, entry, smaller, edit=edit)
     return results
 
 

@@ -1,19 +1,12 @@
-"""The hash type and its commands, with the semantics of Redis 7.
-
-Up to 256 fields are kept in insertion order; beyond that, the order follows from their CRC-32.
-
-Hashes with field deadlines are a subclass in `hash_expire_value`. It overrides methods of `Hash`,
-so that plain hashes pay nothing for the feature.
-"""
+"""The hash commands, with the semantics of Redis 7. The value types are in `hash_value`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_map
+from raftkv.kv.algorithms import packed_map, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_pairs
 from raftkv.kv.algorithms.numbers import (
     INT64_MAX,
@@ -35,17 +28,9 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import OK, Command, HashFlag, Opcode
 from raftkv.kv.commands.counters import SUM_OVERFLOW, add_decimals
+from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler
-from raftkv.kv.state.collection import (
-    LISTPACK_BYTES_MAX,
-    LISTPACK_ENTRIES_MAX,
-    WRONG_TYPE,
-    Collection,
-    Part,
-    change,
-    charge,
-    scan_page,
-)
+from raftkv.kv.state.collection import WRONG_TYPE, charge, scan_page
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import PairList, Pairs
@@ -54,85 +39,9 @@ FIELD_NOT_AN_INTEGER: Final = "ERR hash value is not an integer"
 FIELD_NOT_A_FLOAT: Final = "ERR hash value is not a float"
 NOT_FINITE: Final = "ERR value is NaN or Infinity"
 
-
-class Hash(Collection):
-    """Fields and their values; `root` maps each field to its value."""
-
-    __slots__ = ()
-
-    type_name = "hash"
-    type_code = 2
-    width = 2
-    overhead_bytes = 170
-
-    @classmethod
-    def empty(cls) -> Hash:
-        return cls({}, 0)
-
-    @property
-    def size(self) -> int:
-        return persistent_map.size_of(self.root)
-
-    @property
-    def encoding(self) -> bytes:
-        if self.size > LISTPACK_ENTRIES_MAX:
-            return b"hashtable"
-        longest = max(
-            max(len(field), len(value)) for field, value in persistent_map.items(self.root)
-        )
-        return b"listpack" if longest <= LISTPACK_BYTES_MAX else b"hashtable"
-
-    def elements(self) -> Iterator[Part]:
-        for leaf in persistent_map.leaves(self.root):
-            yield [item for pair in leaf.items() for item in pair]
-
-    def extended(self, part: Part) -> Hash:
-        if not all(type(item) is bytes for item in part):
-            raise TypeError("a stored hash has a field or value that is not bytes")
-        fields = dict_from_pairs(part[::2], part[1::2])
-        size = self.size
-        root = persistent_map.grown(self.root, fields)
-        if 2 * (persistent_map.size_of(root) - size) != len(part):
-            raise ValueError("duplicate field in a hash")
-        return Hash(root, self.content_bytes + sum(map(len, part)))
-
-    # Stores the hash that a command has produced.
-    change = staticmethod(change)
-
-    def at(self, _now_ms: int) -> Hash:
-        """Return a view of the hash at a log time, which hides expired fields."""
-        return self
-
-    def without_expired(self) -> Hash:
-        """Return the hash without its expired fields, in time proportional to their number."""
-        return self
-
-    def deadline_of(self, _field: bytes) -> int:
-        """Return the deadline of an existing field, 0 for none."""
-        return 0
-
-    def get(self, field: bytes) -> bytes | None:
-        """Return the value of a field, or None if it does not exist."""
-        return persistent_map.leaf_of(self.root, field).get(field)
-
-    def updated(self, fields: dict[bytes, bytes]) -> Hash:
-        """Return the hash with `fields` added or overwritten, and their deadlines cleared."""
-        content_bytes = self.content_bytes
-        root = self.root
-        for field, value in fields.items():
-            before = persistent_map.leaf_of(root, field).get(field)
-            content_bytes += len(value)
-            content_bytes += len(field) if before is None else -len(before)
-        return Hash(persistent_map.updated(root, fields), content_bytes)
-
-    # Like `updated`, but the fields keep their deadlines.
-    updated_keeping_ttl = updated
-
-    def without(self, fields: dict[bytes, bytes]) -> Hash:
-        """Return the hash without `fields`, which maps existing fields to their values."""
-        gone_bytes = sum(map(len, fields)) + sum(map(len, fields.values()))
-        return Hash(persistent_map.without(self.root, fields), self.content_bytes - gone_bytes)
-
+# Plain integers, because operations on enum flags are slow.
+_NX: Final = int(HashFlag.NX)
+_OK: Final = int(HashFlag.OK)
 
 _EMPTY: Final = Hash.empty()
 
@@ -170,15 +79,18 @@ def _parse_hset(name: str, flags: int) -> Parser:
 
 def hset(keyspace: Keyspace, command: Command) -> object:
     """Execute HSET. Operands: key, HashFlag bits, field, value, field, value, ..."""
-    _, key, flags = command[:3]
+    key, flags = command[1], command[2]
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
-    fields = dict_from_pairs(command[3::2], command[4::2])
-    if flags & HashFlag.NX and before.get(command[3]) is not None:
+    fields = None if len(command) == 5 else dict_from_pairs(command[3::2], command[4::2])
+    if flags & _NX and before.get(command[3]) is not None:
         return 0
-    value = before.updated(fields)
-    before.change(keyspace, key, entry, value)
-    return OK if flags & HashFlag.OK else value.size - before.size
+    if fields is None:
+        value, edit = before.with_field(command[3], command[4])
+    else:
+        value, edit = before.updated(fields)
+    before.change(keyspace, key, entry, value, edit=edit)
+    return OK if flags & _OK else value.size - before.size
 
 
 def hdel(keyspace: Keyspace, command: Command) -> object:
@@ -186,9 +98,13 @@ def hdel(keyspace: Keyspace, command: Command) -> object:
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = hash_of(keyspace, entry)
-    gone = {field: value for field in command[2:] if (value := before.get(field)) is not None}
+    gone = {}
+    for field in command[2:]:
+        if (text := before.get(field)) is not None:
+            gone[field] = text
     if gone:
-        before.change(keyspace, key, entry, before.without(gone))
+        value, edit = before.without(gone)
+        before.change(keyspace, key, entry, value, edit=edit)
     return len(gone)
 
 
@@ -212,7 +128,8 @@ def hincrby(keyspace: Keyspace, command: Command) -> object:
     number += increment
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError(SUM_OVERFLOW)
-    before.change(keyspace, key, entry, before.updated_keeping_ttl({field: b"%d" % number}))
+    value, edit = before.with_field_keeping_ttl(field, b"%d" % number)
+    before.change(keyspace, key, entry, value, edit=edit)
     return number
 
 
@@ -235,12 +152,13 @@ def hincrbyfloat(keyspace: Keyspace, command: Command) -> object:
     before = hash_of(keyspace, entry)
     text = before.get(field)
     try:
-        value = add_decimals(b"0" if text is None else text, increment_text)
+        text = add_decimals(b"0" if text is None else text, increment_text)
     except CommandError as error:
         message = FIELD_NOT_A_FLOAT if error.message == NOT_A_FLOAT else error.message
         raise CommandError(message) from None
-    before.change(keyspace, key, entry, before.updated_keeping_ttl({field: value}))
-    return value
+    value, edit = before.with_field_keeping_ttl(field, text)
+    before.change(keyspace, key, entry, value, edit=edit)
+    return text
 
 
 # ---------------------------------------------------------------- reading
@@ -253,28 +171,30 @@ def hget(keyspace: Keyspace, command: Command) -> object:
 
 def hmget(keyspace: Keyspace, command: Command) -> object:
     """Execute HMGET. Operands: key, field, ..."""
-    value = hash_of(keyspace, keyspace.find(command[1]))
-    return [value.get(field) for field in command[2:]]
+    return hash_of(keyspace, keyspace.find(command[1])).values_of(command[2:])
 
 
 def hgetall(keyspace: Keyspace, command: Command) -> object:
     """Execute HGETALL. Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, 2 * value.size, value.content_bytes)
-    return Pairs(item for pair in persistent_map.items(value.root) for item in pair)
+    return Pairs(value.flattened())
 
 
 def hkeys(keyspace: Keyspace, command: Command) -> object:
     """Execute HKEYS. Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, value.size, value.content_bytes)
-    return persistent_map.keys(value.root)
+    root = value.root
+    return packed_map.flattened(root)[::2] if type(root) is bytes else persistent_map.keys(root)
 
 
 def hvals(keyspace: Keyspace, command: Command) -> object:
     """Execute HVALS. Operands: key."""
     value = hash_of(keyspace, keyspace.find(command[1])).without_expired()
     charge(keyspace, value.size, value.content_bytes)
+    if type(value.root) is bytes:
+        return packed_map.flattened(value.root)[1::2]
     return [one for leaf in persistent_map.leaves(value.root) for one in leaf.values()]
 
 
@@ -299,12 +219,17 @@ def hscan(keyspace: Keyspace, command: Command) -> object:
     The error text reports invalid options, and is raised only if the key exists.
     """
     value = hash_of(keyspace, keyspace.find(command[1]))
-    cursor, fields = scan_page(value.root, command)
+    cursor, fields = scan_page(value.as_map(), command)
     if type(value) is not Hash:
         fields = [field for field in fields if value.get(field) is not None]
     if command[0] == Opcode.HSCAN_NOVALUES:
         return [cursor, fields]
-    return [cursor, [item for field in fields for item in (field, value.get(field))]]
+    return [cursor, _with_values(value, fields)]
+
+
+def _with_values(value: Hash, fields: list[bytes]) -> list[bytes | None]:
+    """Return each field followed by its value."""
+    return [item for pair in zip(fields, value.values_of(fields), strict=True) for item in pair]
 
 
 def hrandfield(keyspace: Keyspace, command: Command) -> object:
@@ -315,12 +240,12 @@ def hrandfield(keyspace: Keyspace, command: Command) -> object:
     if not size:
         return None if count is None else []
     if count is None:
-        return persistent_map.keys_at(value.root, random_positions(seed, size, -1))[0]
+        return persistent_map.key_at(value.as_map(), random_positions(seed, size, -1)[0])
     chosen = -count if count < 0 else min(count, size)
     charge(keyspace, chosen * 2, chosen * (value.content_bytes // size))
-    fields = persistent_map.keys_at(value.root, random_positions(seed, size, count))
+    fields = persistent_map.keys_at(value.as_map(), random_positions(seed, size, count))
     if with_values:
-        return PairList(item for field in fields for item in (field, value.get(field)))
+        return PairList(_with_values(value, fields))
     return fields
 
 
@@ -343,8 +268,8 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
 }
 PARSERS: Final[dict[bytes, Parser]] = {
     b"HSET": _parse_hset("hset", 0),
-    b"HMSET": _parse_hset("hmset", int(HashFlag.OK)),
-    b"HSETNX": _parse_hset("hsetnx", int(HashFlag.NX)),
+    b"HMSET": _parse_hset("hmset", _OK),
+    b"HSETNX": _parse_hset("hsetnx", _NX),
     b"HDEL": parse_key_and_elements(Opcode.HDEL),
     b"HINCRBY": parse_hincrby,
     b"HINCRBYFLOAT": parse_hincrbyfloat,

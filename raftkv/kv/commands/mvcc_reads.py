@@ -6,11 +6,10 @@ from collections.abc import Generator
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
-from raftkv.kv.commands.hashes import Hash
+from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.past_values import rebuild, trail_of
 from raftkv.kv.commands.scan import SlicedHandler
@@ -133,8 +132,7 @@ def value_result(value: Value, now_ms: int) -> object:
     if type(value) is Stream:
         return entries_result(value.part(0, value.length))
     if isinstance(value, Hash):
-        fields = persistent_map.items(value.at(now_ms).without_expired().root)
-        return Pairs(item for pair in fields for item in pair)
+        return Pairs(value.at(now_ms).without_expired().flattened())
     shape = _SHAPES[type(value)]
     return shape(item for items in value.elements() for item in items)
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_map
+from raftkv.kv.algorithms import map_order, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_keys
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.algorithms.prng import next_random, random_positions
@@ -40,6 +40,7 @@ from raftkv.kv.state.collection import (
     scan_page,
     store_result,
 )
+from raftkv.kv.state.edits import Edit, is_worth_an_edit
 from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members
@@ -48,30 +49,41 @@ from raftkv.types import Members
 # Source: set-max-intset-entries in redis.conf of Redis 7.
 _INTSET_ENTRIES_MAX: Final = 512
 
+# Kinds of edits; part of the snapshot format. Members and a `map_order.Order` follow.
+_ADDED: Final = 0
+_REMOVED: Final = 1
+
 
 class Set(Collection):
-    """A Redis set; `root` maps each member to None."""
+    """A Redis set; `root` maps each member to None.
 
-    __slots__ = ()
+    Whatever changes a set returns the new set and the edit that takes the change back, or None if
+    the old set is to be kept whole.
+    """
+
+    __slots__ = ("size",)
 
     type_name = "set"
     type_code = 4
     width = 1
     overhead_bytes = 100
 
+    size: int
+
+    def __init__(self, root: persistent_map.Node, content_bytes: int, size: int) -> None:
+        self.root = root
+        self.content_bytes = content_bytes
+        self.size = size
+
     @classmethod
     def empty(cls) -> Set:
-        return cls({}, 0)
+        return cls({}, 0, 0)
 
     @classmethod
     def of(cls, members: Iterable[bytes]) -> Set:
         """Build a set from `members`, in the given order."""
         root = dict_from_keys(members)
-        return cls(persistent_map.updated({}, root), sum(map(len, root)))
-
-    @property
-    def size(self) -> int:
-        return persistent_map.size_of(self.root)
+        return cls(persistent_map.updated({}, root), sum(map(len, root)), len(root))
 
     @property
     def encoding(self) -> bytes:
@@ -88,32 +100,54 @@ class Set(Collection):
     def extended(self, part: Part) -> Set:
         if not all(type(item) is bytes for item in part):
             raise TypeError("a stored set has a member that is not bytes")
-        size = self.size
+        size = self.size + len(part)
         root = persistent_map.grown(self.root, dict_from_keys(part))
-        if persistent_map.size_of(root) - size != len(part):
+        if persistent_map.size_of(root) != size:
             raise ValueError("duplicate member in a set")
-        return Set(root, self.content_bytes + sum(map(len, part)))
+        return Set(root, self.content_bytes + sum(map(len, part)), size)
 
     def has(self, member: bytes) -> bool:
         return member in persistent_map.leaf_of(self.root, member)
+
+    def select(self, members: Iterable[bytes], *, present: bool) -> list[bytes]:
+        """Return those of `members` that are present, or those that are not, each once."""
+        found: dict[bytes, None] = {}
+        for member in members:
+            if (member in persistent_map.leaf_of(self.root, member)) is present:
+                found[member] = None
+        return [*found]
 
     def members(self) -> list[bytes]:
         """Return all members in order."""
         return persistent_map.keys(self.root)
 
-    def updated(self, members: Iterable[bytes]) -> Set:
-        """Return the set with members added."""
-        added = {member: None for member in members if not self.has(member)}
-        if not added:
-            return self
-        return Set(
-            persistent_map.updated(self.root, added), self.content_bytes + sum(map(len, added))
-        )
+    def updated(self, members: list[bytes]) -> tuple[Set, Edit | None]:
+        """Add `members`, which must be distinct and missing."""
+        size = self.size + len(members)
+        splits = self.size <= persistent_map.LEAF_MAX < size
+        edit = (_ADDED, members, map_order.before_splitting(self.root) if splits else None)
+        if len(members) == 1:
+            root, _ = persistent_map.with_entry(self.root, members[0], None)
+            return Set(root, self.content_bytes + len(members[0]), size), edit
+        root = persistent_map.updated(self.root, dict_from_keys(members))
+        changed = Set(root, self.content_bytes + sum(map(len, members)), size)
+        return changed, edit if is_worth_an_edit(len(members), self.size) else None
 
-    def without(self, members: list[bytes]) -> Set:
-        """Return the set without `members`, which must be distinct and present."""
-        gone_bytes = sum(map(len, members))
-        return Set(persistent_map.without(self.root, members), self.content_bytes - gone_bytes)
+    def without(self, members: list[bytes]) -> tuple[Set, Edit | None]:
+        """Remove `members`, which must be distinct and present."""
+        size = self.size - len(members)
+        edit = (_REMOVED, members, map_order.before_removing(self.root, members))
+        if len(members) == 1:
+            root = persistent_map.without_key(self.root, members[0])
+            return Set(root, self.content_bytes - len(members[0]), size), edit
+        root = persistent_map.without(self.root, members)
+        changed = Set(root, self.content_bytes - sum(map(len, members)), size)
+        return changed, edit if is_worth_an_edit(len(members), self.size) else None
+
+    def reverted(self, edit: Edit) -> Set:
+        kind, members, order = edit
+        value, _ = self.without(members) if kind == _ADDED else self.updated(members)
+        return Set(map_order.restored(value.root, order), value.content_bytes, value.size)
 
 
 _EMPTY: Final = Set.empty()
@@ -141,10 +175,11 @@ def sadd(keyspace: Keyspace, command: Command) -> object:
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
-    value = before.updated(command[2:])
-    if value is not before:
-        change(keyspace, key, entry, value)
-    return value.size - before.size
+    added = before.select(command[2:], present=False)
+    if added:
+        value, edit = before.updated(added)
+        change(keyspace, key, entry, value, edit=edit)
+    return len(added)
 
 
 def srem(keyspace: Keyspace, command: Command) -> object:
@@ -152,9 +187,10 @@ def srem(keyspace: Keyspace, command: Command) -> object:
     key = command[1]
     entry = keyspace.find_for_write(key)
     before = set_of(entry)
-    gone = [member for member in dict_from_keys(command[2:]) if before.has(member)]
+    gone = before.select(command[2:], present=True)
     if gone:
-        change(keyspace, key, entry, before.without(gone))
+        value, edit = before.without(gone)
+        change(keyspace, key, entry, value, edit=edit)
     return len(gone)
 
 
@@ -183,7 +219,8 @@ def spop(keyspace: Keyspace, command: Command) -> object:
         return Members()
     charge(keyspace, min(wanted, before.size))
     gone = persistent_map.keys_at(before.root, random_positions(seed, before.size, wanted))
-    change(keyspace, key, entry, before.without(gone))
+    value, edit = before.without(gone)
+    change(keyspace, key, entry, value, edit=edit)
     return gone[0] if count is None else Members(gone)
 
 
@@ -208,10 +245,11 @@ def smove(keyspace: Keyspace, command: Command) -> object:
     if not before.has(member):
         return 0
     if source != target:
-        change(keyspace, source, source_entry, before.without([member]))
+        value, edit = before.without([member])
+        change(keyspace, source, source_entry, value, edit=edit)
         if not destination.has(member):
-            added = destination.updated([member])
-            change(keyspace, target, target_entry, added, keyspace.revision)
+            value, edit = destination.updated([member])
+            change(keyspace, target, target_entry, value, keyspace.revision, edit=edit)
     return 1
 
 
@@ -246,7 +284,7 @@ def srandmember(keyspace: Keyspace, command: Command) -> object:
     if not size:
         return None if count is None else []
     if count is None:
-        return persistent_map.keys_at(value.root, random_positions(seed, size, -1))[0]
+        return persistent_map.key_at(value.root, random_positions(seed, size, -1)[0])
     chosen = -count if count < 0 else min(count, size)
     charge(keyspace, chosen, chosen * (value.content_bytes // size))
     return persistent_map.keys_at(value.root, random_positions(seed, size, count))

@@ -24,7 +24,7 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.databases import prefix_in
 from raftkv.kv.catalog.opcodes import Command, Opcode, SortFlag
-from raftkv.kv.commands.hashes import Hash
+from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet

@@ -24,8 +24,7 @@ from raftkv.kv.catalog.arguments import (
     parse_key,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, CopyFlag, Opcode
-from raftkv.kv.commands.hash_expire_value import ExpiringHash
-from raftkv.kv.commands.hashes import Hash
+from raftkv.kv.commands.hash_value import ExpiringHash, Hash
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.kv.algorithms import persistent_list
-from raftkv.kv.commands.hash_expire_value import ExpiringHash
+from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.commands.streams.group_value import Group
 from raftkv.kv.commands.streams.packing import LOWEST, StreamEntry, unpack_all
 from raftkv.kv.commands.streams.value import Stream

@@ -674,9 +674,9 @@ class Keyspace:
             return 1
         self.revision += 1
         cost: int
-        value, cost = entry[VALUE].expired(self.log_time_ms, keys_max)
+        value, edit, cost = entry[VALUE].expired(self.log_time_ms, keys_max)
         value, deadline_ms = value.with_deadline(own_deadline(entry))
-        self.put(key, value, deadline_ms, self.revision, shares=True)
+        self.put(key, value, deadline_ms, self.revision, shares=True, edit=edit)
         self.undo[-1] = (key, entry, (self.revision, self.held(key)), self.undo[-1][3])
         if self.local.events is not None:
             self.local.events.add("h", b"hexpired", key)

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from raftkv.config.schema import Limits
-from raftkv.kv.commands.hashes import Hash
+from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.rdb.dump_restore import TYPE_STRING, parse_restore
 from tests.support.differential.replies import Double, Failed, Map

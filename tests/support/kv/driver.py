@@ -13,7 +13,7 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.catalog.opcodes import Command
-from raftkv.kv.commands.hash_expire_value import ExpiringHash
+from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of

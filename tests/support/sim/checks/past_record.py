@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from raftkv.kv.commands.generic import type_name
-from raftkv.kv.commands.hash_expire_value import ExpiringHash
+from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.store import KvStore

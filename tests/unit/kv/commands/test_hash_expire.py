@@ -10,7 +10,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
-from raftkv.kv.commands.hash_expire_value import ExpiringHash
+from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.history import EXPIRE, PUT
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore

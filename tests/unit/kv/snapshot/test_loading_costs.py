@@ -12,8 +12,7 @@ import pytest
 
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.apply.registry import COLLECTIONS
-from raftkv.kv.commands.hash_expire_value import with_times
-from raftkv.kv.commands.hashes import Hash
+from raftkv.kv.commands.hash_value import Hash, with_times
 from raftkv.kv.commands.lists import List
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
@@ -57,11 +56,11 @@ def stream_of_entries(count: int) -> Stream:
 def mortal_hash(count: int) -> Hash:
     # In a different order from the names.
     times = {name: 1 + 7919 * number % count for number, name in enumerate(names(count))}
-    return with_times(Hash.empty().updated(dict.fromkeys(times, b"")), times)
+    return with_times(Hash.empty().updated(dict.fromkeys(times, b""))[0], times)[0]
 
 
 MADE: dict[str, Callable[[int], Collection]] = {
-    "hash": lambda count: Hash.empty().updated(dict.fromkeys(names(count), b"")),
+    "hash": lambda count: Hash.empty().updated(dict.fromkeys(names(count), b""))[0],
     "mortal hash": mortal_hash,
     "set": lambda count: Set.empty().extended(names(count)),
     "list": lambda count: List.empty().extended(names(count)),
