@@ -191,8 +191,12 @@ def encode_registers(registers: bytes | bytearray) -> bytes:
     return _MAGIC + bytes([_DENSE, 0, 0, 0]) + _STALE_CACHE + _packed(registers)
 
 
-def updated(hll: bytes, elements: Iterable[bytes]) -> bytes | None:
-    """Return the HyperLogLog with `elements` added, or None if no register changes.
+def updated(hll: bytes, elements: Iterable[bytes]) -> tuple[bytes, list[tuple[int, int]]] | None:
+    """Add elements to a HyperLogLog.
+
+    Returns:
+        None if no register changes. Otherwise the new string, and the offset and end of each span
+        that was written; no spans if it was encoded anew.
 
     Raises:
         CommandError: The string is not a valid HyperLogLog.
@@ -203,22 +207,22 @@ def updated(hll: bytes, elements: Iterable[bytes]) -> bytes | None:
         grown = {index: value for index, value in minimums.items() if value > registers[index]}
         for index, value in grown.items():
             registers[index] = value
-        return encode_registers(registers) if grown else None
+        return (encode_registers(registers), []) if grown else None
     changed = bytearray(hll)
-    is_same = True
+    spans: list[tuple[int, int]] = []
     for index, value in minimums.items():
         start, shift = _HEADER_BYTES + (index * 6 >> 3), index * 6 & 7
         word = int.from_bytes(changed[start : start + 2], "little")
         if value > word >> shift & 63:
-            is_same = False
             word = word & ~(63 << shift) | value << shift
             # The last register has no following byte.
             size = len(changed[start : start + 2])
             changed[start : start + size] = word.to_bytes(size, "little")
-    if is_same:
+            spans.append((start, start + size))
+    if not spans:
         return None
     changed[8:_HEADER_BYTES] = _STALE_CACHE
-    return bytes(changed)
+    return bytes(changed), [(8, _HEADER_BYTES), *spans]
 
 
 def _add_run(codes: bytearray, value: int, count: int) -> None:

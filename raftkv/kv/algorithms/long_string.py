@@ -175,6 +175,19 @@ def overwritten(value: String, offset: int, data: bytes) -> String:
     return LongString(_patched(root, shift, offset, data), shift, length)
 
 
+def way_back(before: String, spans: Iterable[tuple[int, int]]) -> list[Any]:
+    """Return the edit that `reverted` needs to restore `before` after writes to these spans.
+
+    A span is an offset and an end, and may reach past the string.
+    """
+    length = len(before)
+    edit: list[Any] = [length]
+    for start, end in spans:
+        if start < length:
+            edit += (start, before[start:end])
+    return edit
+
+
 def reverted(value: String, edit: Sequence[Any]) -> String:
     """Take back a write.
 

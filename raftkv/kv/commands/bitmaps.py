@@ -12,11 +12,12 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import in_order
-from raftkv.kv.algorithms.long_string import String, overwritten
+from raftkv.kv.algorithms.long_string import String, overwritten, way_back
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
 from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Command, Opcode, Overflow
 from raftkv.kv.commands.strings import Handler, put_string, stored_string, string_of
+from raftkv.kv.state.edits import UNCHANGED
 from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -73,9 +74,11 @@ def setbit(keyspace: Keyspace, command: Command) -> object:
     old = value[offset : offset + 1]
     byte = old[0] if old else 0
     new = bytes((byte | mask if bit else byte & ~mask,))
+    edit = UNCHANGED
     if new != old:
+        edit = (len(value), offset, old) if old else (len(value),)
         value = overwritten(value, offset, new)
-    put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE])
+    put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE], edit)
     return 1 if byte & mask else 0
 
 
@@ -323,18 +326,19 @@ def bitfield(keyspace: Keyspace, command: Command) -> object:
     """
     key = command[1]
     fields = _fields(command[2:])
-    ends = [position + bits for kind, _, bits, position, _, _ in fields if kind]
+    spans = [(at >> 3, (at + bits + 7) >> 3) for kind, _, bits, at, _, _ in fields if kind]
     entry = keyspace.find_for_write(key)
-    value = stored_string(entry)
-    length = (max(ends, default=0) + 7) >> 3
+    before = value = stored_string(entry)
+    length = max((end for _, end in spans), default=0)
     if length > len(value):
         value = overwritten(value, length, b"")
     results = []
     for field in fields:
         value, result = _execute_field(value, field)
         results.append(result)
-    if ends:
-        put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE])
+    if spans:
+        deadline_ms = 0 if entry is None else entry[DEADLINE]
+        put_string(keyspace, key, value, deadline_ms, way_back(before, spans))
     return results
 
 

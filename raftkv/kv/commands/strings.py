@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.lcs import common_length, common_pieces
-from raftkv.kv.algorithms.long_string import LongString, String, overwritten
+from raftkv.kv.algorithms.long_string import LongString, String, overwritten, way_back
 from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.arguments import (
     NO_EXPIRY,
@@ -29,6 +29,7 @@ from raftkv.kv.catalog.arguments import (
     takes_expiry,
 )
 from raftkv.kv.catalog.opcodes import OK, Command, GetexFlag, Opcode, SetFlag, ValueCondition
+from raftkv.kv.state.edits import UNCHANGED, Edit
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
 from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
 from raftkv.kv.state.hot_loops import get, mget
@@ -318,7 +319,7 @@ def getex(keyspace: Keyspace, command: Command) -> object:
     if 0 < deadline_ms <= keyspace.log_time_ms:
         _remove(keyspace, key)
     else:
-        put_string(keyspace, key, entry[VALUE], deadline_ms)
+        put_string(keyspace, key, entry[VALUE], deadline_ms, UNCHANGED)
     return value
 
 
@@ -443,7 +444,7 @@ def append(keyspace: Keyspace, command: Command) -> object:
         return length
     if length + len(tail) > bytes_max:
         raise CommandError(STRING_TOO_LONG)
-    put_string(keyspace, key, overwritten(before, length, tail), entry[DEADLINE])
+    put_string(keyspace, key, overwritten(before, length, tail), entry[DEADLINE], (length,))
     return length + len(tail)
 
 
@@ -496,14 +497,21 @@ def setrange(keyspace: Keyspace, command: Command) -> object:
     if end > bytes_max:
         raise CommandError(STRING_TOO_LONG)
     value = overwritten(before, position, piece)
-    put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE])
+    replaces_most = 2 * (min(end, len(before)) - position) > len(before)
+    edit = None if replaces_most else way_back(before, [(position, end)])
+    put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE], edit)
     return len(value)
 
 
-def put_string(keyspace: Keyspace, key: bytes, value: String, deadline_ms: int) -> None:
-    """Store a string under a new revision. Must be the command's only change."""
+def put_string(
+    keyspace: Keyspace, key: bytes, value: String, deadline_ms: int, edit: Edit | None = None
+) -> None:
+    """Store a string under a new revision. Must be the command's only change.
+
+    A command that changes only a part passes the `edit` that `long_string.reverted` takes.
+    """
     revision = keyspace.revision + 1
-    keyspace.put(key, value, deadline_ms, revision)
+    keyspace.put(key, value, deadline_ms, revision, edit=edit)
     keyspace.revision = revision
 
 

@@ -16,6 +16,7 @@ from raftkv.kv.algorithms.long_string import (
     is_equal,
     overwritten,
     reverted,
+    way_back,
 )
 from tests.support.cases import first_short
 
@@ -38,8 +39,7 @@ def test_writes_slices_and_their_reversal_match_a_byte_array(seed):
         model = bytearray(bytes(value))
         offset = near(dice, *edges, len(value), len(value))
         data = dice.randbytes(near(dice, 1, 1, *EDGES[:4]))
-        edit = (len(value), offset, value[offset : offset + len(data)])
-        past.append((value, bytes(model), edit if offset < len(value) else edit[:1]))
+        past.append((value, bytes(model), way_back(value, [(offset, offset + len(data))])))
         value = overwritten(value, offset, data)
         model = model.ljust(offset, b"\0")
         model[offset : offset + len(data)] = data

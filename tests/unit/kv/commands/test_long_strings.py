@@ -19,6 +19,7 @@ from raftkv.kv.snapshot_writer import PIECE_BYTES_MAX
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
+from tests.support.cases import first_short
 from tests.support.kv.commands import LIMITS, command, multi
 from tests.support.kv.driver import (
     apply,
@@ -29,6 +30,7 @@ from tests.support.kv.driver import (
     snapshot_bytes,
     words,
 )
+from tests.support.kv.edits import check_edits, entry_at, whole_versions
 from tests.support.sweep.cases import cases_of
 
 MIB = 1 << 20
@@ -154,6 +156,61 @@ def test_a_snapshot_stores_the_plain_string(version, length):
         assert list(store.start_snapshot().slices()) == list(loaded.start_snapshot().slices())
         for one in (store, loaded):
             apply(one, [command("APPEND", "k", "y"), command("SETBIT", "k", 9, 0)])
+
+
+def partial_write(dice, length):
+    """Return a command that changes a small part of `k`, or extends it."""
+    at = dice.choice((dice.randrange(length), length - 1, length + dice.randrange(9000)))
+    near = at * 8 + dice.randrange(8)
+    fields = ("INCRBY", "i13", near, 5000, "SET", "u40", near + 3, at, "SET", "u3", at, 5)
+    return command(
+        *dice.choice(
+            (
+                ("SETBIT", "k", near, dice.randrange(2)),
+                ("SETRANGE", "k", at, dice.randbytes(dice.randrange(500))),
+                ("APPEND", "k", dice.randbytes(dice.randrange(9000))),
+                ("BITFIELD", "k", "OVERFLOW", dice.choice(("WRAP", "FAIL")), *fields),
+                ("GETEX", "k", "EX", 1 + at),
+                ("PFADD", "h", *dice.sample(range(1 << 30), dice.choice((1, 40)))),
+            )
+        )
+    )
+
+
+@pytest.mark.parametrize("length", first_short([SHORT_BYTES_MAX - 9000, 2000, 130_000]))
+def test_the_history_keeps_edits_from_which_every_version_is_rebuilt(length):
+    dice, store = random.Random(length), store_at()
+    apply(store, [command("SET", "k", dice.randbytes(length)), command("PFADD", "h", *range(1500))])
+    first = store.revision
+    writes = [
+        multi(*(partial_write(dice, length) for _ in range(3)))
+        if step % 5 == 0
+        else partial_write(dice, length)
+        for step in range(60)
+    ]
+    check_edits(store, writes, [b"k", b"h"])
+    assert not whole_versions(store, first)
+    loaded = reload(store)
+    for revision in range(first, store.revision, 7):
+        ours, theirs = (entry_at(one, b"k", revision) for one in (store, loaded))
+        assert (bytes(ours[0]), *ours[1:]) == (bytes(theirs[0]), *theirs[1:])
+
+
+def test_a_write_over_most_of_a_string_keeps_the_old_one():
+    store = store_at()
+    apply(store, [command("SETRANGE", "k", 0, TEXT)])
+    check_edits(store, [command("SETRANGE", "k", 9, TEXT), command("APPEND", "k", "x")], [b"k"])
+    assert [bytes(one[3][0]) for one in whole_versions(store, 1)] == [TEXT]
+
+
+@pytest.mark.long
+def test_a_busy_bitmap_leaves_the_history_its_revisions():
+    store = store_at()
+    apply(store, [command("SETBIT", "k", 8 * MIB - 1, 1)])
+    writes = [command("SETBIT", "k", step * 997, 1) for step in range(3000)]
+    assert peak_bytes(lambda: apply(store, writes)) < 4 * MIB
+    assert store.history.target(10_000, 2 * MIB) == 0
+    assert int.from_bytes(bytes(entry_at(store, b"k", 101)[0])).bit_count() == 101
 
 
 def peak_bytes(action):
