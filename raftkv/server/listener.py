@@ -17,7 +17,17 @@ import ssl
 from collections.abc import Callable
 
 from raftkv.config.schema import Config
-from raftkv.seams import PEER_CLIENTS, PEER_PUBLISH, PEER_SUBSCRIPTIONS, Clock, Observer
+from raftkv.seams import (
+    PEER_CLIENTS,
+    PEER_FORWARD,
+    PEER_FORWARD_REPLIES,
+    PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
+    PEER_PUBLISH,
+    PEER_SUBSCRIPTIONS,
+    Clock,
+    Observer,
+)
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.net.connection import ClientConnection, ClientService
@@ -182,14 +192,16 @@ class ClientListener:
 
     def received(self, node: NodeId, kind: int, body: bytes | memoryview) -> None:
         """Handle a peer frame for the server. Unknown kinds, from newer versions, are ignored."""
-        if kind == PEER_PUBLISH:
+        if kind in (PEER_FORWARDS, PEER_FORWARD):
+            self.service.relay.received(node, kind, bytes(body))
+        elif kind in (PEER_FORWARD_REPLIES, PEER_FORWARD_REPLY):
+            self.service.forwarder.received(node, kind, bytes(body))
+        elif kind == PEER_PUBLISH:
             self.service.publications.received(node, body)
         elif kind == PEER_SUBSCRIPTIONS:
             self.service.remote_subscriptions.received(node, body)
         elif kind == PEER_CLIENTS:
             self.service.remote_clients.received(node, body)
-        else:
-            self.service.forwarder.received(node, kind, body)
 
     def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
         """Record a new peer link and the TLS client address that the peer advertised."""

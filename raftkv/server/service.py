@@ -56,6 +56,7 @@ from raftkv.server.pipeline.dispatch import RequestDispatcher
 from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.leader_wait import LeaderWait
+from raftkv.server.pipeline.relay import Relay
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
@@ -92,7 +93,8 @@ class Service(Generic[C]):
         publications: Relays published messages between nodes.
         remote_subscriptions: The subscriber counts of the other nodes.
         remote_clients: Asks the other nodes for their named clients.
-        forwarder: Sends requests to the leader, and executes those of other nodes.
+        forwarder: Sends requests to the leader.
+        relay: Executes the requests that other nodes forward.
         accounts: Maps sessions to users and permissions.
         denials: The ACL LOG.
         logins: Checks passwords.
@@ -222,7 +224,8 @@ class Service(Generic[C]):
         self.remote_subscriptions = RemoteSubscriptions(self._context, self.subscriptions, network)
         self.subscriptions.elsewhere = self.remote_subscriptions
         self.remote_clients = RemoteClients(self._context, network, self._named_clients)
-        self.forwarder = Forwarder(self._context, network, self.open_pipeline)
+        self.forwarder = Forwarder(self._context, network)
+        self.relay = Relay(self._context, network, self.open_pipeline)
         self.blocked = BlockedClients(
             self.leader_tracker, self.config.limits, self.forwarder.cancel
         )
@@ -390,7 +393,7 @@ class Service(Generic[C]):
         for user, refusal in self.replica.store.take_denied():
             self.denials.add_from_store(refusal, user=user, leads=self.leader_tracker.leads)
         if self.leader_tracker.is_catching_up and self.leader_tracker.catch_up():
-            self.forwarder.take_early()
+            self.relay.take_early()
             self.holding.retry()
         if (
             self.leader_tracker.awaits_cluster_version
@@ -413,6 +416,8 @@ class Service(Generic[C]):
         if self.slow_requests.slow_ms is not None and self.flush_queue.dirty:
             self.slow_requests.look(self.flush_queue.dirty)
         self.flush_queue.write_all()
+        if self.relay.replies.unsent:
+            self.relay.replies.send()
         if self.tracking.clients:
             self.tracking.make_room()
 
@@ -438,7 +443,7 @@ class Service(Generic[C]):
     def leader_changed(self) -> None:
         """Retry waiting requests; after stepping down, close clients that must be redirected."""
         if self.leader_tracker.leader_changed():
-            self.forwarder.take_early()
+            self.relay.take_early()
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():
                 client.close_if_redirected()
@@ -510,6 +515,8 @@ class Service(Generic[C]):
         self.leader_tracker.peer_down(node)
         self._sentinel_events.peer_down(node)
         self.forwarder.peer_down(node)
+        self.relay.peer_down(node)
+        self.turn_ended()
         self.remote_subscriptions.peer_down(node)
         self.remote_clients.peer_down(node)
 
@@ -545,7 +552,7 @@ class Service(Generic[C]):
         self._keyspace_events.tick()
         self.watches.tick(now_ms - self._ticked_ms)
         self._ticked_ms = now_ms
-        if self.flush_queue.dirty:
+        if self.flush_queue.dirty or self.relay.replies.unsent:
             self.turn_ended()
         if now_ms // 1000 != self.clients.seconds:
             commands = sum(spec.total_calls for spec in self.table.all())

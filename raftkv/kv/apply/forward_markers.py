@@ -2,8 +2,8 @@
 
 The leader logs a marker before the commands that it executes for another node. If the leader's
 reply is lost, that node either applies the same entry and so has the results, or first applies an
-entry of a later leader and so knows that the commands never ran. `server.pipeline.forwarding` reads
-the markers.
+entry of a later leader and so knows that the commands never ran.
+`server.pipeline.forward_recovery` reads the markers.
 
 The layouts in the handlers' docstrings are part of the log format.
 """
@@ -27,6 +27,12 @@ NOT_KEPT: Final = ErrorReply("UNKNOWN result too large for the log")
 def name_of(node: str, number: int) -> bytes:
     """Return the log marker that identifies forwarded requests; MARK returns it as its result."""
     return b"%b %d" % (node.encode(), number)
+
+
+def number_in(name: bytes, node: str) -> int:
+    """Return the number in a marker of one of `node`'s forwards, and -1 for any other marker."""
+    origin, _, number = name.removesuffix(PART).rpartition(b" ")
+    return int(number) if origin == node.encode() and number.isdigit() else -1
 
 
 def mark(keyspace: Keyspace, command: Command) -> object:

@@ -112,13 +112,12 @@ class ClientSession:
         return self.is_subscribed and self.protocol == 2
 
 
-def relayed_session(config: Config, protocol: int) -> ClientSession:
+def relayed_session(config: Config) -> ClientSession:
     """Return a session for requests forwarded by another node.
 
     The client's own node has already handled its read level.
     """
     session = ClientSession(config)
-    session.protocol = protocol
     session.is_relayed = True
     session.choose_reads("linearizable")
     return session

@@ -18,7 +18,7 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Protocol
 
@@ -159,7 +159,7 @@ class RequestPipeline:
         self.rechecked_request: list[bytes] | None = None
         self._dispatcher = dispatcher
         self._replica = context.replica
-        self.propose = context.replica.propose
+        self.propose: Callable[[Sequence[Command], Completion], None] = context.replica.propose
         self._leader_tracker = context.leader_tracker
         # Commands that may join a run, by name.
         self._specs = context.table.in_runs

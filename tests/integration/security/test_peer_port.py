@@ -18,7 +18,9 @@ from raftkv.encoding.framing import encode_frame
 from raftkv.kv.catalog import cluster_version
 from raftkv.seams import (
     PEER_FORWARD,
+    PEER_FORWARD_REPLIES,
     PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
     PEER_PUBLISH,
     PEER_RAFT,
     PEER_SNAPSHOT,
@@ -295,7 +297,15 @@ def test_a_member_that_sends_pickles_runs_nothing(cluster_of_two: Cluster, tmp_p
     leader = cluster_of_two.wait_for_leader()
     memory = {node: node.memory_bytes() for node in cluster_of_two.nodes[:2]}
     for node in cluster_of_two.nodes[:2]:
-        kinds = (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_FORWARD, PEER_FORWARD_REPLY)
+        kinds = (
+            PEER_RAFT,
+            PEER_SNAPSHOT,
+            PEER_STATE,
+            PEER_FORWARD,
+            PEER_FORWARD_REPLY,
+            PEER_FORWARDS,
+            PEER_FORWARD_REPLIES,
+        )
         for kind in (*kinds, PEER_PUBLISH, 200):
             impostor = Impostor(node, local_identity(cluster_of_two, "n3"))
             assert impostor.is_let_in

@@ -16,8 +16,14 @@ from raftkv.errors import ProtocolError, RequestError
 from raftkv.observe.peer_reports import ORIGINS_MAX, ReportResponse
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
-from raftkv.seams import PEER_PUBLISH
-from raftkv.server.pipeline.forwarding import PEER_FORWARD, PEER_FORWARD_REPLY
+from raftkv.seams import (
+    PEER_FORWARD,
+    PEER_FORWARD_REPLIES,
+    PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
+    PEER_PUBLISH,
+)
+from raftkv.server.pipeline.forward_frames import decode_replies, decode_reply
 from raftkv.transport.frames import FrameDecoder
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,
@@ -262,6 +268,7 @@ def handshake_seeds() -> list[bytes]:
 
 _FORWARD = struct.Struct("<BBxxQ")
 _REPLY = struct.Struct("<BBBxQ")
+_FORWARD_KINDS = (PEER_FORWARD, PEER_FORWARD_REPLY, PEER_FORWARDS, PEER_FORWARD_REPLIES)
 _N1, _N2 = NodeId("n1"), NodeId("n2")
 
 
@@ -274,15 +281,15 @@ def run_forwards(data: bytes) -> None:
     client.send("INCR n")
     cluster["n1"].network.is_holding = True
     while script:
-        if script.number() & 1:
-            cluster["n2"].listener.received(_N1, PEER_FORWARD_REPLY, script.some())
+        kind = _FORWARD_KINDS[script.number() & 3]
+        if kind in (PEER_FORWARD_REPLY, PEER_FORWARD_REPLIES):
+            cluster["n2"].listener.received(_N1, kind, script.some())
         else:
-            cluster["n1"].listener.received(_N2, PEER_FORWARD, script.some())
+            cluster["n1"].listener.received(_N2, kind, script.some())
             cluster.turn()
     for node, kind, body in cluster["n1"].network.frames:
-        assert (node, kind) == (_N2, PEER_FORWARD_REPLY)
-        assert body[0] == 1
-        assert len(body) >= _REPLY.size
+        assert node == _N2
+        assert {PEER_FORWARD_REPLY: decode_reply, PEER_FORWARD_REPLIES: decode_replies}[kind](body)
     # For any input, the client's request has one reply or is still pending.
     forwarder: Any = cluster["n2"].listener.service.forwarder
     assert all(size >= 0 for size in forwarder.pending_bytes.values())
@@ -299,6 +306,9 @@ def forward_seeds() -> list[bytes]:
         b"\1" + some(_REPLY.pack(1, 1, 0, 1)),
         b"\1" + some(_REPLY.pack(1, 2, 0, 1) + b"-UNKNOWN x\r\n"),
         b"\1" + some(_REPLY.pack(1, 3, 0, 1)),
+        b"\2" + some(msgspec.msgpack.encode([(7, 2, 0, 0, 1, [[b"INCR", b"a"], [b"KEYS", b"*"]])])),
+        b"\2" + some(msgspec.msgpack.encode([(7, 3, 1, 0, None, [[b"BLPOP", b"a", b"0"]])] * 2)),
+        b"\3" + some(msgspec.msgpack.encode([(1, 0, b":1\r\n"), (2, 1, b"")])),
     ]
 
 

@@ -12,10 +12,10 @@ import pytest
 from raftkv.config.schema import SecurityConfig
 from raftkv.errors import ConfigError
 from raftkv.kv.catalog import cluster_version
+from raftkv.seams import PEER_FORWARD
 from raftkv.server.auth import logins as logins_module
 from raftkv.server.auth.logins import WRONG_PASSWORD
 from raftkv.server.net.connection import ClientConnection
-from raftkv.server.pipeline.forwarding import PEER_FORWARD
 from raftkv.types import NodeId
 from tests.support.server.databases import Session, cluster_at
 from tests.support.server.fake_replica import FakeClock, SharedStore
@@ -259,14 +259,14 @@ class TestOtherNodes:
         self, level: int, expected: list[int]
     ) -> None:
         versions = []
-        execute = self.leader.listener.service.forwarder.received
+        execute = self.leader.listener.service.relay.received
 
         def received(node: NodeId, kind: int, body: bytes) -> None:
             if kind == PEER_FORWARD:
                 versions.append(body[0])
             execute(node, kind, body)
 
-        self.leader.listener.service.forwarder.received = received
+        self.leader.listener.service.relay.received = received
         for node in (self.leader, self.behind):
             node.shared.store._keyspace.cluster_version = level
         client = self.behind.client()

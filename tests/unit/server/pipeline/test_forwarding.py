@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import struct
 from dataclasses import asdict, replace
 from typing import Any
@@ -11,10 +10,16 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.config.validation import check_relations
+from raftkv.kv.catalog.cluster_version import VERSION_3
 from raftkv.kv.store import KvStore
-from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
-from raftkv.server.pipeline.forwarding import PEER_FORWARD, PEER_FORWARD_REPLY, RelayedClient
-from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.seams import (
+    DISCARDED,
+    LEADERSHIP_LOST,
+    NOT_LEADER,
+    PEER_FORWARD,
+    PEER_FORWARD_REPLY,
+    TIMEOUT,
+)
 from raftkv.types import NodeId
 from tests.support.server.harness import Cluster, encode, pipeline
 
@@ -35,22 +40,6 @@ class TestRelay:
         cluster.turn()
         assert client.replies() == [b"OK", 2, b"2", [b"a"], [b"2", None], 1]
         assert client.transport.writes == 1
-
-    def test_nothing_of_an_answered_forward_stays_in_memory(self) -> None:
-        # The collector does not look at what has been there for long.
-        cluster = proxied()
-        client = cluster["n2"].client()
-        parts = (RelayedClient, RequestPipeline)
-        # Other tests of this process may have left some.
-        before = {id(one): one for one in gc.get_objects() if isinstance(one, parts)}
-        gc.disable()
-        try:
-            client.send(pipeline("SET a 1", "INCR a"))
-            cluster.turn()
-            assert client.replies() == [b"OK", 2]
-            assert {id(one) for one in gc.get_objects() if isinstance(one, parts)} == set(before)
-        finally:
-            gc.enable()
 
     def test_replies_use_the_clients_protocol_version(self) -> None:
         cluster = proxied()
@@ -621,6 +610,7 @@ class TestFrames:
 
     def test_layout(self) -> None:
         cluster = proxied()
+        cluster["n1"].shared.store._keyspace.cluster_version = VERSION_3
         cluster["n2"].network.is_holding = cluster["n1"].network.is_holding = True
         client = cluster["n2"].client()
         client.send("GET a")

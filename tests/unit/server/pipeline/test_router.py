@@ -114,7 +114,7 @@ DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], Route]] = [
 def session_of(setting: str) -> ClientSession:
     """Return the session of a client that has set one thing."""
     if setting == "relayed":
-        return relayed_session(CONFIG, 2)
+        return relayed_session(CONFIG)
     session = ClientSession(CONFIG)
     session.readonly = setting == "readonly"
     session.proxied = setting == "proxy"

@@ -1,0 +1,334 @@
+"""Executes, on the leader, the requests that other nodes forward for their clients.
+
+Each forward runs through an ordinary pipeline whose client is a `RelayedClient`. A client has at
+most one forward in flight, and a forward names all the settings that it needs. So a pipeline keeps
+nothing of a client once it has replied, and serves the next forward of any client. The leader
+therefore holds one pipeline for each remote client that is waiting, and a bounded number of idle
+ones. It need not learn when a client or its node is gone, except to end a blocking command.
+
+Runs only on the event loop thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from raftkv.kv.acl.users import DEFAULT
+from raftkv.kv.apply.forward_markers import PART, name_of
+from raftkv.kv.catalog.cluster_version import VERSION_3
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.seams import (
+    DISCARDED,
+    PEER_FORWARD_REPLIES,
+    PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
+    Completion,
+    Failure,
+    Network,
+)
+from raftkv.server.clients.reply_queue import NOT_LEADER_REPLY
+from raftkv.server.clients.reply_sink import ReplySink
+from raftkv.server.clients.session import ClientSession, relayed_session
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.forward_frames import (
+    ANONYMOUS,
+    ANSWERED,
+    ANSWERED_UNKNOWN,
+    BUNDLE_BYTES,
+    REFUSED,
+    TOO_LARGE,
+    Bundles,
+    Forward,
+    Reply,
+    decode_forward,
+    decode_forwards,
+    encode_reply,
+)
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.types import NodeId
+
+# Limit: encoded replies to one forward.
+REPLIES_BYTES_MAX = 16 * 1024 * 1024
+# Limit: pipelines kept for later forwards, of about 2 KB each.
+IDLE_PIPELINES_MAX = 1024
+_MARK = int(Opcode.MARK)
+
+OpenPipeline = Callable[[ReplySink, ClientSession], RequestPipeline]
+
+
+class Relay:
+    """Executes the forwards of other nodes, and sends the replies back.
+
+    Attributes:
+        context: Dependencies shared by all pipelines.
+        idle: Stand-ins whose pipelines can serve another forward.
+        waiting: Stand-ins that may be blocked, by the node and number of their forward.
+        replies: Replies that leave at the end of the replica iteration.
+    """
+
+    def __init__(
+        self, context: PipelineContext, network: Network, open_pipeline: OpenPipeline
+    ) -> None:
+        self.context = context
+        self.idle: list[RelayedClient] = []
+        self.waiting: dict[tuple[NodeId, int], RelayedClient] = {}
+        self.replies: Bundles[Reply] = Bundles(network, PEER_FORWARD_REPLIES)
+        self._network = network
+        self._limits = limits = context.config.limits
+        # A shorter bundle cannot exceed the limits on a request.
+        self._unchecked_bytes_max = min(limits.request_bytes_max, limits.request_arguments_max)
+        self._open_pipeline = open_pipeline
+        # Frames received after this node became leader, but before it had applied its log.
+        self._early: list[tuple[NodeId, int, bytes]] = []
+
+    def received(self, node: NodeId, kind: int, body: bytes) -> None:
+        """Handle a frame of forwards; log and drop a malformed one."""
+        context = self.context
+        if context.leader_tracker.is_catching_up and context.replica.is_leader:
+            self._early.append((node, kind, body))
+            return
+        is_bundle = kind == PEER_FORWARDS
+        try:
+            forwards = decode_forwards(body) if is_bundle else [decode_forward(body, self._limits)]
+        except ValueError as error:
+            context.observer.event("forward_malformed", peer=node, error=str(error))
+            return
+        if is_bundle and len(body) > self._unchecked_bytes_max:
+            forwards = [one for one in forwards if self._is_within_limits(node, one)]
+        if is_bundle or forwards[0].requests:
+            self._execute(node, forwards, is_bundle)
+        elif (client := self.waiting.get((node, forwards[0].number))) is not None:
+            client.stop_waiting()
+            context.flush_queue.end_turn()
+        if self.replies.unsent:
+            self.replies.send()
+
+    def _is_within_limits(self, node: NodeId, forward: Forward) -> bool:
+        """Whether to accept a forward; its sender may be configured with higher limits."""
+        limits = self._limits
+        if all(
+            len(request) <= limits.request_arguments_max
+            and sum(map(len, request)) <= limits.request_bytes_max
+            for request in forward.requests
+        ):
+            return True
+        error = "request exceeds limits.request_bytes_max or limits.request_arguments_max"
+        self.context.observer.event("forward_malformed", peer=node, error=error)
+        return False
+
+    def take_early(self) -> None:
+        """Execute or reject the requests forwarded while this new leader was catching up."""
+        early, self._early = self._early, []
+        for frame in early:
+            self.received(*frame)
+
+    def peer_down(self, node: NodeId) -> None:
+        """Drop the forwards of a node that have not started, and end its blocking commands."""
+        self._early = [frame for frame in self._early if frame[0] != node]
+        for origin, number in list(self.waiting):
+            if origin == node:
+                self.waiting.pop((origin, number)).stop_waiting()
+
+    def _execute(self, node: NodeId, forwards: list[Forward], is_bundle: bool) -> None:
+        context, idle = self.context, self.idle
+        context.statistics.forwards_received += len(forwards)
+        leads, term = context.leader_tracker.leads, context.replica.term
+        users = context.accounts.users
+        for forward in forwards:
+            # The sender reroutes a forward once it applies an entry of a later term, so the forward
+            # must not execute in any other term.
+            if leads and (forward.term == term or forward.term is None):
+                client = idle.pop() if idle else RelayedClient(self, self._open_pipeline)
+                if (client.user == forward.user and client.users is users) or client.log_in(
+                    forward.user
+                ):
+                    client.execute(node, forward, is_bundle)
+                    continue
+                idle.append(client)
+            self.reply(node, (forward.number, REFUSED, b""), is_bundle)
+
+    def reply(self, node: NodeId, reply: Reply, is_bundle: bool) -> None:
+        """Send a reply back; it joins a bundle if it is small and its forward came in one."""
+        size = len(reply[2])
+        if is_bundle and size <= BUNDLE_BYTES:
+            self.replies.add(node, reply, size)
+            return
+        for body in encode_reply(reply, self._limits):
+            self._network.send(node, PEER_FORWARD_REPLY, body)
+        self._network.flush()
+
+
+class RelayedClient:
+    """The leader's stand-in for another node's client; implements `reply_sink.ReplySink`.
+
+    Attributes:
+        writable: Always true.
+        origin: Name of the forwarding node.
+        user: The user for whom the session has its permissions.
+        users: The state of all users from which those permissions were taken.
+    """
+
+    __slots__ = (
+        "_forward",
+        "_is_bundle",
+        "_parts",
+        "_pipeline",
+        "_relay",
+        "_replica",
+        "_size",
+        "origin",
+        "user",
+        "users",
+        "writable",
+    )
+
+    def __init__(self, relay: Relay, open_pipeline: OpenPipeline) -> None:
+        self.writable = True
+        self.origin = NodeId("")
+        self.user = ANONYMOUS
+        self.users: object = None
+        self._relay = relay
+        self._replica = relay.context.replica
+        self._forward: Forward | None = None  # None while idle
+        self._is_bundle = False
+        self._parts: list[bytes] = []
+        self._size = 0
+        self._pipeline = open_pipeline(self, relayed_session(relay.context.config))
+        self._pipeline.propose = self._propose
+        # It then reports each time that every request has its reply.
+        self._pipeline.ending = True
+
+    def log_in(self, user: int) -> bool:
+        """Take a user's current permissions; return False if the client has to log in first."""
+        accounts, session = self._relay.context.accounts, self._pipeline.session
+        self.users = None
+        session.user, session.user_number, session.is_logged_in = DEFAULT, 0, False
+        session.acl_checker = None
+        if user != ANONYMOUS:
+            accounts.log_in(session, accounts.name_of(user) or b"", user)
+        elif self._replica.store.cluster_version < VERSION_3:
+            # Only the client's node checks the password. That ends with the cluster version.
+            accounts.log_in(session, DEFAULT, 0)
+            return True
+        elif accounts.is_open:
+            accounts.admit(session)
+        else:
+            # The sender does not know yet that a password is required.
+            return False
+        self.user, self.users = user, accounts.users
+        return True
+
+    def execute(self, node: NodeId, forward: Forward, is_bundle: bool) -> None:
+        """Execute a forward; the replies are sent when its last request finishes."""
+        self.origin = node
+        self._forward = forward
+        self._is_bundle = is_bundle
+        pipeline = self._pipeline
+        pipeline.session.protocol = forward.protocol
+        pipeline.session.database = forward.database
+        try:
+            pipeline.take(forward.requests)
+        except Exception as error:
+            pipeline.break_off(error)
+            return
+        if pipeline.is_stopped:
+            self._relay.waiting[node, forward.number] = self
+        if pipeline.replies.ready or pipeline.dirty or not pipeline.replies.queue:
+            pipeline.flush()
+
+    def _propose(self, commands: Sequence[Command], completion: Completion) -> None:
+        """Propose forwarded commands, preceded by the marker that identifies them in the log."""
+        forward = self._forward
+        assert forward is not None
+        if forward.term is None:
+            self._replica.propose(commands, completion)
+        elif forward.term != self._replica.term:
+            # The sender resends them once it has seen a later term.
+            completion.fail(DISCARDED)
+        else:
+            mark = name_of(self.origin, forward.number)
+            if len(commands) != len(forward.requests):
+                # Requests rejected here, for example by the ACL check, have no result in the log.
+                mark += PART
+            marked = _MarkedCompletion(completion, self._pipeline)
+            self._replica.propose([(_MARK, mark), *commands], marked)
+
+    def stop_waiting(self) -> None:
+        """Cancel a pending blocking command, because its client is gone."""
+        if self._forward is not None and self._pipeline.blocked is not None:
+            self._pipeline.quit()
+
+    def describe(self) -> bytes:
+        """Return the forwarding node's name; only that node knows the client."""
+        return self.origin.encode()
+
+    def send(self, parts: Sequence[bytes]) -> None:
+        """Collect replies, or discard them if they exceed `REPLIES_BYTES_MAX`."""
+        self._size += sum(map(len, parts))
+        if self._size > REPLIES_BYTES_MAX:
+            self._parts = []
+        else:
+            self._parts += parts
+
+    def all_answered(self) -> None:
+        """Send the collected replies back to the forwarding node."""
+        forward = self._forward
+        if forward is None:
+            return
+        relay, pipeline = self._relay, self._pipeline
+        data = b"".join(self._parts)
+        if self._size > REPLIES_BYTES_MAX:
+            outcome = TOO_LARGE
+        elif data == NOT_LEADER_REPLY * len(forward.requests):
+            # Nothing was executed, so the sender may reroute the whole forward.
+            outcome, data = REFUSED, b""
+        else:
+            outcome = ANSWERED_UNKNOWN if pipeline.replies.has_unknown else ANSWERED
+        node, is_bundle = self.origin, self._is_bundle
+        self._forward, self._parts, self._size = None, [], 0
+        if relay.waiting:
+            relay.waiting.pop((node, forward.number), None)
+        if (
+            outcome == ANSWERED
+            and not (pipeline.quitting or pipeline.is_stopped)
+            and len(relay.idle) < IDLE_PIPELINES_MAX
+        ):
+            relay.idle.append(self)
+        else:
+            self._close()
+        relay.reply(node, (forward.number, outcome, data), is_bundle)
+
+    def fail(self) -> None:
+        """Send no reply, so that the sender times out: the outcome is unknown."""
+        forward, self._forward = self._forward, None
+        if forward is not None:
+            self._relay.waiting.pop((self.origin, forward.number), None)
+        elif self in self._relay.idle:
+            self._relay.idle.remove(self)
+        self._close()
+
+    def _close(self) -> None:
+        """Break the reference cycles with the pipeline, which serves no further forward."""
+        self._pipeline.propose = self._replica.propose
+        self._pipeline.part()
+
+    def messages_taken(self) -> None:
+        """Do nothing: this client receives no push messages."""
+
+    def intake_changed(self) -> None:
+        """Do nothing: this client has sent all its requests."""
+
+
+class _MarkedCompletion(msgspec.Struct, eq=False):
+    """Receives the results of forwarded commands, and drops that of their marker."""
+
+    completion: Completion
+    asker: RequestPipeline
+
+    def resolve(self, results: Sequence[object]) -> None:
+        self.completion.resolve(results[1:])
+
+    def fail(self, failure: Failure) -> None:
+        self.completion.fail(failure)

@@ -1,0 +1,260 @@
+"""Forwards of many clients: bundles on the link, and the pipelines that the leader reuses."""
+
+from __future__ import annotations
+
+import gc
+
+import msgspec
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.encoding.framing import encode_frame
+from raftkv.kv.catalog.cluster_version import VERSION_3
+from raftkv.seams import (
+    PEER_FORWARD,
+    PEER_FORWARD_REPLIES,
+    PEER_FORWARD_REPLY,
+    PEER_FORWARDS,
+    TIMEOUT,
+)
+from raftkv.server.auth.accounts import OPERATOR
+from raftkv.server.pipeline import relay
+from raftkv.server.pipeline.forward_frames import ANONYMOUS, decode_replies
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.types import NodeId
+from tests.support.repo import GOLDEN
+from tests.support.server.harness import Cluster, encode, pipeline
+
+N1, N2 = NodeId("n1"), NodeId("n2")
+pack = msgspec.msgpack.encode
+
+
+class Proxy:
+    """A leader and a follower whose event loop the test runs; the frames between them are noted."""
+
+    def __init__(self, **options):
+        self.cluster = Cluster(on_follower="proxy", **options)
+        self.leader, self.follower = self.cluster["n1"], self.cluster["n2"]
+        self.frames = []
+        self.soon = []
+        self.follower.service.flush_queue.call_soon = lambda call: self.soon.append(call) or True
+        self.leader.network.is_holding = self.follower.network.is_holding = True
+
+    def send(self, *requests):
+        """Send each request from a new client of the follower."""
+        clients = [self.follower.client() for _ in requests]
+        for client, request in zip(clients, requests, strict=True):
+            client.send(request)
+        return clients
+
+    def end_pass(self):
+        while self.soon:
+            self.soon.pop(0)()
+
+    def deliver(self, node):
+        self.frames += [(kind, body) for _, kind, body in node.network.frames]
+        node.network.deliver()
+
+    def forward(self):
+        self.end_pass()
+        self.deliver(self.follower)
+
+    def round(self):
+        self.forward()
+        self.leader.replica.turn()
+        self.deliver(self.leader)
+
+    def ask(self, client, request):
+        client.send(request)
+        for _ in "12":
+            self.round()
+            self.follower.replica.turn()
+        (reply,) = client.replies()
+        return reply
+
+    @property
+    def kinds(self):
+        return [kind for kind, _ in self.frames]
+
+
+class TestBundles:
+    def test_the_forwards_of_one_pass_share_a_frame_and_so_do_their_replies(self):
+        proxy = Proxy()
+        clients = proxy.send(*["INCR n"] * 50)
+        proxy.round()
+        assert [client.replies() for client in clients] == [[n] for n in range(1, 51)]
+        assert proxy.kinds == [PEER_FORWARDS, PEER_FORWARD_REPLIES]
+
+    def test_members_of_the_last_release_get_only_frames_that_they_know(self):
+        proxy = Proxy()
+        proxy.leader.shared.store._keyspace.cluster_version = VERSION_3
+        clients = proxy.send("INCR n", "INCR n")
+        proxy.round()
+        assert [client.replies() for client in clients] == [[1], [2]]
+        assert proxy.kinds == [PEER_FORWARD] * 2 + [PEER_FORWARD_REPLY] * 2
+
+    def test_no_bundle_outgrows_the_smallest_frame(self):
+        proxy = Proxy()
+        values = [bytes([n]) * 60_000 for n in range(10)]
+        clients = proxy.send(*[encode("SET", "k", value, "GET") for value in values])
+        proxy.round()
+        assert [client.replies() for client in clients] == [[v] for v in [None, *values[:-1]]]
+        assert set(proxy.kinds) == {PEER_FORWARDS, PEER_FORWARD_REPLIES}
+        assert max(len(body) for _, body in proxy.frames) < 256 * 1024
+
+    def test_a_reply_over_the_limit_fails_only_its_own_client(self):
+        proxy = Proxy()
+        assert proxy.leader.client().ask(encode("SET", "a", b"x" * 4_000_000)) == b"OK"
+        clients = proxy.send("INCR n", "MGET a a a a a", "INCR n")
+        proxy.round()
+        assert [client.replies() for client in clients] == [
+            [1],
+            ["NOTAPPLIED reply too large to be proxied"],
+            [2],
+        ]
+
+    def test_a_request_over_the_leaders_limits_is_dropped_alone(self):
+        node = Proxy(limits=Limits(request_arguments_max=100)).leader
+        term = node.replica.term
+        requests = [[b"DEL", *[b"k"] * 100], [b"INCR", b"n"]]
+        body = pack([(n, 2, 0, ANONYMOUS, term, [one]) for n, one in enumerate(requests)])
+        node.listener.received(N2, PEER_FORWARDS, body)
+        node.replica.turn()
+        assert [decode_replies(body) for _, _, body in node.network.frames] == [[(1, 0, b":1\r\n")]]
+        assert [name for name, _ in node.observer.events] == ["forward_malformed"]
+
+    def test_what_had_not_left_when_the_link_broke_is_sent_once_and_not_unknown(self):
+        proxy = Proxy()
+        (client,) = proxy.send("INCR n")
+        proxy.follower.listener.peer_down(N1)
+        proxy.follower.listener.peer_up(N1)
+        proxy.follower.wait(50)
+        proxy.round()
+        assert client.replies() == [1]
+        assert proxy.leader.client().ask("GET n") == b"1"
+
+    def test_a_cancellation_does_not_overtake_its_forward(self):
+        proxy = Proxy()
+        (client,) = proxy.send("BLPOP jobs 0")
+        client.lose()
+        proxy.round()
+        assert proxy.leader.client().ask("RPUSH jobs a") == 1
+        proxy.round()
+        assert proxy.leader.client().ask("LLEN jobs") == 1
+        assert proxy.leader.service.relay.waiting == {}
+
+    def test_each_client_finds_its_own_results_in_the_log(self):
+        proxy = Proxy()
+        clients = proxy.send("INCR n", pipeline("INCR n", "GET n"), "SET k v")
+        other = proxy.cluster["n3"].client()
+        other.send("INCRBY n 10")
+        proxy.forward()
+        proxy.leader.replica.answer_proposed()
+        proxy.follower.listener.peer_down(N1)
+        assert [client.replies() for client in clients] == [[11], [12, b"12"], [b"OK"]]
+
+    @pytest.mark.parametrize(
+        ("kind", "body"),
+        [
+            (PEER_FORWARDS, b""),
+            (PEER_FORWARDS, pack([(1, 4, 0, 0, 1, [[b"GET", b"a"]])])),
+            (PEER_FORWARDS, pack([(1, 2, 16, 0, 1, [[b"GET", b"a"]])])),
+            (PEER_FORWARDS, pack([(1, 2, 0, 0, 1, [])])),
+            (PEER_FORWARDS, pack([(1, 2, 0, 0, 1, [[]])])),
+            (PEER_FORWARDS, pack([(1, 2, 0, 0, 1, [[b"GET", 1]])])),
+            (PEER_FORWARD_REPLIES, pack([(1, 0)])),
+        ],
+    )
+    def test_a_malformed_one_is_reported_and_changes_nothing(self, kind, body):
+        node = Proxy().leader
+        node.listener.received(N2, kind, body)
+        assert (node.replica.asked, node.network.frames) == ([], [])
+        assert [name for name, _ in node.observer.events] == ["forward_malformed"]
+
+    def test_their_bytes_never_change(self):
+        proxy = Proxy()
+        proxy.send("INCR n", pipeline("HELLO 3", "SELECT 1", "SET a 1", "GET b"))
+        proxy.round()
+        golden = (GOLDEN / "peer-forwards-v5.txt").read_text(encoding="ascii").splitlines()[1:]
+        assert [encode_frame(*frame).hex() for frame in proxy.frames] == golden
+
+
+class TestReusedPipelines:
+    def test_one_serves_many_clients_in_turn_each_with_its_own_settings(self):
+        proxy = Proxy()
+        plain, other = proxy.follower.client(), proxy.follower.client()
+        other.send(pipeline("HELLO 3", "SELECT 2"))
+        other.replies()
+        for _ in "12":
+            assert proxy.ask(other, "HSET two f v") in (0, 1)
+            assert proxy.ask(plain, "HSET zero f v") in (0, 1)
+            assert proxy.ask(other, "HGETALL two") == {b"f": b"v"}
+            assert proxy.ask(plain, "HGETALL zero") == [b"f", b"v"]
+            assert proxy.ask(other, "KEYS *") == [b"two"]
+            assert proxy.ask(plain, "KEYS *") == [b"zero"]
+        assert len(proxy.leader.service.relay.idle) == 1
+
+    def test_permissions_are_those_of_the_forwards_user_at_that_moment(self):
+        leader = Proxy().leader
+        admin = leader.client()
+        assert admin.ask("ACL SETUSER ann on nopass ~a* +@all") == b"OK"
+        ann = leader.shared.store.users.by_name[b"ann"].number
+
+        def write_as(user):
+            forward = (1, 2, 0, user, leader.replica.term, [[b"SET", b"b", b"1"]])
+            leader.listener.received(N2, PEER_FORWARDS, pack([forward]))
+            leader.replica.turn()
+            ((_, outcome, reply),) = decode_replies(leader.network.frames.pop()[2])
+            return reply.split()[0] if reply else outcome
+
+        users = [ANONYMOUS, ann, ANONYMOUS, ann, OPERATOR, ann, 0]
+        assert [*map(write_as, users)] == [b"+OK", b"-NOPERM"] * 3 + [b"+OK"]
+        for change, user, before, after in [
+            ("SETUSER ann ~b", ann, b"-NOPERM", b"+OK"),
+            ("DELUSER ann", ann, b"+OK", b"-NOAUTH"),
+            ("SETUSER default off", ANONYMOUS, b"+OK", 1),
+        ]:
+            assert write_as(user) == before
+            assert admin.ask(f"ACL {change}") in (b"OK", 1)
+            assert [write_as(user), write_as(user)] == [after] * 2
+        assert len(leader.service.relay.idle) == 1
+
+    def test_an_unknown_outcome_does_not_reach_the_next_client(self):
+        proxy = Proxy()
+        (first,) = proxy.send("INCR n")
+        proxy.forward()
+        proxy.leader.replica.fail_all(TIMEOUT)
+        proxy.round()
+        assert first.replies() == ["UNKNOWN timeout"]
+        assert proxy.ask(proxy.follower.client(), "INCR m") == 1
+
+    def test_a_cancelled_wait_does_not_reach_the_next_client(self):
+        proxy = Proxy()
+        (gone,) = proxy.send("BLPOP jobs 0")
+        proxy.round()
+        gone.lose()
+        proxy.round()
+        (next_one,) = proxy.send("BLPOP jobs 0")
+        proxy.round()
+        assert proxy.leader.client().ask("RPUSH jobs a") == 1
+        proxy.round()
+        proxy.round()
+        assert next_one.replies() == [[b"jobs", b"a"]]
+
+    def test_the_leader_keeps_a_bounded_number_when_a_follower_vanishes(self, monkeypatch):
+        monkeypatch.setattr(relay, "IDLE_PIPELINES_MAX", 3)
+        proxy = Proxy()
+        service = proxy.leader.service
+        # Young objects only: the collector of a node does not look at old ones either.
+        gc.collect(0)
+        gc.disable()
+        try:
+            proxy.send(*["INCR n", "BLPOP jobs 0"] * 10)
+            proxy.round()
+            assert len(service.relay.waiting) == len(service.blocked) == 10
+            proxy.leader.listener.peer_down(N2)
+            assert len(service.relay.waiting) == len(service.blocked) == 0
+            pipelines = [one for one in gc.get_objects(0) if type(one) is RequestPipeline]
+            assert sum(one.context is service.relay.context for one in pipelines) == 3
+        finally:
+            gc.enable()
