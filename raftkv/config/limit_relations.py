@@ -134,6 +134,9 @@ def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:
         found["transaction_commands_max"] = max(
             found["transaction_commands_max"], found["batch_commands_max"]
         )
+    if "snapshot_log_bytes" in fixed and "snapshot_log_percent" not in fixed:
+        # In 0.2.0, `snapshot_log_bytes` alone decided when a snapshot was due.
+        found["snapshot_log_percent"] = 0
     frames = [
         found[name] for name in ("peer_frame_bytes_max", "peer_queue_bytes_max") if name in fixed
     ]

@@ -357,8 +357,25 @@ class Limits:
     ] = 16 * MIB
     snapshot_log_bytes: Annotated[
         int,
-        Number(64 * KIB, 64 * GIB, "bytes", "Amount of new log that triggers a snapshot."),
+        Number(
+            64 * KIB,
+            64 * GIB,
+            "bytes",
+            "Amount of new log that triggers a snapshot, unless `snapshot_log_percent` allows "
+            "more.",
+        ),
     ] = 32 * MIB
+    snapshot_log_percent: Annotated[
+        int,
+        Number(
+            0,
+            1000,
+            "percent",
+            "Lets the log between two snapshots grow to this share of the size of the data and "
+            "its history, while the disk has room. Lower values restart faster and write more. "
+            "The default is 0 if `snapshot_log_bytes` is set.",
+        ),
+    ] = 100
     snapshot_keep_log_bytes: Annotated[
         int,
         Number(

@@ -180,6 +180,10 @@ class SnapshotStore:
 
     # ------------------------------------------------------------- writing
 
+    def free_bytes(self) -> int:
+        """Return the free space on the disk, besides the reserve."""
+        return self._disk.free_bytes()
+
     def writer(self, meta: SnapshotMeta, *, expected_bytes: int = 0) -> SnapshotWriter:
         """Start writing a snapshot, discarding any unfinished one. Blocks briefly.
 

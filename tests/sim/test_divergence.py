@@ -212,7 +212,10 @@ def test_a_key_flipped_in_memory_is_found_although_nobody_writes() -> None:
 def test_a_flipped_key_does_not_reach_a_node_that_is_refilled() -> None:
     """The log is full, all are due for a snapshot, and one node waits for it."""
     limits = Limits(
-        wal_segment_bytes=256 * 1024, snapshot_log_bytes=24 * 1024, snapshot_keep_log_bytes=0
+        wal_segment_bytes=256 * 1024,
+        snapshot_log_bytes=24 * 1024,
+        snapshot_log_percent=0,
+        snapshot_keep_log_bytes=0,
     )
     cluster = healthy(10, check_hashes=False, limits=limits)
     append(cluster)

@@ -19,6 +19,12 @@ _EMPTY_BYTES = 64 * 1024
 _SEGMENTS_LEFT = 4
 
 
+def store_bytes(store: KvStore) -> int:
+    """Return the accounted size of everything large that a snapshot of the store holds."""
+    data = store.dataset_bytes + store.history.byte_count + store.session_bytes
+    return data + _LEASE_BYTES * store.lease_count
+
+
 class ReserveSize:
     """Periodically computes how much disk space to reserve for the next snapshot."""
 
@@ -34,8 +40,7 @@ class ReserveSize:
     def wanted_bytes(self, store: KvStore, now_ms: int) -> int:
         """Return an upper bound on the size of the next snapshot, and schedule the next check."""
         self._next_ms = now_ms + INTERVAL_MS
-        data = store.dataset_bytes + store.history.byte_count + store.session_bytes
-        data += _LEASE_BYTES * store.lease_count + _EMPTY_BYTES
+        data = store_bytes(store) + _EMPTY_BYTES
         # The data can still grow by one segment after the disk has filled up.
         return min(data + self._limits.wal_segment_bytes, self._limits.disk_reserve_bytes_max)
 

@@ -1,8 +1,9 @@
 """Takes snapshots of the store, and compacts the log that they cover.
 
-A snapshot is taken on request, or once enough log bytes have been applied since the last one. The
-main thread encodes the store piece by piece. The background worker compresses and writes one piece
-at a time, then reads the file back in pieces, with a pause after each (ADR 32).
+A snapshot is taken on request, or once an interval of log has been applied since the last one
+(`replica.snapshots.interval`). The main thread encodes the store piece by piece. The background
+worker compresses and writes one piece at a time, then reads the file back in pieces, with a pause
+after each (ADR 32).
 
 The file gets its final name only once a checkpoint at or after its index shows that a quorum has
 the same data in memory (`replica.snapshots.checkpoints`). A bit flip in this node's memory must not
@@ -29,9 +30,10 @@ from raftkv.engine.ready import SnapshotTaken
 from raftkv.errors import DiskFullError
 from raftkv.kv.snapshot_writer import StateSnapshot
 from raftkv.kv.store import KvStore
-from raftkv.replica.log.disk_reserve import ReserveSize
+from raftkv.replica.log.disk_reserve import ReserveSize, store_bytes
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
+from raftkv.replica.snapshots.interval import UncoveredLog, interval_bytes
 from raftkv.seams import DISK_FULL, STATES_DIFFER, Completion, Failure, Observer, Worker
 from raftkv.storage.snapshots import SnapshotStore, SnapshotWriter
 from raftkv.types import Configuration, Index, SnapshotMeta, SnapshotStats, Term
@@ -48,12 +50,14 @@ PIECE_INTERVAL_MS = 8
 # Pieces taken at once, without a pause, while writes make the snapshot retain too much memory or
 # the next snapshot is overdue.
 PRESSED_PIECES = 3
-# A snapshot is overdue at this multiple of `snapshot_log_bytes`. A single large value would reach a
+# How often the interval is adapted to the size of the store and to the free disk space.
+MEASURE_MS = 100
+# A snapshot is overdue at this multiple of the interval. A single large value would reach a
 # multiple of 1.
 OVERDUE_SHARE = 2
 # Log bytes to wait for after a failed attempt.
 RETRY_BYTES = 1 << 20
-# Limit: log kept for a follower that is catching up, as a multiple of `snapshot_log_bytes`.
+# Limit: log kept for a follower that is catching up, as a multiple of the interval.
 PINNED_SHARE = 2
 # How long a due snapshot waits for a checkpoint before it is taken without one.
 CHECKPOINT_WAIT_MS = 1000
@@ -67,7 +71,7 @@ PATIENCE_FULL_MS = 5000
 # Time between attempts to free disk space with a snapshot, after one has failed.
 SHORT_RETRY_MS = 10_000
 # While the nodes differ and no quorum agrees, snapshots are discarded until the log reaches this
-# multiple of `snapshot_log_bytes`.
+# multiple of the interval.
 DIFFERENCE_SHARE = 8
 
 
@@ -181,6 +185,8 @@ class Snapshotter:
         self._waiting: list[Completion] = []
         self._log_bytes = log_bytes
         self._uncovered_bytes = log_bytes
+        self._interval_bytes = limits.snapshot_log_bytes
+        self._measure_ms = 0
         self._due_ms: int | None = None
         self.took_pieces = self.wants_checkpoint = False
         self.snapshot_index = snapshot_index
@@ -222,6 +228,7 @@ class Snapshotter:
         """Start a snapshot if one is due, or continue the one in progress."""
         self.took_pieces = self.wants_checkpoint = False
         self._now_ms = now_ms
+        self._measure(store, now_ms)
         if self._owes_reserve:
             self._settle()
         if self._attempt is not None:
@@ -231,9 +238,7 @@ class Snapshotter:
             return
         is_short = self._space.missing_bytes > 0 and self._frees_log_space(store, now_ms)
         # In the middle of a chunked command, a snapshot would add load and save half a value.
-        due_bytes = self._limits.snapshot_log_bytes * (
-            OVERDUE_SHARE if store.has_incomplete_command else 1
-        )
+        due_bytes = self._interval_bytes * (OVERDUE_SHARE if store.has_incomplete_command else 1)
         is_due = self._requests or is_short or self._log_bytes >= due_bytes
         if not is_due:
             self._due_ms = None
@@ -249,6 +254,20 @@ class Snapshotter:
             self.wants_checkpoint = True
         else:
             self._start(store, now_ms, at_checkpoint=False)
+
+    def _measure(self, store: KvStore, now_ms: int) -> None:
+        """Recompute the interval, unless that was just done."""
+        if now_ms < self._measure_ms:
+            return
+        self._measure_ms = now_ms + MEASURE_MS
+        log = UncoveredLog(
+            size_bytes=self._uncovered_bytes,
+            entries=store.applied_index - self.snapshot_index,
+            revisions=store.revision - self._saved_revision,
+        )
+        self._interval_bytes = interval_bytes(
+            self._limits, store_bytes(store), log, self._snapshots.free_bytes
+        )
 
     def _frees_log_space(self, store: KvStore, now_ms: int) -> bool:
         """Whether a snapshot is due because it would free WAL segments."""
@@ -283,7 +302,8 @@ class Snapshotter:
         Returns:
             Whether a snapshot of this index has started, so that its hash will be reported.
         """
-        is_due = self._requests or 2 * self._log_bytes >= self._limits.snapshot_log_bytes
+        self._measure(store, now_ms)
+        is_due = self._requests or 2 * self._log_bytes >= self._interval_bytes
         is_due = is_due or self._due_ms is not None
         if self._attempt is None and not self._is_clearing and is_due:
             self._start(store, now_ms, at_checkpoint=True)
@@ -334,7 +354,7 @@ class Snapshotter:
                 self._write_pieces(attempt, now_ms)
 
     def _is_pressed(self, attempt: _Attempt) -> bool:
-        is_overdue = self._log_bytes >= OVERDUE_SHARE * self._limits.snapshot_log_bytes
+        is_overdue = self._log_bytes >= OVERDUE_SHARE * self._interval_bytes
         return is_overdue or attempt.state_snapshot.retains_too_much
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
@@ -400,7 +420,7 @@ class Snapshotter:
             if waited_ms < patience_ms:
                 self.wants_checkpoint = waited_ms >= RECHECK_MS
                 return
-            bound = DIFFERENCE_SHARE * self._limits.snapshot_log_bytes
+            bound = DIFFERENCE_SHARE * self._interval_bytes
             if verdict is Verdict.DIFFERS and self._uncovered_bytes < bound:
                 self._abandon(attempt, STATES_DIFFER)
                 return
@@ -448,7 +468,7 @@ class Snapshotter:
         self._observer.event("snapshot_postponed", reason=failure.reason)
         self._saved = replace(self._saved, failed=True)
         self._free_space_ms = self._now_ms + SHORT_RETRY_MS
-        self._log_bytes = max(0, self._limits.snapshot_log_bytes - RETRY_BYTES)
+        self._log_bytes = max(0, self._interval_bytes - RETRY_BYTES)
         waiting, self._waiting = self._waiting, []
         for completion in waiting:
             completion.fail(failure)
@@ -500,7 +520,7 @@ class Snapshotter:
             at for at in (self._pinned(), self._core.lowest_follower_match()) if at is not None
         ]
         if needed:
-            bound = PINNED_SHARE * self._limits.snapshot_log_bytes
+            bound = PINNED_SHARE * self._interval_bytes
             pinned = max(min(needed) + 1, log.first_within(index, bound))
             first = Index(min(first, pinned))
         return first

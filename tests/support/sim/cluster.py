@@ -89,6 +89,7 @@ class Cluster:
         limits = limits or Limits(
             wal_segment_bytes=256 * 1024,
             snapshot_log_bytes=24 * 1024,
+            snapshot_log_percent=0,
             snapshot_keep_log_bytes=4 * 1024,
             snapshot_chunk_bytes=8 * 1024,
             append_bytes_max=1024,

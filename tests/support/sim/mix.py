@@ -58,6 +58,7 @@ def draw(seed: int) -> Mix:
         batch_commands_max=source.choice([1, 4, 4096]),
         wal_segment_bytes=source.choice([64 * KIB, 128 * KIB]),
         snapshot_log_bytes=snapshot_bytes,
+        snapshot_log_percent=0,
         snapshot_keep_log_bytes=min(snapshot_bytes, source.choice([0, 0, KIB, 4 * KIB])),
         snapshot_chunk_bytes=source.choice([512, 2 * KIB, 8 * KIB]),
         # This and the following limits use separate generators, which keeps other choices

@@ -30,7 +30,10 @@ from tests.support.sim.node import SimSlot
 
 LOG_BYTES = 64 * 1024
 LIMITS = Limits(
-    wal_segment_bytes=256 * 1024, snapshot_log_bytes=LOG_BYTES, snapshot_keep_log_bytes=0
+    wal_segment_bytes=256 * 1024,
+    snapshot_log_bytes=LOG_BYTES,
+    snapshot_log_percent=0,
+    snapshot_keep_log_bytes=0,
 )
 
 

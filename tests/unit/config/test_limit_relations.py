@@ -53,6 +53,12 @@ def test_files_of_earlier_versions_mean_a_smaller_value(given: dict[str, int]) -
     assert found.items() >= given.items()
 
 
+def test_an_explicit_snapshot_interval_does_not_grow_unless_that_is_set_too() -> None:
+    assert fitted(snapshot_log_bytes=32 * MIB)["snapshot_log_percent"] == 0
+    assert fitted(snapshot_log_bytes=MIB, snapshot_log_percent=50)["snapshot_log_percent"] == 50
+    assert fitted(snapshot_keep_log_bytes=64 * MIB)["snapshot_log_percent"] == 100
+
+
 def test_a_short_log_keeps_less_behind_its_snapshots() -> None:
     assert fitted(snapshot_log_bytes=MIB)["snapshot_keep_log_bytes"] == MIB
 

@@ -119,7 +119,7 @@ def test_default_lies_in_its_range(key: str) -> None:
 @pytest.mark.parametrize("values_type", [Limits, TimingConfig])
 def test_numbers_carry_their_unit_last_or_before_max(values_type: type) -> None:
     units = {"ms", "seconds", "bytes", "clients", "arguments", "commands", "keys"}
-    units |= {"leases", "revisions", "second"}
+    units |= {"leases", "percent", "revisions", "second"}
     for one in dataclasses.fields(values_type):
         # The first as in Redis, where everybody looks for it.
         if one.name == "maxmemory" or type(one.default) is not int:

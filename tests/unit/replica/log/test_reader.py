@@ -187,6 +187,7 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
     limits = Limits(
         wal_segment_bytes=64 * 1024,
         snapshot_log_bytes=64 * 1024,
+        snapshot_log_percent=0,
         snapshot_keep_log_bytes=0,
         log_memory_bytes_max=0,
     )

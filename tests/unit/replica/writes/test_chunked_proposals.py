@@ -195,7 +195,11 @@ def test_an_idle_cluster_forgets_the_chunks_of_a_command_that_failed() -> None:
 
 
 def test_a_snapshot_that_falls_due_waits_for_the_last_part() -> None:
-    cluster = upgraded(replace(LIMITS, snapshot_log_bytes=1_100_000, snapshot_keep_log_bytes=0))
+    cluster = upgraded(
+        replace(
+            LIMITS, snapshot_log_bytes=1_100_000, snapshot_log_percent=0, snapshot_keep_log_bytes=0
+        )
+    )
     leader = leader_of(cluster).replica
     Asker(cluster).ask(set_to(LARGE * 10))
     cluster.run_until(lambda: leader.status().saving.in_progress)

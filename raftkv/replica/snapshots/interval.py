@@ -1,0 +1,47 @@
+"""Computes how much new log makes a snapshot due (ADR 64).
+
+A snapshot costs as much as the store holds, so the log between two of them grows with the store.
+That keeps the cost of a write constant. The interval is never below `limits.snapshot_log_bytes`;
+above it, it is bounded by the time to replay the log and by the free disk space.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from raftkv.config.schema import Limits
+
+# Replay takes time for each revision and each entry, however few bytes they have. So a log counts
+# as at least this many bytes for each.
+REVISION_BYTES = 100
+ENTRY_BYTES = 1000
+
+
+class UncoveredLog(NamedTuple):
+    """The log after the newest snapshot, which a restart replays."""
+
+    size_bytes: int
+    entries: int
+    revisions: int
+
+
+def interval_bytes(
+    limits: Limits, store_bytes: int, log: UncoveredLog, free_bytes: Callable[[], int]
+) -> int:
+    """Return the bytes of log after which a snapshot is due.
+
+    Args:
+        limits: Has the least interval, and the percentage.
+        store_bytes: An upper bound on the size of a snapshot taken now.
+        log: Shows how many entries and revisions to expect for each byte.
+        free_bytes: Returns the free disk space; not called for a small store.
+    """
+    interval = store_bytes * limits.snapshot_log_percent // 100
+    replay_bytes = log.revisions * REVISION_BYTES + log.entries * ENTRY_BYTES
+    if replay_bytes > log.size_bytes:
+        interval = interval * log.size_bytes // replay_bytes
+    if interval > limits.snapshot_log_bytes:
+        # Leave room for the snapshot, and for as much log again while it is written.
+        interval = min(interval, free_bytes() - store_bytes)
+    return max(interval, limits.snapshot_log_bytes)
