@@ -454,7 +454,9 @@ class Node:
         self.listener.peer_down(node)
 
     def _on_frames(self, node: NodeId, frames: list[Frame]) -> None:
+        size = 0
         for kind, body in frames:
+            size += len(body)
             if kind in (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_BUSY):
                 try:
                     self.replica.receive(node, kind, body)
@@ -468,7 +470,7 @@ class Node:
             else:
                 self.listener.received(node, kind, body)
         # A follower gets all entries from this link, so waiting would not enlarge the batch.
-        if self.replica.follows(node) and sum(len(body) for _, body in frames) < _HURRY_BYTES_MAX:
+        if size < _HURRY_BYTES_MAX and self.replica.follows(node):
             self._scheduler.hurry()
 
     def _on_refused(self, node: NodeId, refusal: Refusal) -> None:

@@ -8,17 +8,20 @@ damaged one, which is how WAL recovery distinguishes corruption from a torn tail
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
+from collections.abc import Sequence
+
+from msgspec import Struct
 
 from raftkv.encoding.deflate import crc32
 
 MAGIC = b"\xf5RkV"
 _PREFIX = struct.Struct("<4sB3xI")
 _CRC = struct.Struct("<I")
-HEADER_SIZE = _PREFIX.size + _CRC.size
+_HEADER = struct.Struct("<4sB3sII")
+HEADER_SIZE = _HEADER.size
 
 
-class FrameHeader(NamedTuple):
+class FrameHeader(Struct, frozen=True, gc=False):
     """First sixteen bytes of a frame, not yet verified against a body."""
 
     kind: int
@@ -26,9 +29,9 @@ class FrameHeader(NamedTuple):
     crc: int
 
 
-def encode_frame_header(kind: int, body_parts: tuple[bytes | bytearray | memoryview, ...]) -> bytes:
+def encode_frame_header(kind: int, body_parts: Sequence[bytes | bytearray | memoryview]) -> bytes:
     """Return the 16-byte header for a body given in parts, for vectored writes."""
-    prefix = _PREFIX.pack(MAGIC, kind, sum(len(part) for part in body_parts))
+    prefix = _PREFIX.pack(MAGIC, kind, sum(map(len, body_parts)))
     crc = crc32(prefix)
     for part in body_parts:
         crc = crc32(part, crc)
@@ -50,10 +53,9 @@ def decode_frame_header(
     """
     if len(buffer) - position < HEADER_SIZE:
         return None
-    magic, kind, length = _PREFIX.unpack_from(buffer, position)
-    if magic != MAGIC or bytes(buffer[position + 5 : position + 8]) != b"\0\0\0":
+    magic, kind, padding, length, crc = _HEADER.unpack_from(buffer, position)
+    if magic != MAGIC or padding != b"\0\0\0":
         return None
-    (crc,) = _CRC.unpack_from(buffer, position + _PREFIX.size)
     return FrameHeader(kind, length, crc)
 
 

@@ -584,6 +584,8 @@ class RaftCore:
             for node_id, state in engine.peers.items():
                 if state.wants_snapshot and state.connected and engine.may_send_snapshot():
                     ready.snapshot_peers += (node_id,)
+        else:
+            ready.is_removed = engine.is_removed
         if engine.term != self._term_seen or engine.leader_id != self._leader_seen:
             self._term_seen, self._leader_seen = engine.term, engine.leader_id
             ready.leader_changed = True

@@ -369,5 +369,6 @@ class Ready(Struct):
     contacts: tuple[Member, ...] | None = None
     leader_changed: bool = False
     admission_changed: bool = False
+    is_removed: bool = False
     violators: list[tuple[NodeId, str]] = field(default_factory=list)
     regressions: tuple[LogRegression, ...] = ()

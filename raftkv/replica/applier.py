@@ -72,13 +72,13 @@ class Applier:
             EntryFailedError: An entry failed in a way that the store cannot undo.
         """
         commit, apply = self._stopwatches.commit, self._stopwatches.apply
-        if commit is not None:
-            for entry in ready.committed:
-                if type(entry.token) is Batch:
-                    commit.end(entry.token.begun_s, 1)
+        size = 0
+        for entry in ready.committed:
+            size += len(entry.payload)
+            if commit is not None and type(entry.token) is Batch:
+                commit.end(entry.token.begun_s, 1)
         begun_s = 0.0 if apply is None else apply.begin()
         collector = self._collector
-        size = sum(len(entry.payload) for entry in ready.committed)
         if collector is None or size < BULK_BYTES_MIN:
             self._apply(ready, store, listener)
         else:
@@ -111,8 +111,8 @@ class Applier:
         self._core.pace_applying(slowly=store.is_expiring)
         if stamped:
             self._time_keeper.note(stamped, store.log_time_ms, self._clock.now_ms())
-        for detail in self._batches.take_errors():
-            self._observer.event("answer_failed", detail=detail)
+        while self._batches.errors:
+            self._observer.event("answer_failed", detail=self._batches.errors.pop(0))
 
     def _apply_commands(
         self, entry: CommittedEntry, store: KvStore, listener: ReplicaListener | None

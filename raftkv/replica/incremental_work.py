@@ -15,25 +15,27 @@ from raftkv.seams import Completion, Failure
 
 
 class IncrementalWork:
-    """Queues of unfinished incremental reads, and of replaced stores to free."""
+    """Queues of unfinished incremental reads, and of replaced stores to free.
+
+    Attributes:
+        pending: Whether any work remains.
+    """
 
     def __init__(self) -> None:
+        self.pending = False
         self._reads: deque[tuple[Generator[None, None, object], Completion]] = deque()
         self._retired: deque[KvStore] = deque()
-
-    @property
-    def pending(self) -> bool:
-        """Whether any incremental work remains."""
-        return bool(self._reads or self._retired)
 
     def add(self, generator: Generator[None, None, object], completion: Completion) -> None:
         """Queue a read to run incrementally; `completion` receives its single result."""
         self._reads.append((generator, completion))
+        self.pending = True
 
     def retire(self, store: KvStore) -> None:
         """Free a store that has been replaced."""
         store.retire()
         self._retired.append(store)
+        self.pending = True
 
     def run_one(self) -> None:
         """Do a bounded amount of work on the next read, and on freeing a replaced store."""
@@ -49,6 +51,7 @@ class IncrementalWork:
             store = self._retired[0]
             if not store.free_slice() and not store.is_viewed:
                 self._retired.popleft()
+        self.pending = bool(self._reads or self._retired)
 
     def close(self, failure: Failure) -> None:
         """Fail the unfinished reads."""
@@ -56,3 +59,4 @@ class IncrementalWork:
             generator, completion = self._reads.popleft()
             generator.close()
             completion.fail(failure)
+        self.pending = bool(self._retired)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import cast
 
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Proposal
@@ -17,7 +16,6 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.batch_clock import BatchClock
-from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import RandomSource
@@ -37,7 +35,6 @@ class Proposer:
         batch_clock: BatchClock,
         group_commit: GroupCommit,
         scripts: ScriptBarrier,
-        leader_transfer: LeaderTransfer,
         version_upgrade: VersionUpgrade,
         random: RandomSource,
     ) -> None:
@@ -46,7 +43,6 @@ class Proposer:
         self._batch_clock = batch_clock
         self._group_commit = group_commit
         self._scripts = scripts
-        self._leader_transfer = leader_transfer
         self._version_upgrade = version_upgrade
         self._random = random
 
@@ -54,11 +50,11 @@ class Proposer:
         """Return the proposals for the next Raft step. On a follower, fail the queued writes."""
         core, batches = self._core, self._batches
         can_stamp = not core.is_leader or self._batch_clock.begin(now_ms, store)
-        if self._leader_transfer.pending or not can_stamp:
+        if core.transfer_target is not None or not can_stamp:
             batches.hold_back(now_ms)
             return []
-        if not batches.has_new:
-            due = core.has_own_noop and not batches.pending
+        if not batches.queued and not batches.chunked:
+            due = not batches.pending and core.has_own_noop
             if not due or not self._batch_clock.tick_due(now_ms, store):
                 return []
             return [Proposal(self._encode(store, []), None)]
@@ -74,11 +70,16 @@ class Proposer:
             times = self._batch_clock.stamp(store)
             version = self._version_upgrade.written(store.cluster_version)
             proposals.append(self._scripts.propose(now_ms, store, times, version))
-        elif self._group_commit.keeps_waiting(now_ms, in_flight=batches.pending):
+        elif self._group_commit.active and self._group_commit.keeps_waiting(
+            now_ms, in_flight=bool(batches.pending)
+        ):
             return []
         if not batches.has_scripts:
             proposals += batches.take(now_ms, partial(self._encode, store))
-        clients = sum(len(cast(Batch, proposal.token).runs) for proposal in proposals)
+        clients = 0
+        for proposal in proposals:
+            if type(proposal.token) is Batch:
+                clients += len(proposal.token.runs)
         self._group_commit.begin(now_ms, clients)
         return proposals
 

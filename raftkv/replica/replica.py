@@ -18,7 +18,7 @@ nothing.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from traceback import clear_frames
 
 from raftkv.config.schema import Config
@@ -314,7 +314,6 @@ class Replica(ReadLevels):
             batch_clock=self._batch_clock,
             group_commit=self._batch_group_commit,
             scripts=self._scripts,
-            leader_transfer=self._leader_transfer,
             version_upgrade=self._version_upgrade,
             random=random,
         )
@@ -413,12 +412,13 @@ class Replica(ReadLevels):
 
         The delay is always short, and never applies while input from a member is waiting.
         """
-        if self._inbox:
+        queued, reads = self._batches.queued, self._reads.new
+        if self._inbox.items:
             return False
         now_ms = self._clock.now_ms()
-        return self._batch_group_commit.grows(
-            now_ms, self._batches.new_count
-        ) or self._read_group_commit.grows(now_ms, self._reads.new_count)
+        return self._batch_group_commit.grows(now_ms, len(queued)) or self._read_group_commit.grows(
+            now_ms, len(reads)
+        )
 
     def turn(self) -> None:
         """Run one Raft step and perform its I/O. Must not be called from a completion callback."""
@@ -432,21 +432,19 @@ class Replica(ReadLevels):
             self.fail(error)
 
     def _turn(self) -> None:
-        stalled_ms = self._end_stall()
-        now_ms = self._clock.now_ms()
-        proposals = self._proposer.take(now_ms, self.store)
-        if self.stalls.is_stalled:
-            # Scripts may have run for seconds.
-            stalled_ms += self._end_stall()
-            now_ms = self._clock.now_ms()
-        ready = self._step(now_ms, proposals, stalled_ms)
-        self._persist(ready)
-        if self._tracer.followed:
-            self._tracer.stepped(ready)
-        self._outbox.post(ready.messages)
+        # Most stages are idle in most turns. Each is guarded by the queue or state that holds its
+        # work, so there is no flag that a producer of work could forget to set.
+        core, stalls, tracer = self._core, self.stalls, self._tracer
+        ready, now_ms = self._step()
+        if ready.records or ready.admission_changed or self._admission.admitted_with is not None:
+            self._persist(ready)
+        if tracer.followed:
+            tracer.stepped(ready)
+        if ready.messages:
+            self._outbox.post(ready.messages)
         # Flush now, so that the peers work while this node applies and replies.
         self._network.flush()
-        if not self._core.is_leader:
+        if not core.is_leader:
             # A follower syncs first: the leader waits for this sync, and no client here waits for
             # the results.
             self._durability.start_sync()
@@ -454,32 +452,32 @@ class Replica(ReadLevels):
                 return
         self._note_changes(ready)
         if ready.committed:
-            self.stalls.is_applying = True
+            stalls.is_applying = True
             self._applier.apply(ready, self.store, self.listener)
-            if self._tracer.followed:
-                self._tracer.applied(ready)
-            self.stalls.is_applying = False
+            if tracer.followed:
+                tracer.applied(ready)
+            stalls.is_applying = False
         self._answer(ready, now_ms)
-        self._end_group_commit(now_ms)
         self._housekeeping(ready, now_ms)
         self._network.flush()
-        if self.listener is not None:
-            self._notify_listener(ready)
-        if self._collector is not None and self.stalls.length_ms > self._long_stall_ms:
-            # A collector pass over everything that a long command allocated could not be
-            # interrupted.
-            self._collector.after_bulk()
+        self._notify_listener(ready)
+        if stalls.current is not None:
+            self._spare_collector()
         # A leader syncs last. Its replies and messages are already sent, so it can afford to block
         # on a fast sync.
         self._durability.start_sync()
         if self.stopped is not None:
             return
-        if self._core.has_backlog() or self._incremental.pending:
+        if core.has_backlog() or self._incremental.pending:
             self._wake()
-        retirement = self._membership.retirement()
-        if retirement is not None:
+        if ready.is_removed and (retirement := self._membership.retirement()):
             self._observer.event("removed", reason=retirement.reason)
             self._on_stop(retirement)
+
+    def _spare_collector(self) -> None:
+        """Prevent a pass over all that a long command allocated: it could not be interrupted."""
+        if self._collector is not None and self.stalls.length_ms > self._long_stall_ms:
+            self._collector.after_bulk()
 
     @property
     def busy_ms(self) -> int:
@@ -498,39 +496,52 @@ class Replica(ReadLevels):
                 waiting.postpone(stalled_ms)
         return stalled_ms
 
-    def _step(self, now_ms: int, proposals: list[Proposal], stalled_ms: int) -> Ready:
-        """Pass all pending input to the Raft engine."""
-        if self._tracer.followed:
-            self._tracer.batched(proposals)
-        inbox = self._take_inbox(proposals)
-        has_reads = self._takes_reads(now_ms, proposals)
-        ready = self._core.step(
+    def _step(self) -> tuple[Ready, int]:
+        """Pass all pending input to the Raft engine; return its output and the time of the step."""
+        core, stalls, batches, reads = self._core, self.stalls, self._batches, self._reads
+        stalled_ms = self._end_stall() if stalls.current is not None or stalls.covered_ms else 0
+        now_ms = self._clock.now_ms()
+        proposals: Sequence[Proposal] = ()
+        if core.is_leader or batches.queued or batches.chunked:
+            proposals = self._proposer.take(now_ms, self.store)
+            if stalls.current is not None:
+                # Scripts may have run for seconds.
+                stalled_ms += self._end_stall()
+                now_ms = self._clock.now_ms()
+            if self._tracer.followed:
+                self._tracer.batched(proposals)
+        inbox = self._inbox.take()
+        if self._inbox.items:
+            self._wake()
+        if self._space.check(needed_bytes(inbox, proposals)):
+            inbox.insert(0, DiskSpace(self._space.full))
+        has_reads = self._takes_reads(now_ms, proposals) if reads.new else False
+        ready = core.step(
             now_ms,
             inbox,
             proposals,
-            changes=self._membership.take(now_ms),
+            changes=self._membership.take(now_ms) if self._membership.new else (),
             reads=has_reads,
-            asks=self._follower_reads.has_new,
+            asks=self._follower_reads.active and self._follower_reads.has_new,
             wall_ms=self._clock.wall_ms(),
             log_time_ms=self._time_keeper.log_time_ms(now_ms),
             stalled_ms=stalled_ms if stalled_ms > self._long_stall_ms else 0,
         )
         if has_reads and ready.read_ticket:
             if self._tracer.followed:
-                self._tracer.asked(self._reads.new, ready.read_ticket)
-            self._read_group_commit.begin(now_ms, self._reads.new_count)
-            self._reads.begin(ready.read_ticket, now_ms)
-        return ready
+                self._tracer.asked(reads.new, ready.read_ticket)
+            self._read_group_commit.begin(now_ms, len(reads.new))
+            reads.begin(ready.read_ticket, now_ms)
+        return ready, now_ms
 
-    def _takes_reads(self, now_ms: int, proposals: list[Proposal]) -> bool:
+    def _takes_reads(self, now_ms: int, proposals: Sequence[Proposal]) -> bool:
         """Whether to start confirming the newly arrived reads in this Raft step.
 
         This is always worthwhile if there are proposals, because the reads then share their
         messages.
         """
-        if not self._reads.has_new:
-            return False
-        waits = self._read_group_commit.keeps_waiting(now_ms, in_flight=self._reads.waits_for_round)
+        in_flight = bool(self._reads.unconfirmed)
+        waits = self._read_group_commit.keeps_waiting(now_ms, in_flight=in_flight)
         return bool(proposals) or not waits
 
     def _end_group_commit(self, now_ms: int) -> None:
@@ -540,18 +551,13 @@ class Replica(ReadLevels):
             # Clients that just got a reply often send again at once; let them join the batch.
             self._batch_group_commit.expect_return(now_ms, BARRIER_RETURN_MS)
             self._wake()
-        if self._batch_group_commit.ends(now_ms, in_flight=batches.pending) and batches.has_new:
+        if (
+            self._batch_group_commit.ends(now_ms, in_flight=bool(batches.pending))
+            and batches.has_new
+        ):
             self._wake()
-        if self._read_group_commit.ends(now_ms, in_flight=reads.waits_for_round) and reads.has_new:
+        if self._read_group_commit.ends(now_ms, in_flight=bool(reads.unconfirmed)) and reads.new:
             self._wake()
-
-    def _take_inbox(self, proposals: list[Proposal]) -> list[Inbound]:
-        inbox = self._inbox.take()
-        if self._inbox:
-            self._wake()
-        if self._space.check(needed_bytes(inbox, proposals)):
-            inbox.insert(0, DiskSpace(self._space.full))
-        return inbox
 
     # ----------------------------------------------------------------- effects
 
@@ -564,7 +570,8 @@ class Replica(ReadLevels):
             )
         if ready.records:
             self._durability.append(ready, reserve=self._space.full)
-        self._admission.note_durable(self._outbox.synced)
+        if self._admission.admitted_with is not None:
+            self._admission.note_durable(self._outbox.synced)
 
     def _report_synced(self, sequence: WriteSequence) -> None:
         """Send the messages that waited for this WAL write to be synced, and notify the engine."""
@@ -639,17 +646,23 @@ class Replica(ReadLevels):
                 self._batches.fail(outcome.token, failure)
             elif type(outcome.token) is PendingChange:
                 outcome.token.fail(failure, lasting=outcome.lasting)
+        batches, reads = self._batches, self._reads
         if ready.reads_failed:
-            self._reads.fail_all()
+            reads.fail_all()
         if ready.reads is not None:
-            self._reads.confirm(ready.reads)
-        applied_index = Index(self.store.applied_index)
-        self._reads.serve(applied_index, self._execute)
+            reads.confirm(ready.reads)
+        if reads.confirmed:
+            reads.serve(Index(self.store.applied_index), self._execute)
         if self._follower_reads.active:
-            self._follower_reads.turn(ready, applied_index, now_ms, self._execute)
-        self._batches.expire(now_ms)
-        self._reads.expire(now_ms)
-        self._membership.expire(now_ms)
+            self._follower_reads.turn(ready, Index(self.store.applied_index), now_ms, self._execute)
+        if batches.pending or batches.chunked:
+            batches.expire(now_ms)
+        if reads.unconfirmed or reads.confirmed:
+            reads.expire(now_ms)
+        if self._membership.pending:
+            self._membership.expire(now_ms)
+        if batches.has_scripts or self._batch_group_commit.active or self._read_group_commit.active:
+            self._end_group_commit(now_ms)
 
     # ------------------------------------------------------------- housekeeping
 
@@ -729,19 +742,19 @@ class Replica(ReadLevels):
 
     def next_deadline_ms(self) -> int:
         """Return the time at which `turn` must next be called, even if no input arrives."""
-        leads = self._core.serves
+        batches, reads, snapshots = self._batches, self._reads, self._snapshots
         deadline = self._core.next_deadline_ms()
         for other in (
-            self._batches.next_deadline_ms(),
-            self._reads.next_deadline_ms(),
-            self._follower_reads.next_deadline_ms(),
-            self._membership.next_deadline_ms(),
-            self._space.retry_ms(),
-            self._snapshots.checkpoints.next_ms(),
-            self._snapshots.snapshotter.next_ms(),
-            self._batch_group_commit.until_ms,
-            self._read_group_commit.until_ms,
-            self._batch_clock.next_tick_ms(self.store) if leads else None,
+            batches.next_deadline_ms() if batches.pending or batches.chunked else None,
+            reads.next_deadline_ms() if reads.unconfirmed or reads.confirmed else None,
+            self._follower_reads.next_deadline_ms() if self._follower_reads.active else None,
+            self._membership.next_deadline_ms() if self._membership.pending else None,
+            self._space.retry_ms,
+            snapshots.checkpoints.next_ms(),
+            snapshots.snapshotter.next_ms(),
+            self._batch_group_commit.until_ms if self._batch_group_commit.active else None,
+            self._read_group_commit.until_ms if self._read_group_commit.active else None,
+            self._batch_clock.next_tick_ms(self.store) if self._core.serves else None,
         ):
             if other is not None and other < deadline:
                 deadline = other

@@ -104,8 +104,7 @@ class ReplicaRequests(ReplicaViews):
 
     def read(self, commands: Sequence[Command], completion: Completion) -> None:
         """Evaluate reads linearizably on the leader. The caller must not modify `commands`."""
-        # Positional, because a keyword argument takes twice as long.
-        self._add_read(Read(commands, completion, False))
+        self._add_read(Read(commands, completion, sliced=False))
 
     def read_sliced(self, command: Command, completion: Completion, *, linearizable: bool) -> None:
         """Read the whole store incrementally; `completion` receives the single result."""
@@ -172,14 +171,17 @@ class ReplicaRequests(ReplicaViews):
 
     def _execute(self, reads: Sequence[Read]) -> None:
         """Evaluate reads that a quorum has confirmed. Single GETs share one call into the store."""
+        if len(reads) == 1:
+            self._execute_one(reads[0])
+            return
         gets: list[Command] = []
         completions: list[Completion] = []
         others: list[Read] = []
         for read in reads:
-            commands, completion, _ = read
+            commands = read.commands
             if len(commands) == 1 and commands[0][0] == _GET:
                 gets.append(commands[0])
-                completions.append(completion)
+                completions.append(read.completion)
             else:
                 others.append(read)
         for completion, result in zip(completions, self.store.execute_all(gets), strict=True):

@@ -46,7 +46,7 @@ def ticking(loop: asyncio.AbstractEventLoop, announcer: stalls.Stalls) -> Iterat
     def interrupted(_number: int, frame: FrameType | None) -> None:
         try:
             if may_interrupt(frame):
-                if not announcer.is_stalled:
+                if announcer.current is None:
                     loop.call_soon(announcer.end)
                 announcer.tick()
         except Exception:

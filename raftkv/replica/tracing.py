@@ -6,7 +6,7 @@ It reads no clock; the callback records the time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import cast
 
@@ -56,7 +56,7 @@ class Tracer:
     def _of(self, completions: Iterable[Completion]) -> list[_Trace]:
         return [self.followed[asker] for asker in self.followed.keys() & map(asker_of, completions)]
 
-    def batched(self, proposals: list[Proposal]) -> None:
+    def batched(self, proposals: Sequence[Proposal]) -> None:
         """Called with the proposals for the next Raft step."""
         for proposal in proposals:
             batch = cast(Batch | None, proposal.token)

@@ -82,7 +82,7 @@ class ReplicaViews:
     @property
     def accepting(self) -> bool:
         """False while the server should stop reading from clients, because input would pile up."""
-        return not self._batches.is_full and not self._leader_transfer.pending
+        return not self._batches.is_full and self._core.transfer_target is None
 
     @property
     def dataset_is_full(self) -> bool:
@@ -92,7 +92,7 @@ class ReplicaViews:
     @property
     def busy(self) -> bool:
         """Whether a proposed batch has no outcome yet, or a write is not yet synced."""
-        return self._batches.pending or not self._durability.is_idle
+        return bool(self._batches.pending) or not self._durability.is_idle
 
     @property
     def has_leader(self) -> bool:

@@ -257,7 +257,7 @@ class Wal:
         if segment.cipher is not None:
             head = parts[0]
             parts = [head, segment.cipher.seal(b"".join(parts[1:]), head)]
-        header = encode_frame_header(KIND_BATCH, tuple(parts))
+        header = encode_frame_header(KIND_BATCH, parts)
         self._write(sequence, header, b"".join((header, *parts)))
 
     def mark(self, sequence: WriteSequence) -> bool:
@@ -324,12 +324,9 @@ class Wal:
         minus the reserve. A small value does not imply a full disk: the next segment may not have
         been prepared yet.
         """
-        room = self._entry_limit - self._position
         prepared = self._prepared
-        if prepared is not None:
-            whole = prepared.size - SEGMENT_HEADER_SIZE_MAX - self._kept_bytes(reserve=False)
-            room = max(room, whole)
-        return max(0, room)
+        whole = 0 if prepared is None else prepared.size - self._overhead_bytes
+        return max(0, self._entry_limit - self._position, whole)
 
     def needs_segment(self) -> bool:
         """Whether the next segment still has to be prepared."""
@@ -413,6 +410,7 @@ class Wal:
         self._encryption_bytes = (
             0 if self._segments[-1].cipher is None else ENCRYPTION_OVERHEAD_BYTES
         )
+        self._overhead_bytes = SEGMENT_HEADER_SIZE_MAX + self._kept_bytes(reserve=False)
         self._entry_limit = size - self._kept_bytes(reserve=False)
         self._reserve_limit = size - self._kept_bytes(reserve=True)
 
@@ -500,16 +498,16 @@ class Wal:
         """
         if self._job is not None or self._sequence == self._synced_sequence:
             return None
-        ends = {segment.number: segment.end for segment in self._segments}
         marks = []
         for segment, file in self._unmarked:
-            synced = SyncedEnd(segment.number + 1, ends[segment.number + 1])
+            following = self._segments[segment.number + 1 - self._segments[0].number]
+            synced = SyncedEnd(following.number, following.end)
             frame = encode_mark(
                 segment.tag, segment.end, self._sequence, synced, self._state.commit_hint
             )
             marks.append(ClosingMark(segment, file, frame))
         self._job = SyncJob(
-            self._disk,
+            disk=self._disk,
             sequence=WriteSequence(self._sequence),
             end=SyncedEnd(self._segments[-1].number, self._position),
             files=self._unsynced,

@@ -13,6 +13,8 @@ import hashlib
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.log_on_disk import EvictedEntries
 from raftkv.engine.ready import LogEntry
@@ -89,7 +91,7 @@ class ClosingMark(NamedTuple):
     frame: bytes
 
 
-class SyncJob:
+class SyncJob(Struct, eq=False, kw_only=True):
     """Makes everything appended before its creation durable.
 
     Attributes:
@@ -97,22 +99,12 @@ class SyncJob:
         end: Everything before it is durable when `run` has returned.
     """
 
-    def __init__(
-        self,
-        disk: Disk,
-        *,
-        sequence: WriteSequence,
-        end: SyncedEnd,
-        files: dict[int, DiskFile],
-        directory: bool,
-        marks: list[ClosingMark],
-    ) -> None:
-        self._disk = disk
-        self.sequence = sequence
-        self.end = end
-        self.files = files
-        self.directory = directory
-        self.marks = marks
+    disk: Disk
+    sequence: WriteSequence
+    end: SyncedEnd
+    files: dict[int, DiskFile]
+    directory: bool
+    marks: list[ClosingMark]
 
     def run(self) -> None:
         """Sync; blocks, and may run on a worker.
@@ -123,7 +115,7 @@ class SyncJob:
         for file in self.files.values():
             file.sync()
         if self.directory:
-            self._disk.sync_directory(DIRECTORY)
+            self.disk.sync_directory(DIRECTORY)
         # A segment's closing mark may claim the next segment only once that is durable.
         for segment, file, frame in self.marks:
             write_preallocated(file, frame, segment.end)

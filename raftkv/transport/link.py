@@ -187,11 +187,6 @@ class PeerLink(asyncio.Protocol):
         return self._outgoing_bytes + backlog
 
     @property
-    def has_queued(self) -> bool:
-        """Whether frames wait for the next flush."""
-        return bool(self._outgoing)
-
-    @property
     def is_encrypted(self) -> bool:
         """Whether the connection uses TLS."""
         transport = self._transport
@@ -333,23 +328,27 @@ class PeerLink(asyncio.Protocol):
 
     # ------------------------------------------------------------ sending
 
-    def queue(self, kind: int, body: bytes) -> None:
+    def queue(self, kind: int, body: bytes) -> bool:
         """Queue one frame for the next `flush`, or drop it if the link is closing.
 
         An oversized frame or a full queue closes the link: dropping single frames would break the
         ordering that higher layers rely on.
+
+        Returns:
+            Whether the frame is the first one queued since the last flush.
         """
         if self.close_reason:
-            return
+            return False
         size = len(body)
         if size > self._frame_bytes_max:
             self._close_soon(f"frame of {size} bytes to send is over limits.peer_frame_bytes_max")
-            return
-        self._outgoing.append(encode_frame_header(kind, (body,)))
-        self._outgoing.append(body)
+            return False
+        is_first = not self._outgoing
+        self._outgoing += (encode_frame_header(kind, (body,)), body)
         self._outgoing_bytes += HEADER_SIZE + size
         if self.queued_bytes > self._queue_bytes_max:
             self._close_soon(_QUEUE_FULL)
+        return is_first
 
     def flush(self) -> None:
         """Pass all queued frames to the transport in one call."""

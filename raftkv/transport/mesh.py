@@ -331,11 +331,8 @@ class PeerMesh:
         what was sent, never a gap.
         """
         link = self._up.get(node)
-        if link is None:
-            return
-        if not link.has_queued:
+        if link is not None and link.queue(kind, body):
             self._dirty.append(link)
-        link.queue(kind, body)
 
     def flush(self) -> None:
         """Pass all queued frames to the operating system, with one write per peer."""
@@ -461,9 +458,10 @@ class PeerMesh:
         self._on_up(node_id, peer.hello)
 
     def link_frames(self, link: PeerLink, frames: list[Frame]) -> None:
-        if link.handshake.is_side_link:
-            self._up[link.node_id].note_alive()
-        self._on_frames(link.node_id, frames)
+        handshake = link.handshake
+        if handshake.is_side_link:
+            self._up[handshake.claimed_id].note_alive()
+        self._on_frames(handshake.claimed_id, frames)
 
     def link_pong(self, link: PeerLink, token: int) -> None:
         """Keep an existing link that answered a ping, and refuse the one waiting to replace it."""

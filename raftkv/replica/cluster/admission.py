@@ -22,13 +22,14 @@ class Admission:
 
     Attributes:
         identity: The identity as saved on disk.
+        admitted_with: The WAL write after which an admission is to be saved, if one is unsaved.
     """
 
     def __init__(self, disk: Disk, identity: Identity, wal: Wal, observer: Observer) -> None:
         self._disk = disk
         self._wal = wal
         self._observer = observer
-        self._admitted_with: WriteSequence | None = None
+        self.admitted_with: WriteSequence | None = None
         self.identity = identity
 
     def note_admission(
@@ -44,11 +45,11 @@ class Admission:
         Raises:
             IdentityRefusedError: The cluster has committed a different disk for this node.
         """
-        self._admitted_with = None
+        self.admitted_with = None
         if admitted == self.identity.admitted:
             return
         if admitted:
-            self._admitted_with = sequence
+            self.admitted_with = sequence
         elif committed is not None and committed.disk_id != self.identity.disk_id:
             raise IdentityRefusedError(
                 f"the cluster knows {self.identity.node_id} by disk id {committed.disk_id}, but "
@@ -57,9 +58,9 @@ class Admission:
 
     def note_durable(self, synced: WriteSequence) -> None:
         """Save a pending admission to the identity file once its WAL write is durable."""
-        if self._admitted_with is not None and self._admitted_with <= synced:
+        if self.admitted_with is not None and self.admitted_with <= synced:
             if self._save(replace(self.identity, admitted=True)):
-                self._admitted_with = None
+                self.admitted_with = None
                 self._observer.event("admitted", disk_id=self.identity.disk_id)
 
     def note_committed(self, configuration: Configuration) -> None:

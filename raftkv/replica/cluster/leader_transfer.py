@@ -17,11 +17,6 @@ class LeaderTransfer:
         self._target: NodeId | None = None
         self._completion: Completion | None = None
 
-    @property
-    def pending(self) -> bool:
-        """Whether a leadership transfer is in progress, which delays proposals."""
-        return self._core.transfer_target is not None
-
     def begin(self, target: NodeId | None, completion: Completion) -> None:
         """Start a leadership transfer; `completion` receives the new leader's id."""
         refusal = self._core.transfer_refusal(target)

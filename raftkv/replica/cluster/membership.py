@@ -72,6 +72,8 @@ class Membership:
     """Pending membership changes, and link refusals from other members.
 
     Attributes:
+        new: The changes that wait to be proposed.
+        pending: The proposed changes, oldest first.
         waits_to_be_added: This node is new, and the members that it has reached do not know it.
     """
 
@@ -79,8 +81,8 @@ class Membership:
         self._core = core
         self._observer = observer
         self._timeout_ms = request_timeout_ms
-        self._new: list[tuple[MembershipChange, Completion]] = []
-        self._pending: deque[PendingChange] = deque()
+        self.new: list[tuple[MembershipChange, Completion]] = []
+        self.pending: deque[PendingChange] = deque()
         self._refusals: dict[NodeId, RefusalReason] = {}
         self._retired = False
         self.waits_to_be_added = False
@@ -92,44 +94,42 @@ class Membership:
         if not self._core.serves:
             completion.fail(NOT_LEADER)
         else:
-            self._new.append((change, completion))
+            self.new.append((change, completion))
 
     def take(self, now_ms: int) -> list[ChangeRequest]:
         """Return the membership changes to propose in the next Raft step."""
-        if not self._new:
-            return []
-        new, self._new = self._new, []
+        new, self.new = self.new, []
         requests = []
         for change, completion in new:
             pending = PendingChange(completion, now_ms + self._timeout_ms)
-            self._pending.append(pending)
+            self.pending.append(pending)
             requests.append(ChangeRequest(change, pending))
         return requests
 
     def expire(self, now_ms: int) -> None:
         """Time out overdue changes. They may still be committed."""
-        while self._pending and (
-            self._pending[0].completion is None or self._pending[0].deadline_ms <= now_ms
+        while self.pending and (
+            self.pending[0].completion is None or self.pending[0].deadline_ms <= now_ms
         ):
-            self._pending.popleft().fail(TIMEOUT)
+            self.pending.popleft().fail(TIMEOUT)
 
     def postpone(self, stalled_ms: int) -> None:
         """Extend all deadlines by the time that this node was blocked."""
-        for pending in self._pending:
+        for pending in self.pending:
             pending.deadline_ms += stalled_ms
 
     def next_deadline_ms(self) -> int | None:
         """Return the next deadline for `expire`."""
-        return self._pending[0].deadline_ms if self._pending else None
+        return self.pending[0].deadline_ms if self.pending else None
 
     def close(self, failure: Failure) -> None:
         """Fail all waiting requests, because the node is stopping."""
-        new, self._new = self._new, []
+        new, self.new = self.new, []
         for _, completion in new:
             completion.fail(failure)
-        for pending in self._pending:
+        for pending in self.pending:
             pending.fail(Failure(failure.reason, definite=False))
-        self._pending.clear()
+        self.pending.clear()
 
     # ----------------------------------------------------------------- removal
 

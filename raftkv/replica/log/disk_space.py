@@ -49,6 +49,7 @@ class DiskSpaceGuard:
         full: No entries can be accepted.
         missing_bytes: Space to free before another segment fits; 0 if no allocation has failed.
             Entries are still accepted while the last segment has room.
+        retry_ms: When to check for space again; None unless an allocation has failed.
         path: The directory that needs the space.
     """
 
@@ -67,7 +68,7 @@ class DiskSpaceGuard:
         self._clock = clock
         self._fail = fail
         self._preparing = False
-        self._retry_ms: int | None = None
+        self.retry_ms: int | None = None
         self.full = False
         self.missing_bytes = 0
         self.path = wal.path
@@ -78,6 +79,8 @@ class DiskSpaceGuard:
         Blocks to create a segment only if the worker has not kept up.
         """
         was = self.full
+        if not was and self._wal.room_bytes() >= needed_bytes:
+            return False
         self.full = not self._has_room(needed_bytes)
         if self.full != was:
             self._log_event("disk_full" if self.full else "disk_space_returned")
@@ -95,8 +98,8 @@ class DiskSpaceGuard:
             spacious = self._wal.can_take_segment(needed_bytes)
             if not spacious:
                 self.missing_bytes = self._wal.missing_bytes(needed_bytes)
-            return spacious and not self.full and self._retry_ms is None
-        if self.full and self._retry_ms is not None and self._clock.now_ms() < self._retry_ms:
+            return spacious and not self.full and self.retry_ms is None
+        if self.full and self.retry_ms is not None and self._clock.now_ms() < self.retry_ms:
             return False
         try:
             self._wal.prepare_segment(needed_bytes)
@@ -113,14 +116,10 @@ class DiskSpaceGuard:
         """
         if self._preparing or not self._wal.needs_segment():
             return
-        if self._retry_ms is not None and self._clock.now_ms() < self._retry_ms:
+        if self.retry_ms is not None and self._clock.now_ms() < self.retry_ms:
             return
         self._preparing = True
         self._background.submit(self._wal.prepare_segment, self._prepared)
-
-    def retry_ms(self) -> int | None:
-        """Return when to check for space again."""
-        return self._retry_ms
 
     def _prepared(self, outcome: object) -> None:
         self._preparing = False
@@ -135,11 +134,11 @@ class DiskSpaceGuard:
             self._taken()
 
     def _refused(self, needed_bytes: int = 0) -> None:
-        self._retry_ms = self._clock.now_ms() + RETRY_MS
+        self.retry_ms = self._clock.now_ms() + RETRY_MS
         self.missing_bytes = self._wal.missing_bytes(needed_bytes)
 
     def _taken(self) -> None:
-        self._retry_ms = None
+        self.retry_ms = None
         self.missing_bytes = 0
 
     def _log_event(self, event: str) -> None:

@@ -30,24 +30,20 @@ class GroupCommit:
 
     Attributes:
         active: New requests were delayed at the last call, so they need not wake the replica.
+        until_ms: When the wait ends at the latest, if it is active.
     """
 
     def __init__(self, clients_min: int = GROUP_COMMIT_CLIENTS_MIN) -> None:
         self.active = False
         self._clients_min = clients_min
-        self._until_ms = 0
+        self.until_ms = 0
         self._return_until_ms = 0
         self._seen = 0
-
-    @property
-    def until_ms(self) -> int | None:
-        """When the wait ends, or None if requests are not waiting."""
-        return self._until_ms if self.active else None
 
     def begin(self, now_ms: int, clients: int) -> None:
         """Start delaying new requests, if the batch just sent came from enough `clients`."""
         self.active = clients >= self._clients_min
-        self._until_ms = now_ms + GROUP_COMMIT_MS
+        self.until_ms = now_ms + GROUP_COMMIT_MS
 
     def keeps_waiting(self, now_ms: int, *, in_flight: bool) -> bool:
         """Update the state, and return whether new requests still wait.
@@ -56,7 +52,7 @@ class GroupCommit:
             now_ms: Monotonic time.
             in_flight: A batch or round is still in flight.
         """
-        if self.active and (not in_flight or now_ms >= self._until_ms):
+        if self.active and (not in_flight or now_ms >= self.until_ms):
             self.active = False
         return self.active
 

@@ -14,32 +14,33 @@ INBOX_BYTES_MAX = 1 << 15
 
 
 class Inbox:
-    """Queue of peer messages, link changes and worker results."""
+    """Queue of peer messages, link changes and worker results.
+
+    Attributes:
+        items: The input that waits, oldest first.
+    """
 
     def __init__(self, bytes_max: int = INBOX_BYTES_MAX) -> None:
-        self._items: list[Inbound] = []
+        self.items: list[Inbound] = []
         self._bytes_max = bytes_max
 
-    def __len__(self) -> int:
-        return len(self._items)
-
     def add(self, item: Inbound) -> None:
-        self._items.append(item)
+        self.items.append(item)
 
     def add_first(self, item: Inbound) -> None:
         """Put an item at the front of the queue, so that it is processed next."""
-        self._items.insert(0, item)
+        self.items.insert(0, item)
 
     def take(self) -> list[Inbound]:
         """Remove and return the items to process in one replica iteration."""
-        items = self._items
+        items = self.items
         size = 0
         for count, item in enumerate(items, 1):
             if type(item) is PeerMessage:
                 size += len(item.body)
                 if size > self._bytes_max:
-                    self._items = items[count:]
+                    self.items = items[count:]
                     del items[count:]
                     return items
-        self._items = []
+        self.items = []
         return items

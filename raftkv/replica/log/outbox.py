@@ -21,19 +21,18 @@ _Key = tuple[NodeId, WriteSequence, Message | bytes | None]
 
 
 class Outbox:
-    """Queues outgoing Raft messages until the WAL writes that they depend on are synced."""
+    """Queues outgoing Raft messages until the WAL writes that they depend on are synced.
+
+    Attributes:
+        synced: Sequence number up to which all WAL writes are durable.
+    """
 
     def __init__(self, network: Network, synced: WriteSequence) -> None:
         self._network = network
-        self._synced = synced
+        self.synced = synced
         # In posting order. If several messages to a peer wait for the same write, the keys of all
         # but one include `subject(body)` to tell them apart.
         self._held: dict[_Key, OutgoingMessage] = {}
-
-    @property
-    def synced(self) -> WriteSequence:
-        """Sequence number up to which all WAL writes are durable."""
-        return self._synced
 
     @property
     def held_count(self) -> int:
@@ -43,7 +42,7 @@ class Outbox:
     def post(self, messages: list[OutgoingMessage]) -> None:
         """Send the messages whose WAL writes are synced, and queue the rest."""
         for message in messages:
-            if message.depends <= self._synced:
+            if message.depends <= self.synced:
                 self._network.send(message.node, PEER_RAFT, message.body)
             else:
                 self._hold(message)
@@ -56,15 +55,17 @@ class Outbox:
             said = subject(message.body)
             if said != subject(other.body):
                 key = (message.node, message.depends, said)
-        # Move to the end, so that messages posted in between stay ahead of it.
-        self._held.pop(key, None)
+            # Move to the end, so that messages posted in between stay ahead of it.
+            self._held.pop(key, None)
         self._held[key] = message
 
     def release(self, synced: WriteSequence) -> None:
         """Send the messages that depend on writes up to `synced`."""
-        if synced <= self._synced:
+        if synced <= self.synced:
             return
-        self._synced = synced
+        self.synced = synced
+        if not self._held:
+            return
         for key, message in list(self._held.items()):
             if message.depends <= synced:
                 del self._held[key]

@@ -28,9 +28,14 @@ class _Awaited(NamedTuple):
 
 
 class FollowerReads:
-    """Requests that wait until this node has applied a read index or a consistency token."""
+    """Requests that wait until this node has applied a read index or a consistency token.
+
+    Attributes:
+        active: A request has been waiting since the last call to `turn`, which is needed only then.
+    """
 
     def __init__(self, request_timeout_ms: int) -> None:
+        self.active = False
         self._timeout_ms = request_timeout_ms
         self._reads = Reads(request_timeout_ms)
         # Ordered by deadline, because all have the same timeout.
@@ -39,20 +44,17 @@ class FollowerReads:
     @property
     def has_new(self) -> bool:
         """Whether reads have arrived that still need a read index request."""
-        return self._reads.has_new
-
-    @property
-    def active(self) -> bool:
-        """Whether any request is waiting."""
-        return self._reads.pending or bool(self._awaited)
+        return bool(self._reads.new)
 
     def add(self, read: Read) -> None:
         """Queue reads that need the leader's read index."""
         self._reads.add(read)
+        self.active = True
 
     def await_applied(self, index: Index, now_ms: int, completion: Completion) -> None:
         """Reply "OK" through `completion` once `index` is applied."""
         self._awaited.append(_Awaited(index, now_ms + self._timeout_ms, completion))
+        self.active = True
 
     def turn(
         self,
@@ -62,7 +64,7 @@ class FollowerReads:
         execute: Callable[[list[Read]], None],
     ) -> None:
         """Advance all waiting requests. Called after newly committed entries are applied."""
-        if self._reads.has_new:
+        if self._reads.new:
             if ready.asked:
                 self._reads.begin(ready.asked, now_ms)
             else:
@@ -75,6 +77,7 @@ class FollowerReads:
         self._reads.expire(now_ms)
         if self._awaited:
             self._serve_awaited(applied_index, now_ms)
+        self.active = self._reads.pending or bool(self._awaited)
 
     def _serve_awaited(self, applied_index: Index, now_ms: int) -> None:
         waiting, self._awaited = self._awaited, deque()

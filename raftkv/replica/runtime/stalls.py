@@ -99,6 +99,8 @@ class Stalls:
 
     Attributes:
         is_applying: Committed entries are being applied; set by the owner.
+        current: The stall in progress, or None.
+        covered_ms: What `take_ms` has yet to report of earlier stalls.
     """
 
     def __init__(
@@ -127,25 +129,21 @@ class Stalls:
         self._observer = observer
         self._timeout_ms = timeout_ms
         self._other_ms_max = max(OTHER_MS_MAX, scripts_ms + _BESIDE_SCRIPTS_MS)
-        self._stall: _Stall | None = None
-        self._covered_ms = 0
+        self.current: _Stall | None = None
+        self.covered_ms = 0
         self._is_closed = False
         self._waited_ms = self._waited_until_ms = 0
         self._leader_said_ms: int | None = None
 
     @property
-    def is_stalled(self) -> bool:
-        return self._stall is not None
-
-    @property
     def length_ms(self) -> int:
         """How long the current command has blocked this node so far; 0 if it is not blocked."""
-        return 0 if self._stall is None else self._clock.now_ms() - self._stall.begun_ms
+        return 0 if self.current is None else self._clock.now_ms() - self.current.begun_ms
 
     @property
     def waited_ms(self) -> int:
         """Total time that this node or its leader has spent executing long commands."""
-        stall = self._stall
+        stall = self.current
         if stall is not None and self.length_ms > self._timeout_ms:
             self._count_wait(stall.begun_ms, self._clock.now_ms())
         return self._waited_ms
@@ -171,11 +169,11 @@ class Stalls:
         """
         if self._is_closed:
             return
-        stall = self._stall
+        stall = self.current
         try:
             now_ms = self._clock.now_ms()
             if stall is None:
-                self._stall = _Stall(now_ms, now_ms, now_ms, self._timeout_ms, self._other_ms_max)
+                self.current = _Stall(now_ms, now_ms, now_ms, self._timeout_ms, self._other_ms_max)
             else:
                 self._continue(stall, now_ms)
         except Exception as error:
@@ -207,11 +205,11 @@ class Stalls:
 
     def _cover(self, stall: _Stall, now_ms: int) -> None:
         """Count the time since this node last reported busy, up to what its peers will wait."""
-        self._covered_ms += min(now_ms - stall.announced_ms, stall.patience_ms)
+        self.covered_ms += min(now_ms - stall.announced_ms, stall.patience_ms)
 
     def end(self) -> None:
         """Mark this node as no longer blocked, and tell the peers to stop waiting."""
-        stall, self._stall = self._stall, None
+        stall, self.current = self.current, None
         if stall is None:
             return
         now_ms = self._clock.now_ms()
@@ -229,12 +227,12 @@ class Stalls:
 
     def take_ms(self) -> int:
         """End any busy period; return how long the peers were asked to wait since the last call."""
-        if self._stall is not None:
+        if self.current is not None:
             self.end()
-        covered_ms, self._covered_ms = self._covered_ms, 0
+        covered_ms, self.covered_ms = self.covered_ms, 0
         return covered_ms
 
     def close(self) -> None:
         """Stop sending busy frames, because the node has stopped."""
         self._is_closed = True
-        self._stall = None
+        self.current = None

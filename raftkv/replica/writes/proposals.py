@@ -138,6 +138,10 @@ class Batches:
     """Queued client requests (runs), and proposed batches that await their outcome.
 
     Attributes:
+        queued: The runs that wait to be proposed.
+        chunked: Those that are being sent in chunks, or wait to be.
+        pending: The proposed batches that await their outcome, oldest first.
+        errors: What delivering results has raised; the owner logs and clears it.
         chunking_enabled: Commands too large for one entry are split into chunks.
         has_scripts: A queued run contains a script.
         uncommitted_bytes: Bytes proposed and not yet known to be committed or lost.
@@ -164,15 +168,16 @@ class Batches:
         self._limits = limits
         make_number = make_number or itertools.count(1).__next__
         self._large = ChunkedRuns(limits.append_bytes_max, request_timeout_ms, make_number, wake)
+        self.chunked = self._large.waiting
         self._wake = wake
         self._check_size_until_ms = 0
         self.chunking_enabled = False
         self._stopwatch = stopwatch
         self._timeout_ms = request_timeout_ms
-        self._runs: list[Run] = []
+        self.queued: list[Run] = []
         self._held_back_ms: int | None = None
-        self._pending: deque[Batch] = deque()
-        self._errors: list[str] = []
+        self.pending: deque[Batch] = deque()
+        self.errors: list[str] = []
         self.has_scripts = False
         self.uncommitted_bytes = 0
 
@@ -183,29 +188,21 @@ class Batches:
         Chunked runs must also fail as soon as this node loses leadership: no client would expect
         them to complete in a later term.
         """
-        return bool(self._runs or self._large.waiting)
+        return bool(self.queued or self.chunked)
 
     @property
     def is_full(self) -> bool:
         """Whether the proposals in flight have reached their limit."""
         limit = self._limits.uncommitted_bytes_max
-        return self.uncommitted_bytes >= limit // 2 or self._large.queue_bytes >= limit
-
-    @property
-    def new_count(self) -> int:
-        """Number of requests waiting to be proposed."""
-        return len(self._runs)
-
-    @property
-    def pending(self) -> bool:
-        """Whether a proposed batch awaits its outcome."""
-        return bool(self._pending)
+        if self.chunked and self._large.queue_bytes >= limit:
+            return True
+        return self.uncommitted_bytes >= limit // 2
 
     def add(self, commands: list[Command], completion: Completion) -> None:
         """Queue consecutive commands from one connection for the next batch."""
         if self._large.waiting and self._large.queue_after_chunked((completion, commands)):
             return
-        self._runs.append((completion, commands))
+        self.queued.append((completion, commands))
         for command in commands:
             if command[0] in SCRIPTING_OPCODES and not self.has_scripts:
                 self.has_scripts = has_script(command)
@@ -216,27 +213,27 @@ class Batches:
 
     def hold_back(self, now_ms: int) -> None:
         """Start the timeout of the queued requests, which cannot be proposed yet."""
-        if self._runs and self._held_back_ms is None:
+        if self.queued and self._held_back_ms is None:
             self._held_back_ms = now_ms
 
     def take(self, now_ms: int, encode: Encode) -> list[Proposal]:
         """Convert all queued requests into proposals."""
         proposals: list[Proposal] = []
-        runs, self._runs = self._runs, []
+        runs, self.queued = self.queued, []
         large = self._large
         if self.chunking_enabled and now_ms < self._check_size_until_ms:
             runs = self._set_aside(runs, now_ms)
         if large.waiting:
             self._take_large(now_ms, encode, proposals)
         now_ms = self._waiting_since(now_ms)
-        if (
-            large.waiting
-            or sum(map(len, map(_commands_of, runs))) > self._limits.batch_commands_max
+        if large.waiting or (
+            len(runs) > 1
+            and sum(map(len, map(_commands_of, runs))) > self._limits.batch_commands_max
         ):
             self._encode_groups(runs, now_ms, encode, proposals)
         elif runs:
             self._encode_group(runs, now_ms, encode, proposals)
-        if large.is_due:
+        if large.waiting and large.is_due:
             self._wake()
         return proposals
 
@@ -337,7 +334,7 @@ class Batches:
         batch = Batch(runs, kept, size, now_ms + self._timeout_ms)
         if self._stopwatch is not None:
             batch.begun_s = self._stopwatch.begin()
-        self._pending.append(batch)
+        self.pending.append(batch)
         self.uncommitted_bytes += batch.size
         return batch
 
@@ -365,9 +362,9 @@ class Batches:
         ends_ms = clock_ms() + SCRIPTS_MS
         limits = self._limits
         if self.chunking_enabled:
-            self._runs = self._set_aside(self._runs, now_ms)
-        left = _count_to_last_script(self._runs)
-        waiting, self._runs = deque(self._runs), []
+            self.queued = self._set_aside(self.queued, now_ms)
+        left = _count_to_last_script(self.queued)
+        waiting, self.queued = deque(self.queued), []
         group: list[Run] = []
         entry: list[Command] = []
         answers: dict[int, object] = {}
@@ -410,7 +407,7 @@ class Batches:
                 break
             group.append(waiting.popleft())
             entry += commands
-        self._runs = [*waiting]
+        self.queued = [*waiting]
         payload = encode(entry)
         batch = self._begin(group, entry, len(payload), now_ms)
         batch.answers = answers
@@ -432,17 +429,10 @@ class Batches:
             try:
                 deliver(completion, results[position : position + count])
             except Exception as error:
-                self._errors.append(f"{type(error).__name__}: {error}")
+                self.errors.append(f"{type(error).__name__}: {error}")
             position += count
         if self._stopwatch is not None:
             self._stopwatch.end(batch.begun_s, len(batch.runs))
-
-    def take_errors(self) -> list[str]:
-        """Return the errors raised while delivering results since the last call."""
-        errors = self._errors
-        if errors:
-            self._errors = []
-        return errors
 
     def fail(self, batch: Batch, failure: Failure) -> None:
         """Fail the requests of a batch that will not be applied as this node's proposal."""
@@ -453,20 +443,21 @@ class Batches:
         """Fail the requests that have not been proposed yet."""
         self._held_back_ms = None
         self.has_scripts = False
-        runs, self._runs = self._runs, []
+        runs, self.queued = self.queued, []
         for completion, _ in runs:
             completion.fail(failure)
         self._large.fail_all(failure)
 
     def expire(self, now_ms: int) -> None:
         """Time out overdue batches. They may still be applied."""
-        while self._pending and self._pending[0].deadline_ms <= now_ms:
-            self._answer(self._pending[0], TIMEOUT)
-        self._large.expire(now_ms)
+        while self.pending and self.pending[0].deadline_ms <= now_ms:
+            self._answer(self.pending[0], TIMEOUT)
+        if self.chunked:
+            self._large.expire(now_ms)
 
     def postpone(self, stalled_ms: int) -> None:
         """Extend all deadlines by the time that this node was blocked."""
-        for batch in self._pending:
+        for batch in self.pending:
             batch.deadline_ms += stalled_ms
         for large in self._large.waiting:
             large.since_ms += stalled_ms
@@ -475,7 +466,7 @@ class Batches:
 
     def next_deadline_ms(self) -> int | None:
         """Return the next deadline for `expire`."""
-        first = self._pending[0].deadline_ms if self._pending else None
+        first = self.pending[0].deadline_ms if self.pending else None
         if not self._large.waiting:
             return first
         large = self._large.next_deadline_ms()
@@ -496,8 +487,8 @@ class Batches:
         if batch.answered:
             return False
         batch.answered = True
-        while self._pending and self._pending[0].answered:
-            self._pending.popleft()
+        while self.pending and self.pending[0].answered:
+            self.pending.popleft()
         return True
 
 

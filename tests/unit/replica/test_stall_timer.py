@@ -46,16 +46,16 @@ class Announcer:
 
     def __init__(self) -> None:
         self.ticks = 0
-        self.is_stalled = False
+        self.current = None
         self.soon: list[object] = []
 
     def tick(self) -> None:
         self.ticks += 1
-        self.is_stalled = True
+        self.current = object()
         raise MemoryError
 
     def end(self) -> None:
-        self.is_stalled = False
+        self.current = None
 
     def call_soon(self, callback: object) -> None:
         self.soon.append(callback)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import astuple, replace
 
 from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header
 from raftkv.engine.ready import TruncateRecord
@@ -106,7 +107,7 @@ def test_a_cut_at_every_byte_keeps_the_whole_frames_before_it(
         assert len(log.entries) >= synced
         for command, index, term in log.entries:
             size = 100 if index <= synced else sizes[index - synced - 1]
-            assert (index, term, command) == (*entry(index, size)[:2], entry(index, size).command)
+            assert (index, term, command) == astuple(entry(index, size))
         seen_counts.add(len(log.entries))
         if cut % 5:
             continue
@@ -370,7 +371,7 @@ def test_a_segment_of_another_history_is_damage() -> None:
         disk = CrashingDisk()
         wal, _ = recover(disk)
         for index in range(1, 40):
-            append(wal, entry(index)._replace(command=letter * 100))
+            append(wal, replace(entry(index), command=letter * 100))
             sync(wal)
         mark(wal)
         disks.append(disk)
@@ -429,7 +430,7 @@ def torn_with(forge: Callable[[int, bytes], bytes]) -> CrashingDisk:
     append(wal, entry(3))
     payload = segment.end + 72 + 24
     fake = forge(payload, segment.tag)
-    append(wal, entry(4)._replace(command=fake))
+    append(wal, replace(entry(4), command=fake))
     # The frame of entry 3 is lost, and of the next one the part before the value.
     return disk.crash(lambda name, ordinal, size: (72 + 24, size if ordinal == 1 else 0))
 

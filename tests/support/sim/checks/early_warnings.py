@@ -355,7 +355,7 @@ class Foresight:
     def _look_at_arrivals(self, now_ms: float) -> None:
         for name, node in self._cluster.nodes.items():
             if node.alive:
-                for item in node.replica._inbox._items:
+                for item in node.replica._inbox.items:
                     if type(item) is PeerMessage:
                         self._unread_ms[item.node, name] = now_ms
                     elif type(item) is PeerBusy:

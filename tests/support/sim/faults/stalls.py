@@ -173,7 +173,7 @@ class StallNemesis:
             self._entry = (node.replica._core.log.last_index + 1, duration_ms, set(cluster.nodes))
 
     def _can_stall(self, node: SimNode) -> bool:
-        return node.alive and not node.is_frozen and not node.replica.stalls.is_stalled
+        return node.alive and not node.is_frozen and node.replica.stalls.current is None
 
     def _cut_off(self, node: SimNode, duration_ms: float) -> None:
         """Stall an isolated node, which assumes that its peers wait, then read from it."""

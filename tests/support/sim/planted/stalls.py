@@ -21,8 +21,8 @@ _TICK = Stalls.tick
 
 def _tick_and_raise(stalls: Any) -> None:
     _TICK(stalls)
-    if stalls._stall is not None and stalls._stall.failure is not None:
-        raise stalls._stall.failure
+    if stalls.current is not None and stalls.current.failure is not None:
+        raise stalls.current.failure
 
 
 class _NoticeBroadcasts(SnapshotOverrides):
@@ -76,8 +76,8 @@ class _NoticeOfNextRound(SnapshotOverrides):
 
 
 def _refuse_what_waits(batches: Any, _stalled_ms: int) -> None:
-    while batches._pending:
-        batches._answer(batches._pending[0], READ_TIMEOUT)
+    while batches.pending:
+        batches._answer(batches.pending[0], READ_TIMEOUT)
 
 
 def plant_all(

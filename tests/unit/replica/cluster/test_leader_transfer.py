@@ -20,13 +20,13 @@ def begun(cluster: Cluster, target: str = "C") -> tuple[LeaderTransfer, TestSlot
 def test_the_answer_names_the_new_leader() -> None:
     cluster = Cluster.led_by_first()
     leader_transfer, completion = begun(cluster)
-    assert leader_transfer.pending, "proposals wait"
+    assert leader_transfer._core.transfer_target is not None, "proposals wait"
     cluster.step("A")
     cluster.settle()
     cluster.beat()
     leader_transfer.turn(cluster.now_ms)
     assert completion.answer == [b"C"]
-    assert not leader_transfer.pending
+    assert leader_transfer._core.transfer_target is None
 
 
 def test_a_target_that_does_not_take_over_is_a_definite_failure() -> None:

@@ -87,7 +87,7 @@ def test_space_is_looked_for_again_after_a_while_and_the_state_ends() -> None:
     one.guard.check(100)
     one.wal.error = None
     assert not one.guard.check(100), "too early"
-    assert one.guard.retry_ms() == RETRY_MS
+    assert one.guard.retry_ms == RETRY_MS
     one.clock.advance(RETRY_MS)
     assert one.guard.check(100)
     assert not one.guard.full

@@ -15,7 +15,7 @@ def test_requests_do_not_wait_for_few_clients() -> None:
     group_commit = GroupCommit()
     group_commit.begin(100, GROUP_COMMIT_CLIENTS_MIN - 1)
     assert not group_commit.keeps_waiting(100, in_flight=True)
-    assert group_commit.until_ms is None
+    assert not group_commit.active
 
 
 def test_new_requests_wait_until_the_outcome_for_many_is_known() -> None:
@@ -33,7 +33,7 @@ def test_new_requests_wait_no_longer_than_the_limit() -> None:
     group_commit.begin(100, GROUP_COMMIT_CLIENTS_MIN)
     assert group_commit.keeps_waiting(100 + GROUP_COMMIT_MS - 1, in_flight=True)
     assert not group_commit.keeps_waiting(100 + GROUP_COMMIT_MS, in_flight=True)
-    assert group_commit.until_ms is None
+    assert not group_commit.active
 
 
 def ended(now_ms: int) -> GroupCommit:

@@ -23,7 +23,7 @@ def filled(bytes_max: int, items: list[Inbound]) -> Inbox:
 
 def taken(inbox: Inbox) -> list[list[Inbound]]:
     turns = []
-    while inbox:
+    while inbox.items:
         turns.append(inbox.take())
     return turns
 
@@ -51,7 +51,7 @@ def test_new_items_queue_after_waiting_ones() -> None:
     inbox = filled(30, [first, second])
     assert inbox.take() == [first]
     inbox.add(late)
-    assert len(inbox) == 2
+    assert len(inbox.items) == 2
     assert inbox.take() == [second, late]
 
 

@@ -24,7 +24,7 @@ def add(reads: Reads, completion: TestSlot) -> None:
 def test_a_read_is_served_after_its_round_and_its_index() -> None:
     reads, (completion,), served = reads_with(1)
     add(reads, completion)
-    assert reads.has_new
+    assert reads.new
     reads.begin(7, 0)
     reads.serve(Index(99), served.extend)
     assert served == []

@@ -84,10 +84,10 @@ def test_a_read_that_outlives_the_lease_is_executed_once_and_the_next_waits_for_
     replica.store.takes_ms = 100  # type: ignore[attr-defined]
     replica.read_leased([GET], first)
     assert first.answer == [b"value"]
-    assert not replica._reads.has_new
+    assert not replica._reads.new
     replica.read_leased([GET], second)
     assert second.answers == []
-    assert replica._reads.has_new
+    assert replica._reads.new
     assert replica._clock.now_ms() == 1100
 
 
@@ -101,7 +101,7 @@ def test_a_lease_is_of_no_use_to_a_store_that_may_lack_something(lacks: str) -> 
         replica.core.has_own_noop = False
     replica.read_leased([GET], completion)
     assert completion.answers == []
-    assert replica._reads.has_new
+    assert replica._reads.new
 
 
 def test_a_bounded_read_is_refused_with_the_age_that_it_may_have() -> None:
@@ -142,7 +142,7 @@ def test_a_leader_asks_a_quorum_for_a_token_of_what_others_answered() -> None:
     replica, completion = Levels(), TestSlot()
     replica.take_token(completion, ask=True)
     assert completion.answers == []
-    assert replica._reads.has_new
+    assert replica._reads.new
 
 
 def test_a_follower_asks_the_leader_for_a_token_of_what_others_answered() -> None:

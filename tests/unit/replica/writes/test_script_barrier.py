@@ -67,7 +67,7 @@ def test_one_entry_takes_what_is_around_a_script_as_far_as_it_has_room() -> None
         [],
     ]
     assert not stop.batches.has_scripts
-    assert stop.batches.new_count == 1
+    assert len(stop.batches.queued) == 1
 
 
 def test_a_write_for_which_the_entry_has_no_room_is_not_overtaken() -> None:
