@@ -196,7 +196,7 @@ def set_with(keyspace: Keyspace, command: Command) -> object:
         if entry is not None:
             _remove(keyspace, key)
     else:
-        if not flags & _KEEPTTL:
+        if keyspace.leases.bound and not flags & _KEEPTTL:
             keyspace.release(key)
         put_string(keyspace, key, value, deadline_ms)
     if flags & _GET_OLD:

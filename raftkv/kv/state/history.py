@@ -60,6 +60,8 @@ PUT: Final = int(ChangeKind.PUT)
 DELETE: Final = int(ChangeKind.DELETE)
 EXPIRE: Final = int(ChangeKind.EXPIRE)
 
+_WHOLE_OR_NAME: Final = (bytes, str)
+
 revision_of: Final = itemgetter(0)
 
 
@@ -206,18 +208,20 @@ class History:
             before: The entry before, with its value or with `Edits`.
             after: The entry after, with its value.
         """
-        is_whole = after is None or after[VALUE].__class__ is bytes
-        if before is not None and before[VALUE].__class__ is not bytes:
-            if isinstance(before[VALUE], Edits):
-                is_whole = False
-            else:
+        if before is None:
+            size = CHANGE_BYTES + len(key)
+        elif (value := before[VALUE]).__class__ is bytes:
+            size = CHANGE_BYTES + len(key) + len(value)
+        else:
+            size = change_bytes((revision, kind, key, before, None))
+            if not isinstance(value, Edits):
                 self._recent_is_plain = False
-        if not is_whole and after is not None:
+            elif after is not None:
+                after = without_value(after)
+        if after is not None and after[VALUE].__class__ not in _WHOLE_OR_NAME:
             after = without_value(after)
-        change = (revision, kind, key, before, after)
-        size = change_bytes(change)
         recent = self.recent
-        recent.append(change)
+        recent.append((revision, kind, key, before, after))
         self.revision = revision
         self.change_count += 1
         self.byte_count += size
