@@ -69,6 +69,7 @@ NEW_ID_WITHOUT_GROUP: Final = (
     "<consumer> option."
 )
 
+_BY_LENGTH: Final = int(TrimKind.LENGTH)
 _BY_ID: Final = int(TrimKind.ID)
 _SPECIAL_IDS: Final = {b"$": (None, None), b"+": (None, 1)}
 _ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
@@ -111,75 +112,59 @@ def charged(keyspace: Keyspace, entries: list[StreamEntry]) -> list[StreamEntry]
 # ---------------------------------------------------------------- writing
 
 
-class _Options(NamedTuple):
-    """The options of XADD and XTRIM.
-
-    Attributes:
-        makes_stream: 0 with NOMKSTREAM, otherwise 1.
-        kind: The `TrimKind` of the threshold.
-        threshold: A length, or the milliseconds of an id.
-        number: The sequence number of that id.
-        limit: Maximum number of entries to remove; 0 for no limit.
-    """
-
-    makes_stream: int = 1
-    kind: int = int(TrimKind.NONE)
-    threshold: int = 0
-    number: int = 0
-    limit: int = 0
-
-
-def _trim_options(args: list[bytes], *, adds: bool) -> tuple[_Options, int]:
-    """Parse leading options; return them and the number of arguments consumed.
+def _trim_options(args: list[bytes], *, adds: bool) -> tuple[tuple[int, ...], int]:
+    """Parse the options of XADD or XTRIM, which follow the key.
 
     Source: streamParseAddOrTrimArgsOrReply() of Redis 7.
+
+    Returns:
+        The operands of `xadd` from the create flag to the limit, and the next position.
     """
-    chosen = _Options()
+    makes_stream = 1
+    kind = threshold = number = limit = 0
     has_limit = is_exact = False
-    position = 0
-    while position < len(args):
+    position = 2
+    while position < len(args) and not (adds and args[position] == b"*"):
         option, rest = args[position].upper(), args[position + 1 : position + 3]
         if option in (b"MAXLEN", b"MINID") and rest:
-            if chosen.kind != TrimKind.NONE:
+            if kind:
                 raise CommandError(TWO_THRESHOLDS)
             is_exact = rest[0] != b"~"
             if rest[0] in (b"~", b"=") and len(rest) > 1:
                 rest = rest[1:]
                 position += 1
             if option == b"MAXLEN":
-                length = integer_argument(rest[0])
-                if length < 0:
+                kind, threshold = _BY_LENGTH, integer_argument(rest[0])
+                if threshold < 0:
                     raise CommandError(NEGATIVE_LENGTH)
-                chosen = chosen._replace(kind=int(TrimKind.LENGTH), threshold=length)
             else:
-                ms, number = parse_id(rest[0])
-                chosen = chosen._replace(kind=int(TrimKind.ID), threshold=ms, number=number)
+                kind, (threshold, number) = _BY_ID, parse_id(rest[0])
             position += 1
         elif option == b"LIMIT" and rest:
             limit = integer_argument(rest[0])
             if limit < 0:
                 raise CommandError(NEGATIVE_LIMIT)
-            chosen, has_limit = chosen._replace(limit=limit), True
+            has_limit = True
             position += 1
         elif option == b"NOMKSTREAM" and adds:
-            chosen = chosen._replace(makes_stream=0)
+            makes_stream = 0
         elif adds:
             break
         else:
             raise CommandError(SYNTAX_ERROR)
         position += 1
-    if has_limit and chosen.kind == TrimKind.NONE:
+    if has_limit and not kind:
         raise CommandError(LIMIT_WITHOUT_STRATEGY)
     if has_limit and is_exact:
         raise CommandError(LIMIT_WITHOUT_TILDE)
-    return chosen, position
+    return (makes_stream, kind, threshold, number, limit), position
 
 
 def parse_xadd(arguments: list[bytes], limits: Limits) -> Command:
     """XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ..."""
     check_key(arguments[1], limits)
-    options, position = _trim_options(arguments[2:], adds=True)
-    args = arguments[2 + position :]
+    options, position = _trim_options(arguments, adds=True)
+    args = arguments[position:]
     if not args:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     ms: int | None = None
@@ -193,9 +178,9 @@ def parse_xadd(arguments: list[bytes], limits: Limits) -> Command:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     if (ms, number) == LOWEST:
         raise CommandError(ID_IS_ZERO)
-    for item in args[1:]:
-        check_value(item, limits)
-    return (int(Opcode.XADD), arguments[1], *options, ms, number, *args[1:])
+    fields = args[1:]
+    check_value(max(fields, key=len), limits)
+    return (int(Opcode.XADD), arguments[1], *options, ms, number, *fields)
 
 
 def _next_id(stream: Stream, ms: int | None, number: int | None, now_ms: int) -> Id:
@@ -252,7 +237,7 @@ def _excess(stream: Stream, kind: int, threshold: int, number: int, limit: int) 
 def parse_xtrim(arguments: list[bytes], limits: Limits) -> Command:
     """XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]"""
     check_key(arguments[1], limits)
-    options, _ = _trim_options(arguments[2:], adds=False)
+    options, _ = _trim_options(arguments, adds=False)
     return (int(Opcode.XTRIM), arguments[1], *options[1:])
 
 
