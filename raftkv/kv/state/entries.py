@@ -45,8 +45,8 @@ def with_deadline(value: Value, deadline_ms: int) -> tuple[Value, int]:
 def value_bytes(value: Value) -> int:
     """Return the accounted size of a value: its bytes, plus an overhead per element.
 
-    A collection counts in full although it shares most nodes with its previous version, because a
-    snapshot writes each version in full.
+    A collection counts in full even if it shares nodes with another, because a snapshot writes
+    each in full.
     """
     if type(value) is bytes:
         return len(value)
