@@ -204,6 +204,10 @@ class KvStore:
         """The MVCC history of recent changes; do not modify."""
         return self._keyspace.history
 
+    def held(self, key: bytes) -> Entry | None:
+        """Return the entry of a key even if it is expired."""
+        return self._keyspace.held(key)
+
     @property
     def key_count(self) -> int:
         """Number of live keys."""
@@ -415,7 +419,7 @@ class KvStore:
         lease_undo, history, usage = keyspace.leases.undo, keyspace.history, keyspace.batch.usage
         events = keyspace.local.events
         handlers = self._handlers if events is None else _RECORDING_HANDLERS
-        trims_from: int | None = None
+        reads_end = -1
         results: list[object] = []
         add_result = results.append
         position, count = 0, len(commands)
@@ -428,6 +432,7 @@ class KvStore:
                     if events is not None:
                         record_set_run(keyspace, events, end - position)
                     position = end
+                    reads_end = self._trim_history(commands, position, reads_end)
                     continue
             position += 1
             revision = keyspace.revision
@@ -452,35 +457,40 @@ class KvStore:
                 add_result(INTERNAL_ERROR)
             if undo:
                 keyspace.record()
-                if history.byte_count > HARD_BOUND_FACTOR * history.bytes_kept:
-                    trims_from = self._trim_history(commands, position, trims_from)
+                if (
+                    history.byte_count > HARD_BOUND_FACTOR * history.bytes_kept
+                    or position < reads_end
+                ):
+                    reads_end = self._trim_history(commands, position, reads_end)
                 if history.dropped_bytes > _UNFREED_BYTES_MAX:
                     self._free_early()
             if lease_undo:
                 lease_undo.clear()
         return results
 
-    def _trim_history(
-        self, commands: Sequence[Command], position: int, trims_from: int | None
-    ) -> int:
-        """Trim the history in the middle of an entry.
+    def _trim_history(self, commands: Sequence[Command], position: int, reads_end: int) -> int:
+        """Trim the history in the middle of an entry, if it has exceeded its hard limit.
 
-        Before cluster version 4, trim only where no later command could observe it.
+        Before cluster version 4, trim only where no later command could observe it. From then on,
+        trim after every command that a later one could observe, so that it does not matter where a
+        run of SETs ended.
 
         Args:
             commands: The entry's commands.
             position: Position of the next command.
-            trims_from: The result of an earlier call for this entry, if any.
+            reads_end: The result of an earlier call for this entry, or -1.
 
         Returns:
-            The position from which the history may be trimmed.
+            The position after the last command that depends on the history.
         """
-        if trims_from is None:
-            is_old = self._keyspace.cluster_version < cluster_version.VERSION_4
-            trims_from = after_last_history_read(commands) if is_old else 0
-        if position >= trims_from:
-            self._keyspace.history.enforce_early()
-        return trims_from
+        history = self._keyspace.history
+        if history.byte_count <= HARD_BOUND_FACTOR * history.bytes_kept and position >= reads_end:
+            return reads_end
+        if reads_end < 0:
+            reads_end = after_last_history_read(commands)
+        if position >= reads_end or self._keyspace.cluster_version >= cluster_version.VERSION_4:
+            history.enforce_early()
+        return reads_end
 
     def _free_early(self) -> None:
         """Free memory immediately if the current replica iteration has dropped a lot of it.

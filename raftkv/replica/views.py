@@ -6,6 +6,7 @@ from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerHello
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.applier import Applier
@@ -78,6 +79,10 @@ class ReplicaViews:
     def history(self) -> History:
         """Recent changes applied on this node. Installing a snapshot replaces this object."""
         return self.store.history
+
+    def held(self, key: bytes) -> Entry | None:
+        """Return a key's entry after the newest change in `history`, even if it has expired."""
+        return self.store.held(key)
 
     @property
     def accepting(self) -> bool:

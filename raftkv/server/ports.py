@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from raftkv.kv.acl.checker import Refusal
 from raftkv.kv.acl.users import Users
 from raftkv.kv.lua.host import ScriptHost
+from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import History
 from raftkv.kv.state.settings import Settings
@@ -227,6 +228,10 @@ class Replica(ReplicaControl, Protocol):
     @property
     def history(self) -> History:
         """Recently applied changes. Installing a snapshot replaces this object."""
+        ...
+
+    def held(self, key: bytes) -> Entry | None:
+        """Return a key's entry after the newest change in `history`, even if it has expired."""
         ...
 
     @property

@@ -179,7 +179,7 @@ class Service(Generic[C]):
 
     def _build_push(self) -> None:
         self.subscriptions = Subscriptions()
-        self.watches = WatchHub(self._history, self._wake_watches)
+        self.watches = WatchHub(self._history, self.replica.held, self._wake_watches)
         self.tracking = Tracking(
             self.table,
             self.replica,

@@ -5,7 +5,7 @@ history: the revision up to which everything has been delivered. A watch that ha
 *live*. `WatchHub` finds the live watches of each new change through an index, so unrelated watches
 cost a write almost nothing. A watch whose client stops reading falls behind, and later catches up
 from the history. If the revisions it needs have been compacted, it receives the oldest available
-revision and ends.
+revision and ends. A watch also falls behind while the value of an edited string is rebuilt for it.
 
 Invariants:
 * All matching changes of one revision form one message.
@@ -23,9 +23,11 @@ from collections.abc import Callable, Iterator
 from itertools import groupby
 from typing import Final
 
+from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history import Change, CompactedError, History, revision_of
 from raftkv.server.push import watch_messages
 from raftkv.server.push.watch_index import Watch, Watcher, WatchIndex
+from raftkv.server.push.watched_strings import Rebuilding, WatchedStrings, lacks_string
 
 # Limit: changes examined per call of `WatchHub.turn`; this takes about 1 ms.
 TURN_CHANGES: Final = 1024
@@ -56,14 +58,21 @@ class WatchHub:
         on_gap: Optional listener, called when `on_change` has missed changes.
     """
 
-    def __init__(self, history: Callable[[], History], wake: Callable[[float], None]) -> None:
+    def __init__(
+        self,
+        history: Callable[[], History],
+        held: Callable[[bytes], Entry | None],
+        wake: Callable[[float], None],
+    ) -> None:
         """Create a hub without watches.
 
         Args:
             history: Returns the store's history, which is replaced when a snapshot is installed.
+            held: Returns the entry of a key in that store, even if it has expired.
             wake: Schedules a call of `turn` after the given delay in seconds, and no earlier.
         """
         self._history = history
+        self._strings = WatchedStrings(history, held)
         self._wake = wake
         self._on_change: Callable[[Change], None] | None = None
         self.on_gap: Callable[[], None] | None = None
@@ -76,6 +85,9 @@ class WatchHub:
         self._behind: deque[Watch] = deque()
         # All watches, in the round-robin order of progress checks.
         self._progress_queue: deque[Watch] = deque()
+        # Lagging watches whose next message is being prepared.
+        self._rebuilding: dict[Watch, tuple[History, Rebuilding]] = {}
+        self._strings.clear()
         self._count = 0
         self._cost_left = 0
         # Clients notified in this turn.
@@ -132,6 +144,9 @@ class WatchHub:
         """End a watch; it receives no further messages."""
         watch.has_ended = True
         self._count -= 1
+        self._rebuilding.pop(watch, None)
+        if not self._count:
+            self._strings.clear()
         if watch.is_live:
             self._leave_index(watch)
         # Ended watches leave the deques lazily, unless they have become the majority.
@@ -227,7 +242,7 @@ class WatchHub:
         self, watch: Watch, revision: int, changes: list[Change], bodies: watch_messages.EventCache
     ) -> None:
         """Deliver one revision to a caught-up watch, or mark the watch as lagging."""
-        if self._cost_left > 0 and watch.watcher.has_room():
+        if self._cost_left > 0 and watch.watcher.has_room() and not _lacks_strings(watch, changes):
             self._push(watch, revision, changes, bodies)
             return
         self._leave_index(watch)
@@ -288,10 +303,12 @@ class WatchHub:
             count += len(changes)
             matching = [change for change in changes if watch.matches(change[2])]
             if matching:
-                if self._cost_left <= 0 or not watcher.has_room():
+                is_ready = self._cost_left > 0 and watcher.has_room()
+                completed = self._with_strings(watch, matching) if is_ready else None
+                if completed is None:
                     self._wait(watch)
                     return count
-                self._push(watch, revision, matching, watch_messages.EventCache())
+                self._push(watch, revision, completed, watch_messages.EventCache())
             watch.position = revision
         if count < SLICE_CHANGES:
             watch.position = max(watch.position, history.revision)
@@ -301,6 +318,25 @@ class WatchHub:
         else:
             self._behind.append(watch)
         return count + 1
+
+    def _with_strings(self, watch: Watch, changes: list[Change]) -> list[Change] | None:
+        """Return a watch's next changes with their strings; None if that takes further turns."""
+        history = self._history()
+        started_on, steps = self._rebuilding.pop(watch, (None, None))
+        if steps is None or started_on is not history:
+            if not _lacks_strings(watch, changes):
+                return changes
+            steps = self._strings.completed(
+                changes, previous=watch.previous, bytes_max=watch.watcher.values_bytes_max
+            )
+        try:
+            while self._cost_left > 0:
+                self._cost_left -= int(next(steps) * TURN_COST)
+        except StopIteration as stop:
+            completed: list[Change] = stop.value
+            return completed
+        self._rebuilding[watch] = (history, steps)
+        return None
 
     def _end_compacted(self, watch: Watch, oldest: int) -> None:
         watcher = watch.watcher
@@ -326,6 +362,7 @@ class WatchHub:
         Args:
             elapsed_ms: Time since the last call.
         """
+        self._strings.tick(elapsed_ms)
         share = len(self._progress_queue) * elapsed_ms // PROGRESS_INTERVAL_MS + 1
         for _ in range(min(share, len(self._progress_queue))):
             watch = self._progress_queue.popleft()
@@ -334,6 +371,10 @@ class WatchHub:
             self._progress_queue.append(watch)
             if watch.is_live and self.reached(watch) > watch.told and watch.watcher.has_room():
                 self.send_progress(watch)
+
+
+def _lacks_strings(watch: Watch, changes: list[Change]) -> bool:
+    return any(lacks_string(change, previous=watch.previous) for change in changes)
 
 
 def _revisions(history: History, after: int, limit: int) -> Iterator[tuple[int, list[Change]]]:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Sequence
 from typing import Any, TypeVar
 
-from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.algorithms import persistent_map
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import mvcc_reads
 from raftkv.kv.state.edits import Edits, type_name
 from raftkv.kv.state.entries import Entry, value_bytes
@@ -14,6 +16,13 @@ from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 
 T = TypeVar("T")
+
+
+def store_at(level: int = cluster_version.NEWEST) -> KvStore:
+    """Return an empty store at a cluster version."""
+    store = KvStore()
+    apply(store, [(int(Opcode.SET_LEVEL), level)])
+    return store
 
 
 def finished(steps: Generator[None, None, T]) -> T:
@@ -37,20 +46,21 @@ def entry_after(store: KvStore, change: Change) -> Entry | None:
     return after if after is None or type(after[0]) is bytes else entry_at(store, key, revision)
 
 
-def content(entry: Entry | None) -> Any:
-    """Return all that a rebuilt entry must have in common with the real one.
+def comparable(name: str, items: list[Any], width: int) -> list[Any]:
+    """Group the items of a collection into elements, sorted if their order is not defined."""
+    elements = [items[at : at + width] for at in range(0, len(items), width)]
+    is_unordered = name in ("hash", "set") and len(elements) > persistent_map.LEAF_MAX
+    return sorted(elements) if is_unordered else elements
 
-    That excludes the order of hashes and sets.
-    """
+
+def content(entry: Entry | None) -> Any:
+    """Return all that a rebuilt entry must have in common with the real one."""
     if entry is None:
         return None
     value, name = entry[0], type_name(entry[0])
     if name == "string":
         return (name, bytes(value), *entry[1:])
-    items = [item for part in value.elements() for item in part]
-    elements = [items[at : at + value.width] for at in range(0, len(items), value.width)]
-    if name in ("hash", "set"):
-        elements.sort()
+    elements = comparable(name, [item for part in value.elements() for item in part], value.width)
     return (name, elements, value.size, value_bytes(value), *entry[1:])
 
 

@@ -16,6 +16,7 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.dry_run import has_script
+from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.seams import Completion, Failure
@@ -215,6 +216,9 @@ class FakeReplica:
     @property
     def history(self) -> History:
         return self.shared.store.history
+
+    def held(self, key: bytes) -> Entry | None:
+        return self.shared.store.held(key)
 
     def read_stale(self, command: Command) -> object:
         return self._execute(command)

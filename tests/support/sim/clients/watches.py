@@ -21,10 +21,13 @@ from typing import Any, NamedTuple
 import hiredis
 
 from raftkv.kv.catalog.databases import database_of
+from raftkv.kv.state.edits import type_name
+from raftkv.kv.state.entries import is_string
 from raftkv.kv.state.history import Change, CompactedError
 from raftkv.kv.store import KvStore
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import Watch
+from tests.support.kv.edits import entry_after
 from tests.support.sim.checks.invariants import Violation
 from tests.support.sim.cluster import Cluster
 from tests.support.sim.node import SimNode
@@ -59,14 +62,15 @@ _Event = tuple[Any, ...]
 _WORDS = (b"put", b"delete", b"expire")
 
 
-def _event_of(change: Change) -> _Event:
+def _event_of(store: KvStore, change: Change) -> _Event:
     """Convert a change to the event that a client receives."""
-    _, kind, key, _, after = change
+    _, kind, key, _, _ = change
+    after = entry_after(store, change)
     if after is None:
         return (_WORDS[kind], key, None, None, 0, 0, 0)
     value, deadline_ms, create_revision, _, version = after
-    told = value if type(value) is bytes else None
-    name = b"string" if type(value) is bytes else value.encode()
+    told = bytes(value) if is_string(value) else None
+    name = type_name(value).encode()
     return (_WORDS[kind], key, name, told, deadline_ms, create_revision, version)
 
 
@@ -270,7 +274,11 @@ class Watchers:
         life, now_ms = node.life, self.cluster.world.now_ms
         known = self._hubs.get(node.name)
         if known is None or known[0] != life:
-            hub = WatchHub(lambda: node.replica.history, lambda _pause_s: None)
+            hub = WatchHub(
+                lambda: node.replica.history,
+                lambda key: node.replica.held(key),
+                lambda _pause_s: None,
+            )
             self._hubs[node.name] = (life, hub, now_ms)
             return hub
         _, hub, ticked_ms = known
@@ -288,5 +296,5 @@ class Watchers:
         if self._newest < history.revision:
             position = max(self._newest, history.compacted)
             for change in history.changes_after(position, history.change_count + 1):
-                self._events.setdefault(change[0], []).append(_event_of(change))
+                self._events.setdefault(change[0], []).append(_event_of(store, change))
             self._newest = history.revision

@@ -82,7 +82,9 @@ def _check_watches(new: Life, revisions: list[int]) -> None:
     for node in new.cluster.data_nodes():
         if not node.alive or node.replica.store.revision < max(revisions):
             continue
-        hub = WatchHub(lambda node=node: node.replica.history, lambda _pause_s: None)
+        hub = WatchHub(
+            lambda node=node: node.replica.history, node.replica.held, lambda _pause_s: None
+        )
         for revision in revisions:
             new.cluster.invariants.checks["old_watches_end"] += 1
             watch = Watch(_Deaf(), 1, b"", is_prefix=True, previous=False)

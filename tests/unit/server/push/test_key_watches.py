@@ -74,7 +74,7 @@ class Bench:
     pauses_s: list[float] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.hub = WatchHub(lambda: self.history, self._wake)
+        self.hub = WatchHub(lambda: self.history, lambda _key: None, self._wake)
 
     def _wake(self, pause_s: float) -> None:
         self.wakes += 1

@@ -1,0 +1,149 @@
+"""Rebuilds the values that watch events carry, where the history holds only edits of a string.
+
+Rebuilding goes backwards from the current value, but a lagging watch goes forwards. So the versions
+that follow the one asked for are kept for a while, which also serves other watches of the key.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator
+from typing import Final, TypeAlias
+
+from raftkv.kv.algorithms.long_string import SHORT_BYTES_MAX, String
+from raftkv.kv.commands.past_values import SLICE_CHANGES, SLICE_EDITS, trail_of, versions
+from raftkv.kv.state.edits import Edits, Moved
+from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, is_string
+from raftkv.kv.state.history import Change, History
+
+# Limit: bytes of the versions kept from one rebuild, and from all. Beyond `SHORT_BYTES_MAX`, the
+# versions of a string share their pieces.
+RUN_BYTES_MAX: Final = 8 * 1024 * 1024
+KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
+# The versions are dropped when no watch has needed one for this long.
+IDLE_MS_MAX: Final = 5000
+
+# A key and the revision at which it got the value.
+_Name: TypeAlias = tuple[bytes, int]
+# Yields the work done since it last yielded; 1.0 stands for about a millisecond.
+Rebuilding: TypeAlias = Generator[float, None, list[Change]]
+
+
+def lacks_string(change: Change, *, previous: bool) -> bool:
+    """Whether a change lacks a string that its event carries, with or without previous values."""
+    return _lacks_after(change) or (previous and _lacks_before(change))
+
+
+def _lacks_after(change: Change) -> bool:
+    after = change[4]
+    return after is not None and type(after[VALUE]) is str and after[VALUE] == "string"
+
+
+def _lacks_before(change: Change) -> bool:
+    before = change[3]
+    if before is None or not isinstance(before[VALUE], Edits):
+        return False
+    if isinstance(before[VALUE], Moved):
+        return before[VALUE].type_name == "string"
+    return _lacks_after(change)
+
+
+class WatchedStrings:
+    """Recently rebuilt versions of strings."""
+
+    def __init__(
+        self, history: Callable[[], History], held: Callable[[bytes], Entry | None]
+    ) -> None:
+        self._history = history
+        self._held = held
+        self._values: dict[_Name, String] = {}
+        # The versions kept from each rebuild and their bytes, oldest rebuild first.
+        self._runs: deque[tuple[list[_Name], int]] = deque()
+        self._byte_count = 0
+        self._idle_ms = 0
+
+    def tick(self, elapsed_ms: int) -> None:
+        self._idle_ms += elapsed_ms
+        if self._idle_ms > IDLE_MS_MAX:
+            self.clear()
+
+    def clear(self) -> None:
+        if self._runs:
+            self._values.clear()
+            self._runs.clear()
+            self._byte_count = 0
+
+    def completed(self, changes: list[Change], *, previous: bool, bytes_max: int) -> Rebuilding:
+        """Return the changes of one revision with their strings.
+
+        Once these exceed `bytes_max`, the message carries no values, so the rest is not rebuilt.
+        The caller must abandon the steps if the revision is compacted or the store is replaced.
+        """
+        self._idle_ms = 0
+        completed = changes.copy()
+        size = 0
+        for position, change in enumerate(changes):
+            revision, kind, key, before, after = change
+            if before is not None and previous:
+                if _lacks_before(change):
+                    before = yield from self._with_value(key, before, revision - 1)
+                size += len(before[VALUE]) if is_string(before[VALUE]) else 0
+            if after is not None:
+                if _lacks_after(change):
+                    after = yield from self._with_value(key, after, revision)
+                size += len(after[VALUE]) if is_string(after[VALUE]) else 0
+            completed[position] = (revision, kind, key, before, after)
+            if size > bytes_max:
+                break
+        return completed
+
+    def _with_value(self, key: bytes, entry: Entry, revision: int) -> Generator[float, None, Entry]:
+        """Fill in the value of the entry that a key had right after `revision`."""
+        value = self._values.get((key, entry[MODIFY_REVISION]))
+        if value is None:
+            value = yield from self._rebuild(key, revision)
+        return (value, *entry[1:])
+
+    def _rebuild(self, key: bytes, revision: int) -> Generator[float, None, String]:
+        history = self._history()
+        steps = trail_of(history, self._held, key, revision)
+        try:
+            while True:
+                next(steps)
+                yield 1.0
+        except StopIteration as stop:
+            trail = stop.value
+        # Oldest first. The entries that follow a move are another key's.
+        run: deque[Entry] = deque([trail.whole])
+        size = _unshared_bytes(trail.whole)
+        stand_ins = reversed(trail.edited)
+        for entry in versions(trail):
+            if entry is None:
+                yield 1.0
+                continue
+            if isinstance(next(stand_ins)[VALUE], Moved):
+                run.clear()
+                size = 0
+            run.appendleft(entry)
+            size += _unshared_bytes(entry)
+            while size > RUN_BYTES_MAX and len(run) > 1:
+                size -= _unshared_bytes(run.pop())
+        value: String = run[0][VALUE]
+        self._keep({(key, one[MODIFY_REVISION]): one[VALUE] for one in run}, size + len(value))
+        scanned = min(history.revision - revision, SLICE_CHANGES)
+        yield scanned / SLICE_CHANGES + min(len(trail.edited), SLICE_EDITS) / SLICE_EDITS
+        return value
+
+    def _keep(self, values: dict[_Name, String], size: int) -> None:
+        while self._runs and self._byte_count + size > KEPT_BYTES_MAX:
+            names, oldest_size = self._runs.popleft()
+            self._byte_count -= oldest_size
+            for name in names:
+                self._values.pop(name, None)
+        self._values.update(values)
+        self._runs.append((list(values), size))
+        self._byte_count += size
+
+
+def _unshared_bytes(entry: Entry) -> int:
+    return min(len(entry[VALUE]), SHORT_BYTES_MAX)
