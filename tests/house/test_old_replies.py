@@ -22,6 +22,13 @@ CORRECTED: dict[bytes, bytes] = {
 }
 # The fields that Redis 7.2 added to XINFO, and the headers that count them.
 ADDED_FIELDS = re.compile(rb"\$\d+\r\n(inactive|active-time)\r\n:-?\d+\r\n|[*%]\d+\r\n")
+HISTORY_BYTES = re.compile(rb"\$5\r\nbytes\r\n:(\d+)")
+
+
+def has_only_a_smaller_history(words, before, after):
+    """Whether KV HISTORY differs only in its bytes, of which edits take fewer than versions."""
+    old, new = HISTORY_BYTES.split(before), HISTORY_BYTES.split(after)
+    return words == [b"KV", b"HISTORY"] and old[::2] == new[::2] and int(new[1]) < int(old[1])
 
 
 def has_only_more_fields(words, before, after):
@@ -41,5 +48,6 @@ def test_every_option_means_what_it_meant(released, monkeypatch):
         if before != after
         and CORRECTED.get(b" ".join(words)) != after
         and not has_only_more_fields(words, before, after)
+        and not has_only_a_smaller_history(words, before, after)
     ]
     assert changed == []
