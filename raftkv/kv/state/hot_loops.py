@@ -16,7 +16,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms.long_string import LongString
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.buckets import BUCKET_MASK, SLOT_SHIFT
-from raftkv.kv.state.entries import DEADLINE, VALUE, WRONG_TYPE
+from raftkv.kv.state.entries import DEADLINE, VALUE, WRONG_TYPE, is_string
 from raftkv.kv.state.history import CHANGE_BYTES, CHUNK_CHANGES, PUT
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import ENTRY_BYTES
@@ -69,9 +69,12 @@ def mget(keyspace: Keyspace, command: Command) -> object:
 def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
     """Execute consecutive plain SETs from `first`; return the position of the next command.
 
-    Equivalent to `strings.set_plain` for a key that is new, or holds `bytes` and has no deadline or
-    lease. Such a SET cannot fail, so it writes the history directly, without an undo record. Stops
-    at any other command, leaving it unexecuted, or after `CHUNK_CHANGES` commands.
+    Equivalent to `strings.set_plain` for a key that is new, or a string with no deadline or lease.
+    Such a SET cannot fail, so it writes the history directly, without an undo record. Stops at any
+    other command, leaving it unexecuted, or after `CHUNK_CHANGES` commands.
+
+    It does not count written bytes (`entry_memory`), so it must stop at the same command on every
+    node, whether a string is in pieces there or not.
     """
     buckets, orders, history = keyspace.buckets, keyspace.orders, keyspace.history
     bindings = keyspace.leases.bindings if keyspace.leases.bound else None
@@ -97,7 +100,7 @@ def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
                     databases.add(key)
             else:
                 old_value, deadline_ms, create_revision, _, version = old
-                if deadline_ms or old_value.__class__ is not bytes:
+                if deadline_ms or (old_value.__class__ is not bytes and not is_string(old_value)):
                     break
                 if bindings and key in bindings[number]:
                     break

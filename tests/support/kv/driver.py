@@ -18,6 +18,7 @@ from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.edits import Edits, type_name
+from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.history import ChangeKind, change_bytes
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import bytes_of
@@ -134,7 +135,7 @@ def _check_history(keyspace: Keyspace) -> None:
     history = keyspace.history
     changes = [change for chunk in history.freeze() for change in chunk]
     for chunk, is_plain in zip(history._chunks, history._chunk_is_plain, strict=True):
-        assert not is_plain or all(c[3] is None or isinstance(c[3][0], bytes) for c in chunk)
+        assert not is_plain or not any(c[3] and isinstance(c[3][0], Collection) for c in chunk)
     assert history.revision == keyspace.revision
     assert history.change_count == len(changes)
     assert history.byte_count == sum(map(change_bytes, changes))

@@ -26,6 +26,7 @@ from raftkv.kv.catalog.opcodes import (
     is_sliced,
 )
 from raftkv.kv.state.collection import Collection
+from raftkv.kv.state.entries import is_string
 from raftkv.kv.state.memory_accounting import bytes_of
 from raftkv.kv.store import KvStore
 from raftkv.seams import NOT_LEADER, Failure
@@ -433,7 +434,7 @@ def _contents(store: KvStore) -> dict[Any, Any]:
         for session in store._keyspace.system.sessions.by_id.values()
     }
     return sessions | {
-        key: (entry[0] if isinstance(entry[0], bytes) else _elements(entry[0]), entry[1:])
+        key: (bytes(entry[0]) if is_string(entry[0]) else _elements(entry[0]), entry[1:])
         for bucket in store._keyspace.buckets
         for key, entry in bucket.items()
     }

@@ -41,6 +41,7 @@ CALL = b"return redis.pcall(unpack(ARGV))"
 
 # What the catalogue's examples lack: the whole value as an argument, and keys found indirectly.
 EXTRA = (
+    "SET k:1 <text>",
     "SET k:1 new IFEQ <text>",
     "SET k:1 new IFNE <text> GET",
     "DELEX k:1 IFEQ <text>",
@@ -100,13 +101,16 @@ def observe(store, scripts, scene, one, *, in_pieces):
     apply(store, list(map(parsed, fixtures)), at_ms=now_ms)
     store.history.compact(store.revision)
     store.free_slice()
+    # Only a key without a deadline takes the fast path.
+    options = () if len(request) == 3 and request[0] == b"SET" else ("EX", 99)
     for key in keys:
-        apply(store, [command("SET", key, TEXT[:-1], "EX", 99), command("APPEND", key, TEXT[-1:])])
+        apply(store, [command("SET", key, TEXT[:-1], *options), command("APPEND", key, TEXT[-1:])])
         assert (type(store.find(key)[0]) is LongString) == in_pieces
     revision = store.revision
     store.run_scripts_with(scripts)
     seen = [] if one[0] in WRITE_OPCODES else [store.execute(one)]
-    seen += apply_scripts(store, scripts, (now_ms, now_ms, 7), [one])
+    # A second command lets a SET take the fast path, which counts written bytes differently.
+    seen += apply_scripts(store, scripts, (now_ms, now_ms, 7), [one, command("SET", "last", "v")])
     batch = store._keyspace.batch
     seen += (batch.copied_bytes, batch.usage.save(), store.dataset_bytes, store.counts)
     seen += apply(store, [], at_ms=now_ms + 5)
