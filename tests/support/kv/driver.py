@@ -17,8 +17,8 @@ from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of
-from raftkv.kv.state.edits import Edits, type_name
 from raftkv.kv.state.collection import Collection
+from raftkv.kv.state.edits import Edits, type_name
 from raftkv.kv.state.history import ChangeKind, change_bytes
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import bytes_of
