@@ -215,7 +215,11 @@ def swap(keyspace: Keyspace, command: Command) -> object:
             keyspace.remove(key, move)
     for move, entry, lease_id in moved:
         key = move.target
-        keyspace.find_for_write(key)
+        if keyspace.cluster_version < cluster_version.VERSION_4:
+            keyspace.find_for_write(key)
+        elif keyspace.held(key) is not None:
+            # It has expired, but a revision of its own would fall in the middle of this one.
+            keyspace.remove(key)
         keyspace.put(key, entry[VALUE], entry[DEADLINE], revision + 1)
         move.entry = keyspace.held(key)
         if lease_id:

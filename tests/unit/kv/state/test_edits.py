@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 
 import msgspec
 import pytest
@@ -361,6 +362,21 @@ def test_deadlines_and_names_change_without_a_copy(kind):
     check_invariants(reload(store))
 
 
+@pytest.mark.parametrize("wrap", [lambda one: one, multi], ids=["alone", "in a transaction"])
+def test_swapdb_replaces_expired_keys_under_its_one_revision(wrap):
+    store = store_at()
+    # These expire first, and so keep the batch from removing the others.
+    apply(store, [command("SET", prefix_of(2) + name, "v", "PX", 1) for name in names(600)])
+    for name in names(2):
+        apply(
+            store,
+            [command("SET", prefix_of(1) + name, "old", "PX", 5), command("SET", name, "new")],
+        )
+    apply(store, [wrap(command("SWAPDB", 0, 1))], at_ms=10)
+    check_invariants(store)
+    assert reload(store).held(prefix_of(1) + b"name:1") == (b"new", 0, *[store.revision] * 2, 1)
+
+
 def test_a_range_follows_a_value_that_has_left_it():
     store = large(key=b"a")
     revision = store.revision
@@ -424,6 +440,18 @@ def test_an_edit_counts_its_bytes_and_the_key():
     size = store.history.byte_count
     apply(store, [command("EXPIRE", "k", 9)])
     assert store.history.byte_count - size == history.EDITED_BYTES + len(b"k") + len(b"\x91\x90")
+
+
+def test_the_history_takes_about_the_memory_that_it_counts():
+    store = large("hash")
+    writes = [command("HSET", "k", "name:7", number) for number in range(600)]
+    tracemalloc.start()
+    try:
+        apply(store, writes)
+        taken, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert taken < 1.3 * store.history.byte_count
 
 
 def test_where_a_run_of_sets_ends_does_not_change_the_trimming(monkeypatch):
