@@ -311,8 +311,9 @@ class Limits:
             64 * KIB,
             16 * GIB,
             "bytes",
-            "Maximum size of that history: keys, replaced values and 160 bytes per change. Above "
-            "it, fewer revisions are kept. The leader's value applies to all nodes.",
+            "Maximum size of that history: keys, replaced values or elements, and 160 to 360 bytes "
+            "per change. Above it, fewer revisions are kept. The leader's value applies to all "
+            "nodes.",
         ),
     ] = 64 * MIB
     append_bytes_max: Annotated[
