@@ -175,7 +175,16 @@ def bitcount(keyspace: Keyspace, command: Command) -> object:
     elif first < 0 and last < 0 and first > last:
         return 0
     first, end = _bit_range(first, last, len(value), in_bits)
-    return sum(int.from_bytes(piece).bit_count() for piece, _ in _masked(value, first, end, 0))
+    if first >= end:
+        return 0
+    count, stop = 0, (end + 7) >> 3
+    for start in range(first >> 3, stop, _SLICE_BYTES):
+        count += int.from_bytes(value[start : min(start + _SLICE_BYTES, stop)]).bit_count()
+    if in_bits:
+        # The bits of the first and the last byte that are outside the range.
+        count -= _get(value, first & ~7, first & 7).bit_count()
+        count -= _get(value, end, -end & 7).bit_count()
+    return count
 
 
 def parse_bitpos(arguments: list[bytes], limits: Limits) -> Command:
@@ -215,8 +224,11 @@ def bitpos(keyspace: Keyspace, command: Command) -> object:
     first, end = _bit_range(first or 0, -1 if last is None else last, len(value), in_bits)
     if first >= end:
         return -1
+    skipped = b"\0" if bit else b"\xff"
     for piece, start in _masked(value, first, end, 1 - bit):
-        if rest := piece.lstrip(b"\0" if bit else b"\xff"):
+        # Comparing is many times faster than stripping.
+        if piece != skipped * len(piece):
+            rest = piece.lstrip(skipped)
             byte = rest[0] if bit else rest[0] ^ 0xFF
             return start + ((len(piece) - len(rest)) << 3) + 8 - byte.bit_length()
     # Without an explicit end, the string counts as padded with zeros.
@@ -384,7 +396,7 @@ def _execute_field(value: String, field: tuple[int, ...]) -> tuple[String, int |
         if overflow == Overflow.SAT:
             wanted = highest if wanted > highest else lowest
     value = _written(value, position, bits, wanted)
-    return value, before if kind == BitfieldKind.SET else _read(value, signed, bits, position)
+    return value, before if kind == BitfieldKind.SET else (wanted - lowest) % (1 << bits) + lowest
 
 
 def _written(value: String, position: int, bits: int, number: int) -> String:

@@ -162,6 +162,23 @@ def test_a_snapshot_stores_the_plain_string(version, length):
             apply(one, [command("APPEND", "k", "y"), command("SETBIT", "k", 9, 0)])
 
 
+@pytest.mark.parametrize("bit", [0, 1])
+def test_bit_ranges_across_pieces_match_a_text_of_digits(bit):
+    dice, store = random.Random(bit), store_at()
+    edges = [edge + step for edge in (9, 1 << 15, 1 << 18, 1 << 19) for step in range(-9, 10)]
+    digits = [str(1 - bit)] * 8 * len(TEXT)
+    apply(store, [command("SET", "k", (b"\xff", b"\0")[bit] * len(TEXT))])
+    for position in dice.sample(edges, 5):
+        apply(store, [command("SETBIT", "k", position, bit)])
+        digits[position] = str(bit)
+    text = "".join(digits)
+    for _ in range(60):
+        first, last = sorted(dice.sample(edges, 2))
+        reads = [("BITCOUNT", "k"), ("BITPOS", "k", bit)]
+        results = store.execute_all([command(*one, first, last, "BIT") for one in reads])
+        assert results == [text.count("1", first, last + 1), text.find(str(bit), first, last + 1)]
+
+
 def partial_write(dice, length):
     """Return a command that changes a small part of `k`, or extends it."""
     at = dice.choice((dice.randrange(length), length - 1, length + dice.randrange(9000)))
