@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from fractions import Fraction
+from functools import lru_cache
 from itertools import count
 from math import ceil
 from typing import Final, NamedTuple, TypeAlias
@@ -74,6 +75,12 @@ def check_key(key: bytes, limits: Limits) -> None:
 def check_value(value: bytes, limits: Limits) -> None:
     """Raise `CommandError` if the value exceeds `limits.value_bytes_max`."""
     if len(value) > limits.value_bytes_max:
+        raise CommandError(STRING_TOO_LONG)
+
+
+def check_values(values: list[bytes], limits: Limits) -> None:
+    """Raise `CommandError` if any of the values is too long."""
+    if values and max(map(len, values)) > limits.value_bytes_max:
         raise CommandError(STRING_TOO_LONG)
 
 
@@ -139,6 +146,8 @@ def takes_expiry(option: bytes, present: bytes, arguments: list[bytes], position
     return option in _EXPIRY_OPTIONS and present in (b"", option) and position + 1 < len(arguments)
 
 
+# Exact arithmetic takes longer than the rest of a request, and workers repeat one timeout.
+@lru_cache(maxsize=64)
 def parse_timeout(text: bytes) -> int:
     """Parse a timeout in seconds, which may have a fraction.
 
@@ -276,8 +285,7 @@ def parse_key_and_elements(opcode: Opcode) -> Parser:
 
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         check_key(arguments[1], limits)
-        for element in arguments[2:]:
-            check_value(element, limits)
+        check_values(arguments[2:], limits)
         return (number, *arguments[1:])
 
     return parse
