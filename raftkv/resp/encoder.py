@@ -27,6 +27,7 @@ SLICE_ELEMENTS = 2048
 
 _LINE_END = b"\r\n"
 _BULK_HEADERS = [b"$%d\r\n" % size for size in range(LARGE_BYTES)]
+_are_scalars = frozenset((bytes, int, type(None))).issuperset
 
 OK_BYTES = b"+OK\r\n"
 NULL_2 = b"$-1\r\n"
@@ -80,6 +81,15 @@ def copied_bytes(value: object) -> int:
     return size
 
 
+def _is_too_large(value: object, bytes_max: int) -> bool:
+    """Whether `copied_bytes` exceeds `bytes_max`; a short, flat array need not be measured."""
+    if not isinstance(value, list) or (
+        len(value) * LARGE_BYTES <= bytes_max and _are_scalars(map(type, value))
+    ):
+        return False
+    return copied_bytes(value) > bytes_max
+
+
 def encode_error(message: str) -> bytes:
     """Encode an error reply; line breaks in the message become spaces."""
     if "\r" in message or "\n" in message:
@@ -89,6 +99,20 @@ def encode_error(message: str) -> bytes:
 
 def encode_bulk(value: bytes) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(value), value)
+
+
+def encode_small(value: object, protocol: int) -> bytes | None:
+    """Encode a short string, an integer or a null; return None for any other value."""
+    if value.__class__ is bytes:
+        size = len(value)
+        return _BULK_HEADERS[size] + value + _LINE_END if size < LARGE_BYTES else None
+    if value.__class__ is int:
+        return b":%d\r\n" % value
+    if value.__class__ is str:
+        return OK_BYTES if value == "OK" else b"+%b\r\n" % value.encode("utf-8", "surrogateescape")
+    if value is None:
+        return NULL_2 if protocol == 2 else NULL_3
+    return None
 
 
 def encode_results(
@@ -117,9 +141,6 @@ def encode_results(
     if results and results[0].__class__ is str and results.count("OK") == len(results):
         parts.append(OK_BYTES * len(results))
         return len(results), room
-    if len(results) == 1 and results[0].__class__ is bytes and len(results[0]) < LARGE_BYTES:
-        parts.append(b"$%d\r\n%b\r\n" % (len(results[0]), results[0]))
-        return 1, room
     small: list[bytes] = []  # pieces of replies that are not yet in `parts`
     append = small.append
     null = NULL_2 if protocol == 2 else NULL_3
@@ -145,7 +166,7 @@ def encode_results(
         elif value.__class__ is int:
             append(b":%d\r\n" % value)
         else:
-            if copied_bytes(value) > bytes_max:
+            if _is_too_large(value, bytes_max):
                 raise ReplyTooLargeError
             _join_into(small, parts)
             before = len(parts)
@@ -172,16 +193,12 @@ def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
     Raises:
         TypeError: The value's type has no encoding.
     """
-    if value.__class__ is bytes:
-        _encode_bulk_into(value, parts)
-    elif value is None:
-        parts.append(NULL_2 if protocol == 2 else NULL_3)
-    elif value.__class__ is str:
-        parts.append(b"+%b\r\n" % value.encode("utf-8", "surrogateescape"))
-    elif value.__class__ is int:
-        parts.append(b":%d\r\n" % value)
-    elif value.__class__ is list or value.__class__ is tuple:
+    if value.__class__ is list or value.__class__ is tuple:
         _encode_elements(b"*%d\r\n" % len(value), value, protocol, parts)
+    elif (small := encode_small(value, protocol)) is not None:
+        parts.append(small)
+    elif value.__class__ is bytes:
+        _encode_bulk_into(value, parts)
     else:
         _encode_rare_into(value, protocol, parts)
 
@@ -207,6 +224,8 @@ def encode_slices(
 
 def encode(value: object, protocol: int) -> bytes:
     """Encode one value in the given RESP version."""
+    if (small := encode_small(value, protocol)) is not None:
+        return small
     parts: list[bytes] = []
     encode_into(value, protocol, parts)
     return b"".join(parts)
@@ -218,9 +237,13 @@ def _encode_elements(
     append = parts.append
     append(header)
     for element in elements:
-        # Small bulk strings are encoded inline, which avoids a call per element.
-        if element.__class__ is bytes and len(element) < LARGE_BYTES:
-            append(b"$%d\r\n%b\r\n" % (len(element), element))
+        # The most frequent types are encoded inline, which avoids a call per element.
+        if element.__class__ is bytes and (size := len(element)) < LARGE_BYTES:
+            append(_BULK_HEADERS[size] + element + _LINE_END)
+        elif element.__class__ is int:
+            append(b":%d\r\n" % element)
+        elif element is None:
+            append(NULL_2 if protocol == 2 else NULL_3)
         else:
             encode_into(element, protocol, parts)
 

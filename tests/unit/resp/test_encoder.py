@@ -16,6 +16,7 @@ from raftkv.resp.encoder import (
     NULL_ARRAY,
     SLICE_ELEMENTS,
     Push,
+    ReplyTooLargeError,
     Verbatim,
     encode,
     encode_bulk,
@@ -83,6 +84,13 @@ def test_a_large_value_is_passed_on_without_a_copy() -> None:
         assert any(part is value for part in parts)
         assert b"".join(parts) == encode_bulk(value)
     assert encode([value], 3) == b"*1\r\n" + encode_bulk(value)
+
+
+@pytest.mark.parametrize("value", [[b"x" * 1000] * 10 + [None, 7], [[b"x" * 1000] * 10]])
+def test_a_reply_may_copy_exactly_as_much_as_the_limit(value: list[object]) -> None:
+    assert encode_results([value], 2, [], bytes_max=10_000)[0] == 1
+    with pytest.raises(ReplyTooLargeError):
+        encode_results([value], 2, [], bytes_max=9_999)
 
 
 def test_a_type_without_encoding_is_a_defect() -> None:
