@@ -43,6 +43,8 @@ class Kind(enum.IntEnum):
     BLOCKING = 6  # a write that is retried until it finds data
 
 
+# Plain integers, like `CommandSpec.kind`: looking up an enum member is slow.
+_DATA_KINDS = (int(Kind.READ), int(Kind.WRITE), int(Kind.BLOCKING))
 # These are checked against maxmemory when applied: growth depends on inner commands or options.
 _GROWING_PERHAPS = frozenset(("outside", "may_grow"))
 _KINDS = {
@@ -212,7 +214,7 @@ def check_allowed_in_transaction(spec: CommandSpec) -> None:
     Raises:
         CommandError: With Redis' text for such a command.
     """
-    if spec.kind in (Kind.READ, Kind.WRITE, Kind.BLOCKING):
+    if spec.kind in _DATA_KINDS:
         if "outside" not in spec.traits:
             return
     elif "inside" in spec.traits:
@@ -231,6 +233,8 @@ class CommandTable:
         by_command: Specs by command name, in upper and in lower case. Mixed case goes through
             `resolve`.
         in_runs: `by_command` without the audited commands.
+        plain: Those of `in_runs` that are ordinary reads and writes, also inside a transaction: no
+            script, no subcommand, no other form.
         top: Top-level commands, in catalog order.
     """
 
@@ -267,6 +271,7 @@ class CommandTable:
             self._add(spec)
         self._once = self.find([b"kv", b"once"])
         self.in_runs = {name: spec for name, spec in self.by_command.items() if not spec.is_audited}
+        self.plain = {name: spec for name, spec in self.in_runs.items() if _is_plain(spec)}
         for name, run_parser in run_parsers.items():
             self.by_command[name].parse_run = run_parser
 
@@ -294,8 +299,10 @@ class CommandTable:
         Raises:
             CommandError: Redis' text for an unknown command or subcommand, or a wrong arity.
         """
-        command = arguments[0].lower()
-        spec = self.by_command.get(command)
+        spec = self.plain.get(arguments[0])
+        if spec is not None and spec.low <= len(arguments) <= spec.high:
+            return spec
+        spec = self.by_command.get(arguments[0].lower())
         if spec is None:
             raise CommandError(_unknown_command(arguments))
         if spec.subcommands:
@@ -363,6 +370,16 @@ class CommandTable:
                 for form in () if one is None else (one, one.long_form, one.once_form):
                     if form is not None:
                         form.calls = 0
+
+
+def _is_plain(spec: CommandSpec) -> bool:
+    return (
+        spec.kind in (Kind.READ, Kind.WRITE)
+        and spec.traits.isdisjoint(("inside", "outside"))
+        and spec.group != "scripting"
+        and not spec.subcommands
+        and spec.long_form is None
+    )
 
 
 def _audited_form(spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:

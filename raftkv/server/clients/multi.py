@@ -64,11 +64,13 @@ class Queued(NamedTuple):
         queue: The arguments of each command.
         watched: Each watched key's modify revision at WATCH; 0 if it did not exist.
         has_failed: A command was rejected while queuing.
+        is_plain: No command is local to this node, or audited.
     """
 
     queue: list[list[bytes]]
     watched: dict[bytes, int]
     has_failed: bool
+    is_plain: bool
 
 
 class Transaction:
@@ -79,6 +81,7 @@ class Transaction:
         watched: Each watched key's modify revision at WATCH; 0 if it did not exist.
         queued_bytes: Memory used by `queue` and `watched`.
         has_failed: A command was rejected while queuing, so EXEC will abort.
+        is_plain: Every queued command is in `CommandTable.plain`.
     """
 
     __slots__ = (
@@ -88,6 +91,7 @@ class Transaction:
         "_request_arguments",
         "_request_bytes",
         "has_failed",
+        "is_plain",
         "queue",
         "queued_bytes",
         "watched",
@@ -100,6 +104,7 @@ class Transaction:
         self.watched: dict[bytes, int] = {}
         self.queued_bytes = 0
         self.has_failed = False
+        self.is_plain = True
         self._request_arguments = self._request_bytes = self._reports = 0
 
     def begin(self) -> None:
@@ -117,13 +122,14 @@ class Transaction:
         self.queue = None
         self.watched = {}
         self.has_failed = False
+        self.is_plain = True
         self._request_arguments = self._request_bytes = self._reports = 0
         self._memory_budget.used_bytes -= self.queued_bytes
         self.queued_bytes = 0
 
     def take(self) -> Queued:
         """Return the transaction for EXEC, and reset the state."""
-        queued = Queued(self.queue or [], self.watched, self.has_failed)
+        queued = Queued(self.queue or [], self.watched, self.has_failed, self.is_plain)
         self.discard()
         return queued
 
@@ -142,19 +148,25 @@ class Transaction:
                 )
         elif spec.name not in _PUBLISHING:
             check_allowed_in_transaction(spec)
-        limit = self._limits.transaction_commands_max
-        if self.queue is not None and len(self.queue) >= limit:
+        if self.room <= 0:
+            limit = self._limits.transaction_commands_max
             raise CommandError(f"ERR transaction exceeds limits.transaction_commands_max ({limit})")
 
-    def enqueue(self, args: list[bytes]) -> None:
-        """Queue one command.
+    @property
+    def room(self) -> int:
+        """Number of further commands that may be queued."""
+        return self._limits.transaction_commands_max - len(self.queue or ())
+
+    def enqueue(self, commands: list[list[bytes]], *, are_plain: bool) -> None:
+        """Queue all of the commands, or none; `are_plain` if they are in `CommandTable.plain`.
 
         Raises:
             CommandError: A size limit would be exceeded.
         """
         assert self.queue is not None
-        self._charge([b"%d" % len(args), *args])
-        self.queue.append(args)
+        self._charge(_counted(commands))
+        self.queue += commands
+        self.is_plain &= are_plain
 
     def watch(self, keys: list[bytes], revisions: list[int]) -> None:
         """Watch keys for the next EXEC; a key that is already watched keeps its revision.
@@ -221,10 +233,17 @@ def request_of(
     for key, revision in watched.items():
         request += (key, b"%d" % revision)
     request.append(b"%d" % len(queue))
-    for args in queue:
-        request.append(b"%d" % len(args))
-        request += args
+    request += _counted(queue)
     return request
+
+
+def _counted(commands: list[list[bytes]]) -> list[bytes]:
+    """Flatten commands into arguments of `KV EXEC`: each one's length, then its arguments."""
+    flat: list[bytes] = []
+    for args in commands:
+        flat.append(b"%d" % len(args))
+        flat += args
+    return flat
 
 
 def commands_of(request: TransactionRequest) -> list[list[bytes]]:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import RESULT_LOST, ErrorReply
-from raftkv.resp.encoder import ReplyTooLargeError, encode_error, encode_results
+from raftkv.resp.encoder import ReplyTooLargeError, encode_error, encode_results, encode_small
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
 from raftkv.server.clients.runs import Run
 
@@ -40,6 +40,8 @@ class ReplyQueue:
     Attributes:
         queue: Runs, and encoded replies that wait for an earlier run; empty if nothing waits.
         ready: Bytes that can be sent now.
+        is_ready_deferred: The client does not wait for `ready`, so it can share a write with the
+            next reply.
         goes_on: The last `take` stopped at its size limit, so more may be ready.
         unanswered: Number of requests in `queue`.
         waiting_bytes: Size of the encoded replies in `queue`.
@@ -60,6 +62,7 @@ class ReplyQueue:
         "goes_on",
         "has_messages",
         "has_unknown",
+        "is_ready_deferred",
         "queue",
         "reads_pending",
         "ready",
@@ -88,7 +91,7 @@ class ReplyQueue:
         self.queue: deque[Any] = deque()
         self._pipeline_max = pipeline_max
         self.ready: list[bytes] = []
-        self.goes_on = False
+        self.goes_on = self.is_ready_deferred = False
         self._ready_bytes = 0  # size plus fixed cost of the immediate replies in `ready`
         self.unanswered = self.waiting_bytes = 0
         self.reads_pending = self.writes_pending = 0
@@ -107,6 +110,11 @@ class ReplyQueue:
         if not self.queue:
             return self._ready_bytes > _READY_BYTES_MAX
         return self.unanswered >= self._pipeline_max or self.waiting_bytes > _WAITING_BYTES_MAX
+
+    @property
+    def room(self) -> int:
+        """Number of further requests that may be pending."""
+        return self._pipeline_max - self.unanswered
 
     @property
     def is_much(self) -> bool:
@@ -167,6 +175,15 @@ class ReplyQueue:
         queue = self.queue
         ready, self.ready = self.ready, []
         self._ready_bytes = 0
+        self.goes_on = self.is_ready_deferred = False
+        if len(queue) == 1 and (head := queue[0]).__class__ is Run:
+            # A client that sends one request at a time.
+            results = head.results
+            if results and len(results) == 1 and (reply := encode_small(results[0], head.protocol)):
+                ready.append(reply)
+                queue.clear()
+                self.unanswered = 0
+                return ready
         room = _PIECE_BYTES_MAX
         while queue and room > 0:
             head = queue[0]
@@ -234,7 +251,7 @@ class ReplyQueue:
         """Return only the bytes in `ready`; used while the client is not reading."""
         ready, self.ready = self.ready, []
         self._ready_bytes = 0
-        self.goes_on = False
+        self.goes_on = self.is_ready_deferred = False
         return ready
 
     def take_messages(self) -> list[bytes]:

@@ -12,6 +12,7 @@ The parsers are pure, and `kv.apply.transactions` defines the command layouts. L
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import length_hint
 from typing import Final
 
 from raftkv.config.schema import Limits
@@ -39,6 +40,8 @@ from raftkv.server.commands.kv_session import parse_once, parse_outcome, parse_s
 
 # Maximum encoding overhead per argument.
 _ARGUMENT_OVERHEAD: Final = 9
+# The usual argument counts of a command, which are faster to look up than to parse.
+_SIZES: Final = {b"%d" % size: size for size in range(1, 256)}
 # Argument count of KV GET without REV.
 _GET_ARGS: Final = 3
 # Default page size of KV RANGE.
@@ -175,6 +178,18 @@ class _ArgumentReader:
             raise CommandError(f"ERR transaction exceeds {limit} ({most})")
         return number
 
+    def take_command(self, limits: Limits) -> list[bytes]:
+        """Return the next command, which is preceded by its number of arguments."""
+        args, start = self._args, self._position + 1
+        if start < len(args) and (size := _SIZES.get(args[start - 1], 0)):
+            if start + size <= len(args):
+                self._position = end = start + size
+                return args[start:end]
+        size = self.take_count(limits.request_arguments_max, "limits.request_arguments_max")
+        if not size:
+            raise CommandError(f"{SYNTAX_ERROR}: a command's argument count must be at least 1")
+        return self.take(size)
+
     def end(self) -> None:
         """Check that no arguments are left."""
         if self._position != len(self._args):
@@ -257,12 +272,8 @@ class KvParser:
         count = args.take_count(limits.transaction_commands_max, "limits.transaction_commands_max")
         command.append(count)
         for _ in range(count):
-            size = args.take_count(limits.request_arguments_max, "limits.request_arguments_max")
-            if not size:
-                raise CommandError(f"{SYNTAX_ERROR}: a command's argument count must be at least 1")
-            inside = self._parse_inside(
-                args.take(size), limits, errors_as_results=errors_as_results
-            )
+            words = args.take_command(limits)
+            inside = self._parse_inside(words, limits, errors_as_results=errors_as_results)
             command.append(len(inside))
             command += inside
 
@@ -379,10 +390,8 @@ def _number(arg: bytes) -> int:
 def _finish(args: _ArgumentReader, command: list[object], limits: Limits) -> Command:
     """Return the transaction, after checking that it is complete and fits into a log entry."""
     args.end()
-    size = sum(
-        _ARGUMENT_OVERHEAD + len(arg) if isinstance(arg, bytes) else _ARGUMENT_OVERHEAD
-        for arg in command
-    )
+    # `length_hint` is 0 for the operands that are not byte strings.
+    size = _ARGUMENT_OVERHEAD * len(command) + sum(map(length_hint, command))
     most = limits.request_bytes_max + limits.batch_bytes_max
     if size > most:
         raise CommandError(

@@ -236,7 +236,7 @@ class ClientConnection(asyncio.Protocol):
                 self.last_command = requests[-1][0][:_SHOWN_BYTES]
                 self.request_count += len(requests)
                 (trace or stream).take(requests)
-            if stream.replies.ready or stream.dirty:
+            if stream.dirty or (stream.replies.ready and not stream.replies.is_ready_deferred):
                 stream.flush()
         except Exception as error:
             stream.break_off(error)

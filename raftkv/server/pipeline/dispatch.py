@@ -69,6 +69,8 @@ _NEVER_APPENDED = (_LOCAL, *_FORWARDED_ALONE)
 SHUTTING_DOWN_REPLY = encode_error("NOTAPPLIED shutting down")
 OVERLOADED_REPLY = encode_error(OVERLOADED)
 _QUEUED: Final = b"+QUEUED\r\n"
+# Limit: commands that are queued in one step. Near a size limit, each step may be in vain.
+_QUEUED_TOGETHER_MAX: Final = 32
 _SELECT_INSIDE: Final = "ERR SELECT inside MULTI must name the current database"
 # Executed immediately inside MULTI instead of being queued.
 _NOT_QUEUED: Final = frozenset(("multi", "discard", "watch", "quit", "reset"))
@@ -373,19 +375,19 @@ class RequestDispatcher:
 
     def _read_by_index(self, pipeline: RequestPipeline, single: Single) -> int:
         """Serve consecutive reads locally once the leader's read index is applied."""
-        requests, position, _, _ = single
-        commands: list[Command] = []
-        for arguments in requests[position : position + FORWARD_COMMANDS_MAX]:
+        requests, position, spec, command = single
+        spec.calls += 1
+        commands = [command]
+        end = position + (1 if spec.kind == _ALONE else FORWARD_COMMANDS_MAX)
+        for arguments in requests[position + 1 : end]:
             try:
                 spec, command = self._parse(pipeline, arguments)
             except CommandError:
                 break
-            if spec.kind != _READ and commands:
+            if spec.kind != _READ:
                 break
             spec.calls += 1
             commands.append(command)
-            if spec.kind == _ALONE:
-                break
         run = AclCheckedRun(pipeline, requests, position, position + len(commands))
         run.forwarded = True
         self._replica.read_by_index(commands, pipeline.begin(run))
@@ -403,6 +405,8 @@ class RequestDispatcher:
             run: Run = blocked
         elif spec.kind in _FORWARDED_ALONE or _is_audited(spec, requests[position]):
             run = _run_of(pipeline, single)
+        elif position + 1 == len(requests):
+            run = Run(pipeline, requests, position, position + 1)
         else:
             run = Run(pipeline, requests, position, self._forward_end(pipeline, requests, position))
         pipeline.replies.expect(run)
@@ -484,6 +488,10 @@ class RequestDispatcher:
     ) -> int:
         """Queue or execute a request inside MULTI; return the requests consumed, 0 to stop."""
         arguments = requests[position]
+        if arguments[0] in self._table.plain and (
+            count := self._enqueue_plain(pipeline, transaction, requests, position)
+        ):
+            return count
         try:
             spec = self._table.resolve(arguments)
             self._acl_check.check(pipeline.session, arguments)
@@ -510,6 +518,38 @@ class RequestDispatcher:
             return 1
         return self._execute_local(pipeline, (requests, position, spec, ()))
 
+    def _enqueue_plain(
+        self,
+        pipeline: RequestPipeline,
+        transaction: Transaction,
+        requests: list[list[bytes]],
+        position: int,
+    ) -> int:
+        """Queue consecutive reads and writes together; return how many.
+
+        Queues nothing if any of them might be rejected: `_enqueue` decides that.
+        """
+        if self._leader_tracker.is_full or self._redirects_to(pipeline) is not None:
+            return 0
+        specs, replies = self._table.plain, pipeline.replies
+        acl_checker = pipeline.session.acl_checker
+        end = position + min(_QUEUED_TOGETHER_MAX, transaction.room, replies.room)
+        commands = []
+        for arguments in requests[position:end]:
+            spec = specs.get(arguments[0])
+            if spec is None or not spec.low <= len(arguments) <= spec.high:
+                break
+            if acl_checker is not None and acl_checker.refusal(arguments) is not None:
+                break
+            commands.append(arguments)
+        try:
+            transaction.enqueue(commands, are_plain=True)
+        except CommandError:
+            return 0
+        for _ in commands:
+            replies.add(_QUEUED)
+        return len(commands)
+
     def _enqueue(
         self,
         pipeline: RequestPipeline,
@@ -533,7 +573,7 @@ class RequestDispatcher:
             transaction.has_failed = True
             self._reply_moved(pipeline, arguments, leader)
             return
-        transaction.enqueue(arguments)
+        transaction.enqueue([arguments], are_plain=False)
         pipeline.replies.add(_QUEUED)
 
     def _execute(
@@ -544,10 +584,10 @@ class RequestDispatcher:
         position: int,
     ) -> int:
         """Submit the transaction as one request; return the requests consumed, 0 to stop."""
-        queue, watched, has_failed = transaction.take()
+        queue, watched, has_failed, is_plain = transaction.take()
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
-        local = [] if has_failed else [*filter(is_local, queue)]
+        local = [] if has_failed or is_plain else [*filter(is_local, queue)]
         for args in local:
             # The other commands are checked again as part of the combined request.
             self._acl_check.check(pipeline.session, args)
@@ -565,7 +605,8 @@ class RequestDispatcher:
             self._reply_moved(pipeline, first, leader)
         else:
             self._table.count(queue)
-            noted = [args for args in queue if self._table.resolve(args).is_audited]
+            resolve = self._table.resolve
+            noted = [] if is_plain else [args for args in queue if resolve(args).is_audited]
             if local:
                 if pipeline.local_commands is None:
                     pipeline.local_commands = LocalCommands(bytes_max)
@@ -577,6 +618,9 @@ class RequestDispatcher:
             if pipeline.is_stopped:
                 pipeline.wait_last(requests[position + 1 :])
                 return 0
+            replies = pipeline.replies
+            # A client that sent EXEC without waiting for OK and QUEUED gets them with its reply.
+            replies.is_ready_deferred = bool(replies.queue) and len(replies.ready) == len(queue) + 1
         return 1
 
     def _executor_for(self, pipeline: RequestPipeline) -> Callable[[list[bytes]], object]:

@@ -456,10 +456,9 @@ class TestInsideMulti:
         node = Node()
         listener, client = listening(node, "SUBSCRIBE a"), node.client()
         client.send(pipeline("MULTI", "PUBLISH a 0", "SET k v", "PUBLISH a 1", "GET k", "EXEC"))
-        assert client.replies() == [b"OK", *[b"QUEUED"] * 4]
         assert heard(listener) == []
         node.replica.turn()
-        assert client.replies() == [[1, b"OK", 1, b"v"]]
+        assert client.replies() == [b"OK", *[b"QUEUED"] * 4, [1, b"OK", 1, b"v"]]
         assert heard(listener) == [[b"message", b"a", b"0"], [b"message", b"a", b"1"]]
 
     def test_nothing_but_messages(self) -> None:
