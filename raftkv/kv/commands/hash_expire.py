@@ -16,7 +16,7 @@ from raftkv.kv.catalog.arguments import (
     Expiry,
     Parser,
     check_key,
-    check_value,
+    check_values,
     expire_time_error,
     integer_argument,
 )
@@ -77,8 +77,7 @@ def _fields(args: list[bytes], limits: Limits, bad_count: str = BAD_COUNT) -> li
     fields = args[2:]
     if count != len(fields):
         raise CommandError(OTHER_COUNT)
-    for field in fields:
-        check_value(field, limits)
+    check_values(fields, limits)
     return fields
 
 
@@ -177,8 +176,7 @@ def parse_hsetex(arguments: list[bytes], limits: Limits) -> Command:
         raise CommandError(BAD_COUNT_OF_HSETEX)
     if len(pairs) != 2 * count:
         raise CommandError("ERR wrong number of arguments for 'hsetex' command")
-    for arg in pairs:
-        check_value(arg, limits)
+    check_values(pairs, limits)
     return (int(Opcode.HSETEX), key, int(flags), *expiry, *pairs)
 
 

@@ -20,6 +20,7 @@ from raftkv.kv.catalog.arguments import (
     Parser,
     check_key,
     check_value,
+    check_values,
     integer_argument,
     parse_element_scan,
     parse_key,
@@ -63,13 +64,15 @@ def hash_of(keyspace: Keyspace, entry: Entry | None) -> Hash:
 
 
 def _parse_hset(name: str, flags: int) -> Parser:
+    opcode = int(Opcode.HSET)
+
     def parse(arguments: list[bytes], limits: Limits) -> Command:
         if len(arguments) % 2:
             raise CommandError(f"ERR wrong number of arguments for '{name}' command")
         check_key(arguments[1], limits)
-        for element in arguments[2:]:
-            check_value(element, limits)
-        return (int(Opcode.HSET), arguments[1], flags, *arguments[2:])
+        pairs = arguments[2:]
+        check_values(pairs, limits)
+        return (opcode, arguments[1], flags, *pairs)
 
     return parse
 
