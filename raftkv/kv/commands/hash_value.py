@@ -38,8 +38,8 @@ from raftkv.kv.state.keyspace import Keyspace
 _DEADLINE_BYTES: Final = 150
 # Removing this many fields of a small hash costs as much as one key. Part of the log format.
 _FIELDS_PER_KEY_COST: Final = 8
-# Setting more fields than this one by one takes longer than unpacking and packing the hash.
-_SPLICED_FIELDS_MAX: Final = 6
+# Up to this many fields are set faster one by one, unless each would copy the same dict.
+_FEW_FIELDS: Final = 8
 
 # Kinds of edits; part of the snapshot format.
 _VALUES: Final = 0  # then the previous value or None of each field, and a `map_order.Order`
@@ -140,7 +140,7 @@ class Hash(Collection):
         if not size:
             content_bytes += sum(map(len, fields))
             return self._with_map(persistent_map.updated({}, fields), content_bytes), None
-        if type(root) is bytes and len(fields) <= _SPLICED_FIELDS_MAX:
+        if type(root) is not dict and len(fields) <= _FEW_FIELDS:
             replaced = {}
             for field, value in fields.items():
                 maps = packed_map if type(root) is bytes else persistent_map
