@@ -18,6 +18,8 @@ MAGIC = b"\xf5RkV"
 _PREFIX = struct.Struct("<4sB3xI")
 _CRC = struct.Struct("<I")
 _HEADER = struct.Struct("<4sB3sII")
+_PADDING = bytes(3)
+_PREFIX_SIZE = _PREFIX.size
 HEADER_SIZE = _HEADER.size
 
 
@@ -54,7 +56,7 @@ def decode_frame_header(
     if len(buffer) - position < HEADER_SIZE:
         return None
     magic, kind, padding, length, crc = _HEADER.unpack_from(buffer, position)
-    if magic != MAGIC or padding != b"\0\0\0":
+    if magic != MAGIC or padding != _PADDING:
         return None
     return FrameHeader(kind, length, crc)
 
@@ -63,3 +65,14 @@ def verify_frame(header: FrameHeader, body: bytes | bytearray | memoryview) -> b
     """Whether `body` matches the length and checksum in `header`."""
     prefix = _PREFIX.pack(MAGIC, header.kind, header.length)
     return len(body) == header.length and crc32(body, crc32(prefix)) == header.crc
+
+
+def decode_whole_frame(data: bytes) -> tuple[int, bytes] | None:
+    """Return the kind and body if `data` is exactly one intact frame, and None otherwise."""
+    if len(data) < HEADER_SIZE:
+        return None
+    magic, kind, padding, length, crc = _HEADER.unpack_from(data)
+    if length != len(data) - HEADER_SIZE or magic != MAGIC or padding != _PADDING:
+        return None
+    body = data[HEADER_SIZE:]
+    return (kind, body) if crc32(body, crc32(data[:_PREFIX_SIZE])) == crc else None

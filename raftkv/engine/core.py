@@ -114,7 +114,7 @@ class RaftCore:
         history = ConfigurationHistory(configuration)
         if snapshot is not None:
             history.reset(snapshot.index, snapshot.configuration)
-        self._set_step_env(now_ms)
+        STEP_ENV.now_s, STEP_ENV.source = now_ms / 1000, random
         self._engine = self.engine_class(
             node_id=node_id,
             disk_id=disk_id,
@@ -445,7 +445,7 @@ class RaftCore:
                 performing any effect of this step.
         """
         engine = self._engine
-        self._set_step_env(now_ms)
+        STEP_ENV.now_s, STEP_ENV.source = now_ms / 1000, self._random
         engine.now_ms = now_ms
         engine.wall_ms = wall_ms
         engine.log_time_ms = log_time_ms
@@ -505,10 +505,6 @@ class RaftCore:
         return engine.election_due_ms()
 
     # ---------------------------------------------------------------- internal
-
-    def _set_step_env(self, now_ms: int) -> None:
-        STEP_ENV.now_s = now_ms / 1000
-        STEP_ENV.source = self._random
 
     def _register_reads(self, ready: Ready, *, reads: bool) -> None:
         engine = self._engine

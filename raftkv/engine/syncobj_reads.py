@@ -38,7 +38,7 @@ _FOREVER_MS = 1 << 62
 # millisecond than can be used.
 _TICKET_BITS = 16
 # Limit: rounds whose start time the leader remembers; a power of two.
-_ROUNDS_KEPT = 1024
+ROUNDS_KEPT = 1024
 # Limit: rounds whose arrival time a follower remembers, and the minimum time between them.
 _HEARD_KEPT = 256
 _HEARD_EVERY_MS = 8
@@ -82,7 +82,7 @@ class ReadOverrides(MembershipOverrides):
 
     def __init__(self, **arguments: Any) -> None:
         # Set before the library's __init__: see `EngineState`.
-        self.round_begun_ms: list[int] = [0] * _ROUNDS_KEPT
+        self.round_begun_ms: list[int] = [0] * ROUNDS_KEPT
         # Rounds of the current term only; those of other terms prove nothing.
         self._heard: deque[_ReceivedRound] = deque(maxlen=_HEARD_KEPT)
         self._heard_term = Term(0)
@@ -138,14 +138,10 @@ class ReadOverrides(MembershipOverrides):
 
     def _refuses_until_ms(self, state: PeerState) -> int:
         round_ = state.confirmed_round
-        if round_ == 0 or self.round - round_ >= _ROUNDS_KEPT or state.hello is None:
+        if round_ == 0 or self.round - round_ >= ROUNDS_KEPT or state.hello is None:
             return 0
-        begun_ms: int = self.round_begun_ms[round_ % _ROUNDS_KEPT]
+        begun_ms: int = self.round_begun_ms[round_ % ROUNDS_KEPT]
         return begun_ms + min(state.hello.refusal_ms, REFUSAL_MS) * _LEASE_TENTHS // 10
-
-    def note_round_begun(self) -> None:
-        """Record the start time of a broadcast round, before any of its messages is sent."""
-        self.round_begun_ms[self.round % _ROUNDS_KEPT] = self.now_ms
 
     # ------------------------------------------------------------ follower reads
 

@@ -21,7 +21,7 @@ from raftkv.engine.configuration import decode_configuration
 from raftkv.engine.messages import Append, AppendReply, Heartbeat, RoundReply, WireEntry
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, EntriesRead, LogEntry
 from raftkv.engine.syncobj_library import FOLLOWER, SyncObj
-from raftkv.engine.syncobj_reads import ReadOverrides
+from raftkv.engine.syncobj_reads import ROUNDS_KEPT, ReadOverrides
 from raftkv.engine.syncobj_state import ContradictionError, PeerState, SafetyViolationError
 from raftkv.types import Index, NodeId, WriteSequence
 
@@ -256,7 +256,8 @@ class ReplicationOverrides(ReadOverrides):
             self.now_ms >= self.heartbeat_due_ms or self.round_requested or self.broadcast_requested
         )
         self.round += 1
-        self.note_round_begun()
+        # The start time is recorded before any message of the round is sent.
+        self.round_begun_ms[self.round % ROUNDS_KEPT] = self.now_ms
         if due:
             if self.now_ms >= self.proof_due_ms:
                 self.prove_freshness()

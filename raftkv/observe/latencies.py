@@ -33,9 +33,8 @@ class Latencies:
         self.counts = [0] * (len(BOUNDS_MS) + 1)
         self.sum_s = 0.0
 
-    def begin(self) -> float:
-        """Return the start time to pass to `end`."""
-        return time.perf_counter()
+    # Returns the start time to pass to `end`.
+    begin = staticmethod(time.perf_counter)
 
     def end(self, begun_s: float, clients: int) -> None:
         """Record the time elapsed since `begun_s`, as one sample for each client that waited."""

@@ -37,7 +37,11 @@ class ReplicaListener(Protocol):
         ...
 
     def turn_ended(self) -> None:
-        """Called at the end of a replica iteration, after all of its results are delivered."""
+        """Called at the end of a replica iteration, after all of its results are delivered.
+
+        Not called after one that only exchanged messages and wrote the log, but about once per
+        heartbeat in any case.
+        """
         ...
 
     def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:

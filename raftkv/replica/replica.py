@@ -177,6 +177,7 @@ class Replica(ReadLevels):
         self.store: KvStore = recovered.store
         self._upkeep_ms = 0
         self._was_accepting = True
+        self._is_freeing = False
         self._draining = False
         self.stopped: Stopped | None = None
         self.listener: ReplicaListener | None = None
@@ -412,9 +413,9 @@ class Replica(ReadLevels):
 
         The delay is always short, and never applies while input from a member is waiting.
         """
-        queued, reads = self._batches.queued, self._reads.new
         if self._inbox.items:
             return False
+        queued, reads = self._batches.queued, self._reads.new
         now_ms = self._clock.now_ms()
         return self._batch_group_commit.grows(now_ms, len(queued)) or self._read_group_commit.grows(
             now_ms, len(reads)
@@ -433,8 +434,11 @@ class Replica(ReadLevels):
 
     def _turn(self) -> None:
         # Most stages are idle in most turns. Each is guarded by the queue or state that holds its
-        # work, so there is no flag that a producer of work could forget to set.
-        core, stalls, tracer = self._core, self.stalls, self._tracer
+        # work, so there is no flag that a producer of work could forget to set. A turn that only
+        # exchanges messages and writes the log has no news for the store or the listener.
+        core, stalls, tracer, batches = self._core, self.stalls, self._tracer, self._batches
+        # The proposer may fail these requests.
+        has_news = bool(batches.chunked or (batches.queued and not core.is_leader))
         ready, now_ms = self._step()
         if ready.records or ready.admission_changed or self._admission.admitted_with is not None:
             self._persist(ready)
@@ -450,17 +454,20 @@ class Replica(ReadLevels):
             self._durability.start_sync()
             if self.stopped is not None:
                 return
-        self._note_changes(ready)
+        has_news |= self._note_changes(ready)
         if ready.committed:
+            has_news = True
             stalls.is_applying = True
             self._applier.apply(ready, self.store, self.listener)
             if tracer.followed:
                 tracer.applied(ready)
             stalls.is_applying = False
-        self._answer(ready, now_ms)
-        self._housekeeping(ready, now_ms)
+        has_news |= self._answer(ready, now_ms)
+        has_news |= self._housekeeping(ready, now_ms)
+        if has_news or self._is_freeing:
+            self._tidy_store()
         self._network.flush()
-        self._notify_listener(ready)
+        self._notify_listener(ready, has_news=has_news)
         if stalls.current is not None:
             self._spare_collector()
         # A leader syncs last. Its replies and messages are already sent, so it can afford to block
@@ -592,7 +599,8 @@ class Replica(ReadLevels):
         if self._core.sync_may_commit():
             self._wake()
 
-    def _note_changes(self, ready: Ready) -> None:
+    def _note_changes(self, ready: Ready) -> bool:
+        """Act on the rare results of a step; return whether clients may notice any."""
         if ready.contacts is not None:
             self._on_configuration(Configuration(self.cluster_id, ready.contacts))
         for node, reason in ready.violators:
@@ -612,6 +620,7 @@ class Replica(ReadLevels):
             )
         if ready.install is not None:
             self._install(ready.install)
+        return ready.leader_changed or ready.configuration is not None or ready.install is not None
 
     def _install(self, meta: SnapshotMeta) -> None:
         """Replace the store with the one loaded from this snapshot."""
@@ -630,14 +639,11 @@ class Replica(ReadLevels):
         self._address_check.compare(meta.configuration)
         self._observer.event("snapshot_installed", index=meta.index, keys=meta.keys)
 
-    def _report_alarms(self) -> None:
-        """Log the internal errors that commands and reads have hit."""
-        alarms, self.store.alarms = self.store.alarms, []
-        for alarm in alarms:
-            self._observer.event("command_failed", **alarm._asdict())
-
-    def _answer(self, ready: Ready, now_ms: int) -> None:
+    def _answer(self, ready: Ready, now_ms: int) -> bool:
+        """Serve, fail and time out waiting requests; return whether any may have ended."""
+        has_ended = False
         for outcome in ready.outcomes:
+            has_ended = True
             failure = Failure(outcome.reason, definite=outcome.definite)
             if outcome.definite and outcome.reason in _LEADER_CHANGED:
                 # Definitely not executed, so the request can be routed to the next leader.
@@ -648,30 +654,37 @@ class Replica(ReadLevels):
                 outcome.token.fail(failure, lasting=outcome.lasting)
         batches, reads = self._batches, self._reads
         if ready.reads_failed:
+            has_ended = True
             reads.fail_all()
         if ready.reads is not None:
             reads.confirm(ready.reads)
         if reads.confirmed:
+            has_ended = True
             reads.serve(Index(self.store.applied_index), self._execute)
         if self._follower_reads.active:
+            has_ended = True
             self._follower_reads.turn(ready, Index(self.store.applied_index), now_ms, self._execute)
         if batches.pending or batches.chunked:
-            batches.expire(now_ms)
+            has_ended |= batches.expire(now_ms)
         if reads.unconfirmed or reads.confirmed:
-            reads.expire(now_ms)
+            has_ended |= reads.expire(now_ms)
         if self._membership.pending:
+            has_ended = True
             self._membership.expire(now_ms)
         if batches.has_scripts or self._batch_group_commit.active or self._read_group_commit.active:
             self._end_group_commit(now_ms)
+        return has_ended
 
     # ------------------------------------------------------------- housekeeping
 
-    def _housekeeping(self, ready: Ready, now_ms: int) -> None:
-        """Advance any background work that is in progress; usually there is none."""
+    def _housekeeping(self, ready: Ready, now_ms: int) -> bool:
+        """Advance any background work; return whether it may have ended a request or a view."""
         if ready.wanted:
             self._reader.start(ready.wanted)
-        self._space.prepare()
-        if self._incremental.pending:
+        if self._wal.needs_segment():
+            self._space.prepare()
+        is_incremental = self._incremental.pending
+        if is_incremental:
             self._incremental.run_one()
         if (
             now_ms >= self._upkeep_ms
@@ -681,9 +694,17 @@ class Replica(ReadLevels):
         ):
             self._upkeep_ms = now_ms + UPKEEP_INTERVAL_MS
             self._upkeep(ready, now_ms)
+            return True
+        return is_incremental
+
+    def _tidy_store(self) -> None:
+        """Log the internal errors that commands and reads have hit, and free some memory."""
         if self.store.alarms:
-            self._report_alarms()
-        if self.store.free_slice():
+            alarms, self.store.alarms = self.store.alarms, []
+            for alarm in alarms:
+                self._observer.event("command_failed", **alarm._asdict())
+        self._is_freeing = self.store.free_slice()
+        if self._is_freeing:
             self._wake()
 
     def _upkeep(self, ready: Ready, now_ms: int) -> None:
@@ -700,8 +721,9 @@ class Replica(ReadLevels):
         self._snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
         if leads:
             self._batch_clock.steer(now_ms)
+            configuration = core.configuration
             for kind in self._leader_proposals:
-                command = kind.take(store, core.configuration, now_ms)
+                command = kind.take(store, configuration, now_ms)
                 if command is not None:
                     self.propose((command,), kind)
         for node in self._version_upgrade.take_outdated(store.cluster_version):
@@ -729,33 +751,43 @@ class Replica(ReadLevels):
         self.turn()
         return self.stopped is None
 
-    def _notify_listener(self, ready: Ready) -> None:
+    def _notify_listener(self, ready: Ready, *, has_news: bool) -> None:
         listener = self.listener
         if listener is None:
             return
         if ready.leader_changed or ready.configuration is not None:
             listener.leader_changed()
         if self.accepting != self._was_accepting:
+            has_news = True
             self._was_accepting = self.accepting
             listener.accepting_changed()
-        listener.turn_ended()
+        if has_news:
+            listener.turn_ended()
 
     def next_deadline_ms(self) -> int:
         """Return the time at which `turn` must next be called, even if no input arrives."""
         batches, reads, snapshots = self._batches, self._reads, self._snapshots
-        deadline = self._core.next_deadline_ms()
-        for other in (
-            batches.next_deadline_ms() if batches.pending or batches.chunked else None,
-            reads.next_deadline_ms() if reads.unconfirmed or reads.confirmed else None,
-            self._follower_reads.next_deadline_ms() if self._follower_reads.active else None,
-            self._membership.next_deadline_ms() if self._membership.pending else None,
-            self._space.retry_ms,
+        others = [
             snapshots.checkpoints.next_ms(),
             snapshots.snapshotter.next_ms(),
-            self._batch_group_commit.until_ms if self._batch_group_commit.active else None,
-            self._read_group_commit.until_ms if self._read_group_commit.active else None,
-            self._batch_clock.next_tick_ms(self.store) if self._core.serves else None,
-        ):
+            self._space.retry_ms,
+        ]
+        if batches.pending or batches.chunked:
+            others.append(batches.next_deadline_ms())
+        if reads.unconfirmed or reads.confirmed:
+            others.append(reads.next_deadline_ms())
+        if self._follower_reads.active:
+            others.append(self._follower_reads.next_deadline_ms())
+        if self._membership.pending:
+            others.append(self._membership.next_deadline_ms())
+        if self._batch_group_commit.active:
+            others.append(self._batch_group_commit.until_ms)
+        if self._read_group_commit.active:
+            others.append(self._read_group_commit.until_ms)
+        if self._core.serves:
+            others.append(self._batch_clock.next_tick_ms(self.store))
+        deadline = self._core.next_deadline_ms()
+        for other in others:
             if other is not None and other < deadline:
                 deadline = other
         return deadline

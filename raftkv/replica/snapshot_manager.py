@@ -105,6 +105,7 @@ class SnapshotManager:
             interval_ms=config.timing.checkpoint_interval_ms,
             now_ms=clock.now_ms(),
         )
+        self._was_sending = False
         self._inbox = transfer.SnapshotInbox(
             network=network,
             snapshots=recovered.snapshots,
@@ -116,6 +117,9 @@ class SnapshotManager:
 
     def send(self, peers: tuple[NodeId, ...], store: KvStore, now_ms: int) -> None:
         """Send snapshots to exactly these peers: the newest file, or to witnesses no keys."""
+        if not peers and not self._was_sending:
+            return
+        self._was_sending = bool(peers)
         core = self._core
         witnesses = tuple(filter(core.is_witness_peer, peers))
         self.sender.turn(tuple(node for node in peers if node not in witnesses), core.term, now_ms)

@@ -63,7 +63,7 @@ class ReplicaListener(Protocol):
         ...
 
     def turn_ended(self) -> None:
-        """Called at the end of each replica iteration, to flush each connection's replies once."""
+        """Called after a replica iteration with results, to flush each connection once."""
         ...
 
     def on_forwards_applied(self, marks: Sequence[bytes], results: Sequence[object]) -> None:

@@ -14,6 +14,7 @@ from raftkv.encoding.framing import (
     MAGIC,
     FrameHeader,
     decode_frame_header,
+    decode_whole_frame,
     verify_frame,
 )
 
@@ -67,6 +68,9 @@ class FrameDecoder:
         elif self._head:
             data = self._head + data
             self._head = b""
+        elif len(data) - HEADER_SIZE <= self.body_bytes_max and (frame := decode_whole_frame(data)):
+            # What a read usually returns, unless the link is under load.
+            return [frame]
         size = len(data)
         while size - position >= HEADER_SIZE:
             header = self._take_header(data, position)

@@ -133,6 +133,8 @@ class LazyFree:
         if self._skips_slice:
             self._skips_slice = False
             return True
+        if not self._exempt_changes and not self._has_more(dropped, dropped_plain, is_viewed):
+            return False
         backlog = len(self.small) + (0 if is_viewed else len(self.withheld))
         backlog += CHUNK_CHANGES * (len(dropped) + len(dropped_plain))
         backlog = max(0, backlog - self._exempt_changes)
@@ -148,8 +150,13 @@ class LazyFree:
         if self.command_chunks:
             del self.command_chunks[-FREE_SLICE_COMMAND_CHUNKS:]
             return True
+        return self._has_more(dropped, dropped_plain, is_viewed)
+
+    def _has_more(self, dropped: list[Chunk], dropped_plain: list[Chunk], is_viewed: bool) -> bool:
         more = self.flushed or self.unread or self.small or dropped or dropped_plain
-        return bool(more or (not is_viewed and (self.nodes or self.withheld)))
+        return bool(
+            more or self.command_chunks or (not is_viewed and (self.nodes or self.withheld))
+        )
 
     def free_now(
         self, dropped: list[Chunk], dropped_plain: list[Chunk], *, everything: bool

@@ -44,6 +44,8 @@ class BatchClock:
         self._steered_ms = clock.now_ms() - STEERING_INTERVAL_MS
         self._waiting_term: Term | None = None
         self._waiting_ms = 0
+        self._deadlines: tuple[int | None, int | None] = (None, None)
+        self._deadlines_index = -1
 
     def begin(self, now_ms: int, store: KvStore) -> bool:
         """Return whether this leader knows the current log time, and so can timestamp batches."""
@@ -115,7 +117,11 @@ class BatchClock:
 
     def next_tick_ms(self, store: KvStore) -> int | None:
         """Return the monotonic time at which an empty batch is due, or None if nothing expires."""
-        deadline, lease_deadline = store.next_deadline_ms, store.next_lease_deadline_ms
+        if store.applied_index != self._deadlines_index:
+            # Only applying an entry changes them.
+            self._deadlines_index = store.applied_index
+            self._deadlines = (store.next_deadline_ms, store.next_lease_deadline_ms)
+        deadline, lease_deadline = self._deadlines
         if (deadline is None and lease_deadline is None) or self._time is None:
             return None
         time = self._advance(store)

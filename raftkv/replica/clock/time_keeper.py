@@ -75,7 +75,7 @@ class TimeKeeper:
         """Return the estimated log time, or 0 if no leader has ever written a timestamp."""
         if not self._log_time_ms:
             return 0
-        return int(self._log_time_ms) + max(0, now_ms - self._at_ms)
+        return int(self._log_time_ms) + (now_ms - self._at_ms if now_ms > self._at_ms else 0)
 
     def present_ms(self) -> int:
         """Read the clock, and return the estimated log time."""

@@ -89,12 +89,16 @@ class Reads:
         for read in [read for round_ in rounds for read in round_.reads] + new:
             read.completion.fail(failure)
 
-    def expire(self, now_ms: int) -> None:
-        """Time out overdue reads."""
+    def expire(self, now_ms: int) -> bool:
+        """Time out overdue reads; return whether there were any."""
+        has_expired = False
         while self.confirmed and self.confirmed[0][1].deadline_ms <= now_ms:
+            has_expired = True
             self._fail(self.confirmed.popleft()[1])
         while self.unconfirmed and self.unconfirmed[0].deadline_ms <= now_ms:
+            has_expired = True
             self._fail(self.unconfirmed.popleft())
+        return has_expired
 
     def postpone(self, stalled_ms: int) -> None:
         """Extend all deadlines by the time that this node was blocked."""

@@ -19,6 +19,10 @@ import gc
 # Time between passes. At 200,000 writes or loaded keys per second, a pass sees 5,000 tuples and
 # takes about 1 ms.
 PASS_S = 0.025
+# Time to the next pass after one that found hardly any new objects. Waking up is most of what an
+# idle node costs. If the load starts just then, that one pass takes four times as long.
+IDLE_PASS_S = 0.1
+IDLE_OBJECTS_MAX = 100
 # Every this many passes, the survivors are scanned a second time.
 SECOND_LOOK_PASSES = 4
 _YOUNG, _SURVIVORS = 0, 1
@@ -35,12 +39,13 @@ class GcTimer:
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
         self._passes = 0
+        self._saw_bulk = False
 
     def start(self) -> None:
         """Disable automatic collection, freeze all existing objects, and start the timer."""
         gc.disable()
         gc.freeze()
-        self._wait()
+        self._wait(PASS_S)
 
     def stop(self) -> None:
         """Stop the timer and enable automatic collection. Safe to call twice."""
@@ -55,12 +60,15 @@ class GcTimer:
 
     def after_bulk(self) -> None:
         """Freeze all objects without scanning them, which takes constant time."""
+        self._saw_bulk = True
         gc.freeze()
 
-    def _wait(self) -> None:
-        self._timer = self._loop.call_later(PASS_S, self._pass)
+    def _wait(self, delay_s: float) -> None:
+        self._timer = self._loop.call_later(delay_s, self._pass)
 
     def _pass(self) -> None:
         self._passes += 1
+        is_idle = not self._saw_bulk and len(gc.get_objects(_YOUNG)) <= IDLE_OBJECTS_MAX
+        self._saw_bulk = False
         gc.collect(_YOUNG if self._passes % SECOND_LOOK_PASSES else _SURVIVORS)
-        self._wait()
+        self._wait(IDLE_PASS_S if is_idle else PASS_S)

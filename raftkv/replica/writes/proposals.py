@@ -448,12 +448,16 @@ class Batches:
             completion.fail(failure)
         self._large.fail_all(failure)
 
-    def expire(self, now_ms: int) -> None:
-        """Time out overdue batches. They may still be applied."""
+    def expire(self, now_ms: int) -> bool:
+        """Time out overdue batches, which may still be applied; return False if none was due."""
+        has_expired = False
         while self.pending and self.pending[0].deadline_ms <= now_ms:
+            has_expired = True
             self._answer(self.pending[0], TIMEOUT)
         if self.chunked:
+            has_expired = True
             self._large.expire(now_ms)
+        return has_expired
 
     def postpone(self, stalled_ms: int) -> None:
         """Extend all deadlines by the time that this node was blocked."""

@@ -70,6 +70,7 @@ class SimSlot:
     ) -> None:
         self._answered = answered
         self._node = node
+        self._replier = node or asked
         self._debts = asked.debts if asked is not None else None
         self._done = False
         if self._debts is not None:
@@ -82,6 +83,8 @@ class SimSlot:
             self._node.effect("reply")
             self._node.cluster.invariants.answered(self._node)
         self._done = True
+        if self._replier is not None:
+            self._replier.has_unflushed_reply = True
         if self._debts is not None:
             self._debts.discard(self)
 
@@ -136,6 +139,7 @@ class SimNode:
         stalled_ms: Upper bound on its total time in long commands
             (`tests.support.sim.faults.stalls`).
         busy_lost_share: Fraction of its busy frames that are currently lost.
+        has_unflushed_reply: It has completed a request in this turn, and not told its listener.
     """
 
     core_class: type[RaftCore] = RaftCore
@@ -157,6 +161,7 @@ class SimNode:
         self.paused_until_ms = 0.0
         self.stalled_ms = 0.0
         self.busy_lost_share = 0.0
+        self.has_unflushed_reply = False
         self.retired = False
         self.is_witness = False
         self.is_destroyed = False
@@ -276,6 +281,25 @@ class SimNode:
         switch, hand_over = replica._version_upgrade.take, replica._leader_transfer.begin
         batch_clock = replica._batch_clock
         stamp = batch_clock.stamp
+        turn, notify = replica._turn, replica._notify_listener
+        told_index = replica.store.applied_index
+
+        def watched_turn() -> None:
+            # A turn skips its listener unless it has news. A server would then hold replies back.
+            invariant = "the_listener_hears_of_every_result"
+            self.has_unflushed_reply = False
+            turn()
+            invariants.checks[invariant] += 1
+            if replica.stopped is None and (
+                self.has_unflushed_reply or replica.store.applied_index != told_index
+            ):
+                raise Violation(f"{self.name} ends a turn silently", invariant=invariant)
+
+        def watched_notify(ready: Ready, *, has_news: bool) -> None:
+            nonlocal told_index
+            notify(ready, has_news=has_news)
+            if has_news:
+                self.has_unflushed_reply, told_index = False, replica.store.applied_index
 
         def watched_step(*arguments: Any, **named: Any) -> Ready:
             ready = step(*arguments, **named)
@@ -318,6 +342,8 @@ class SimNode:
             note_applied(index, state_hash)
             self.effect("apply")
 
+        replica._turn = watched_turn  # type: ignore[method-assign]
+        replica._notify_listener = watched_notify  # type: ignore[method-assign]
         replica._leader_transfer.begin = watched_handover  # type: ignore[method-assign]
         replica._version_upgrade.take = watched_switch  # type: ignore[method-assign]
         replica._core.step = watched_step  # type: ignore[method-assign]

@@ -25,6 +25,11 @@ class FakeStore:
     next_lease_deadline_ms: int | None = None
     lease_count = 0
 
+    @property
+    def applied_index(self) -> int:
+        """Differs whenever the deadlines do, since only an applied entry changes them."""
+        return hash((self.next_deadline_ms, self.next_lease_deadline_ms))
+
 
 class FakeCore:
     """A leader with given log time estimates and wall clocks."""

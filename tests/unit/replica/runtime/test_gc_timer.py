@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.applier import BULK_BYTES_MIN
-from raftkv.replica.runtime.gc_timer import SECOND_LOOK_PASSES, GcTimer
+from raftkv.replica.runtime.gc_timer import IDLE_PASS_S, PASS_S, SECOND_LOOK_PASSES, GcTimer
 from tests.support.sim.cluster import Cluster, SimSlot
 
 
@@ -31,7 +31,8 @@ class FakeLoop:
         self.callback: Callable[[], None] | None = None
         self.handle = FakeHandle()
 
-    def call_later(self, _delay_s: float, callback: Callable[[], None]) -> FakeHandle:
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> FakeHandle:
+        self.delay_s = delay_s
         self.callback = callback
         self.handle = FakeHandle()
         return self.handle
@@ -92,6 +93,20 @@ def test_entries_leave_its_books_with_the_first_pass(loop: FakeLoop) -> None:
     assert all(map(gc.is_tracked, entries.values()))
     loop.run(1)
     assert not any(map(gc.is_tracked, entries.values()))
+
+
+def test_passes_are_rare_only_while_little_is_allocated(loop: FakeLoop, timer: GcTimer) -> None:
+    loop.run(2)
+    assert loop.delay_s == IDLE_PASS_S
+    entries = [[number] for number in range(1000)]
+    loop.run(1)
+    assert loop.delay_s == PASS_S
+    entries += [[number] for number in range(1000)]
+    timer.after_bulk()
+    loop.run(1)
+    assert loop.delay_s == PASS_S, "frozen objects count too"
+    loop.run(1)
+    assert loop.delay_s == IDLE_PASS_S
 
 
 def objects_looked_at(loop: FakeLoop) -> list[int]:
