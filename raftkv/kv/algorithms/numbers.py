@@ -119,14 +119,17 @@ def parse_c_double(text: bytes) -> float | None:
 
 def add_floats(first: Fraction, second: Fraction) -> Fraction | None:
     """Return the sum, rounded to x87 80-bit precision, or None on overflow."""
-    return _round_to_extended(first + second)
+    top, bottom = first.as_integer_ratio()
+    other_top, other_bottom = second.as_integer_ratio()
+    return _round_to_extended(top * other_bottom + other_top * bottom, bottom * other_bottom)
 
 
 def format_float(number: Fraction) -> bytes:
     """Format like `%.17Lf`, without trailing zeros."""
-    sign = b"-" if number < 0 else b""
-    # round() rounds the exact value half to even, as printf does.
-    scaled = round(abs(number) * 10**_FRACTION_DIGITS)
+    top, bottom = number.as_integer_ratio()
+    sign = b"-" if top < 0 else b""
+    # printf rounds the exact value half to even.
+    scaled = _nearest(abs(top) * 10**_FRACTION_DIGITS, bottom)
     # Why not str(): Python limits the digits of an int, not those of a Decimal.
     digits = format(Decimal(scaled), "f").encode().rjust(_FRACTION_DIGITS + 1, b"0")
     whole, fraction = digits[:-_FRACTION_DIGITS], digits[-_FRACTION_DIGITS:].rstrip(b"0")
@@ -144,7 +147,10 @@ def _parse_decimal(text: bytes) -> Fraction | None:
     magnitude = significant.adjusted() + power
     if not _DECIMAL_EXPONENT_MIN - 1 <= magnitude <= _DECIMAL_EXPONENT_MAX:
         return None
-    return _round_to_extended(Fraction(significant) * Fraction(10) ** power, zero=False)
+    top, bottom = significant.as_integer_ratio()
+    if power < 0:
+        return _round_to_extended(top, bottom * 10**-power, zero=False)
+    return _round_to_extended(top * 10**power, bottom, zero=False)
 
 
 def _parse_hexadecimal(match: re.Match[bytes]) -> Fraction | None:
@@ -156,8 +162,8 @@ def _parse_hexadecimal(match: re.Match[bytes]) -> Fraction | None:
     power = _parse_exponent(exponent or b"") - 4 * len(fraction)
     if not _EXPONENT_MIN - 1 <= significant.bit_length() + power <= _EXPONENT_MAX + 1:
         return None
-    number = Fraction(significant) * Fraction(2) ** power
-    return _round_to_extended(-number if sign == b"-" else number, zero=False)
+    top, bottom = _shifted(-significant if sign == b"-" else significant, 1, power)
+    return _round_to_extended(top, bottom, zero=False)
 
 
 def _parse_exponent(text: bytes) -> int:
@@ -169,20 +175,34 @@ def _parse_exponent(text: bytes) -> int:
     return int(digits or b"0") * (-1 if text.startswith(b"-") else 1)
 
 
-def _round_to_extended(number: Fraction, *, zero: bool = True) -> Fraction | None:
-    """Round half to even to a 64-bit mantissa.
+def _round_to_extended(top: int, bottom: int, *, zero: bool = True) -> Fraction | None:
+    """Round `top / bottom` half to even to a 64-bit mantissa; `bottom` is positive.
+
+    This takes integers because arithmetic on fractions is several times slower.
 
     Returns:
         None on overflow. Unless `zero` is set, also None if a non-zero number rounds to zero.
     """
-    if not number:
-        return number
+    if not top:
+        return Fraction(0)
     # 2**(exponent - 1) <= |number| < 2**exponent
-    exponent = abs(number.numerator).bit_length() - number.denominator.bit_length()
-    if abs(number) >= Fraction(2) ** exponent:
+    exponent = top.bit_length() - bottom.bit_length()
+    scaled_top, scaled_bottom = _shifted(abs(top), bottom, -exponent)
+    if scaled_top >= scaled_bottom:
         exponent += 1
-    unit = Fraction(2) ** max(exponent - _MANTISSA_BITS, _EXPONENT_MIN)
-    rounded = round(number / unit) * unit
-    if abs(rounded) >= Fraction(2) ** _EXPONENT_MAX:
+    power = max(exponent - _MANTISSA_BITS, _EXPONENT_MIN)
+    mantissa = _nearest(*_shifted(top, bottom, -power))
+    if mantissa.bit_length() + power > _EXPONENT_MAX or not (mantissa or zero):
         return None
-    return rounded if rounded or zero else None
+    return Fraction(*_shifted(mantissa, 1, power))
+
+
+def _shifted(top: int, bottom: int, power: int) -> tuple[int, int]:
+    """Multiply the ratio `top / bottom` by `2**power`."""
+    return (top << power, bottom) if power >= 0 else (top, bottom << -power)
+
+
+def _nearest(top: int, bottom: int) -> int:
+    """Round `top / bottom` half to even; `bottom` is positive."""
+    quotient, remainder = divmod(top, bottom)
+    return quotient + (2 * remainder + (quotient & 1) > bottom)

@@ -104,3 +104,34 @@ def test_integers_below_64_bits_add_up_exactly(first: int, second: int) -> None:
     total = add_floats(*numbers)
     assert total is not None
     assert format_float(total) == b"%d" % (first + second)
+
+
+def nearest_extended(number: Fraction) -> Fraction | None:
+    """Round to an 80-bit float in plain fractions; None on overflow."""
+    unit = Fraction(2) ** max(
+        abs(number.numerator).bit_length() - number.denominator.bit_length() - 65, -16445
+    )
+    while abs(number) >= unit * 2**64:
+        unit *= 2
+    rounded = round(number / unit) * unit
+    return rounded if abs(rounded) < 2**16384 else None
+
+
+# Halfway cases need one or two bits more than the mantissa has.
+MANTISSAS = st.integers(-(2**66), 2**66) | st.integers(2**65 - 8, 2**65 + 8)
+
+
+@given(MANTISSAS, st.sampled_from([-16511, -16447, -16446, -70, -1, 0, 3, 16318, 16319, 16320]))
+def test_binary_numbers_are_rounded_half_to_even(mantissa: int, power: int) -> None:
+    exact = mantissa * Fraction(2) ** power
+    expected = nearest_extended(exact)
+    assert add_floats(exact / 3, exact * 2 / 3) == expected
+    underflows = exact and not expected
+    assert parse_float(b"%#xp%d" % (mantissa, power)) == (None if underflows else expected)
+
+
+@given(MANTISSAS, st.integers(-30, 30))
+def test_decimal_numbers_are_rounded_half_to_even(digits: int, power: int) -> None:
+    number = parse_float(b"%d.5e%d" % (digits, power))
+    assert number == nearest_extended(Fraction(f"{digits}.5e{power}"))
+    assert Fraction(format_float(number).decode()) == round(number, 17)
