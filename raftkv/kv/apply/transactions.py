@@ -14,7 +14,6 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import repeat
 from typing import Any, Final
 
 import msgspec
@@ -65,7 +64,11 @@ _CHARGED_INSIDE: Final = frozenset(
 )
 # These change state that `Keyspace.roll_back` does not restore.
 _NEVER_ABORTED: Final = frozenset(map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.WHOLE)))
+_EXEC: Final = int(Opcode.EXEC)
+_LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _SCRIPTED: Final = int(Opcode.SCRIPTED)
+# The packed result of a script whose reply is not logged.
+NO_REPLY: Final = msgspec.msgpack.encode(None)
 _RESULT: Final = msgspec.msgpack.Decoder()
 # Arguments per compare: key, target, comparison, operand.
 _COMPARE_SIZE: Final = 4
@@ -131,8 +134,8 @@ def apply_script_effects(
     if is_old or not is_inside:
         # Expiry takes a revision, and a transaction has only one.
         _remove_expired(keyspace, commands)
-    _run(keyspace, commands, _discard)
-    return unpack_result(_RESULT.decode(command[1]))[0]
+    _run(keyspace, commands, None, UNLIMITED)
+    return None if command[1] == NO_REPLY else unpack_result(_RESULT.decode(command[1]))[0]
 
 
 def revisions(keyspace: Keyspace, command: Command) -> object:
@@ -146,9 +149,9 @@ def _modify_revision(entry: Entry | None) -> int:
 
 def commands_inside(command: Command) -> list[Command]:
     """Return the commands inside a transaction (both branches of KV TXN) or a script's effects."""
-    if command[0] == Opcode.SCRIPTED:
+    if command[0] == _SCRIPTED:
         return _commands_at(command, 2)[0]
-    if command[0] == Opcode.EXEC:
+    if command[0] == _EXEC:
         return _commands_at(command, 2 + 2 * command[1])[0]
     chosen, end = _commands_at(command, 2 + _COMPARE_SIZE * command[1])
     return chosen + _commands_at(command, end)[0]
@@ -157,14 +160,14 @@ def commands_inside(command: Command) -> list[Command]:
 def _commands_at(command: Command, position: int) -> tuple[list[Command], int]:
     """Return the commands encoded at `position`, and the position after them."""
     commands: list[Command] = []
+    count, end = command[position], len(command)
     position += 1
-    for _ in repeat(None, command[position - 1]):
-        size = command[position]
-        inner = command[position + 1 : position + 1 + size]
-        if size < 1 or len(inner) != size:
+    for _ in range(count):
+        start = position + 1
+        position = start + command[position]
+        if not start < position <= end:
             raise TypeError("a command inside a transaction is cut off")
-        commands.append(inner)
-        position += 1 + size
+        commands.append(command[start:position])
     return commands, position
 
 
@@ -211,29 +214,14 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     """
     _check_room(keyspace, commands)
     results: list[object] = []
-    usage, written = keyspace.batch.usage, keyspace.batch.usage.written
     revision, scripts, users = keyspace.revision, keyspace.system.scripts, keyspace.system.users
     random_state = keyspace.batch.random_state
     # Do this before computing the limit: a dry run holds more expired keys, and must not gain room
     # from them.
     _remove_expired(keyspace, commands)
-    # For a transaction with scripts, the dry run has already enforced the limit.
-    had_dry_run = any(command[0] == _SCRIPTED for command in commands)
-    is_limited = keyspace.cluster_version >= cluster_version.VERSION_4 and not had_dry_run
-    bytes_max = keyspace.overshoot_limit() if is_limited else UNLIMITED
-
-    def collect(command: Command, result: object) -> None:
-        held = keyspace.dataset_bytes
-        if usage.written != written:
-            held += usage.flushed_since(written)
-        if held > bytes_max:
-            raise AbortError(OVERSHOOT)
-        if usage.written > WRITTEN_BYTES_FREE:
-            charge_result(keyspace, command, result)
-        results.append(result)
-
+    bytes_max = _dataset_limit(keyspace, commands) if keyspace.dataset_bytes_max else UNLIMITED
     try:
-        _run(keyspace, commands, collect)
+        _run(keyspace, commands, results, bytes_max)
     except AbortError as error:
         keyspace.roll_back(revision)
         keyspace.system.scripts, keyspace.system.users, keyspace.batch.random_state = (
@@ -245,35 +233,55 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     return results
 
 
-def _discard(_command: Command, _result: object) -> None:
-    """Ignore a result."""
+def _dataset_limit(keyspace: Keyspace, commands: list[Command]) -> int:
+    """Return the dataset size above which a client's transaction is aborted."""
+    # For a transaction with scripts, the dry run has already enforced the limit.
+    had_dry_run = any(command[0] == _SCRIPTED for command in commands)
+    if keyspace.cluster_version < cluster_version.VERSION_4 or had_dry_run:
+        return UNLIMITED
+    return keyspace.overshoot_limit()
 
 
 def _run(
-    keyspace: Keyspace, commands: list[Command], collect: Callable[[Command, object], None]
+    keyspace: Keyspace, commands: list[Command], results: list[object] | None, bytes_max: int
 ) -> None:
-    """Execute commands under one revision, passing each with its result to `collect`.
+    """Execute commands under one revision. Call `_remove_expired` first.
 
-    Call `_remove_expired` first.
+    Args:
+        keyspace: The keyspace.
+        commands: The commands.
+        results: Receives their results. If None, no memory limit applies.
+        bytes_max: The size that the dataset may reach.
+
+    Raises:
+        AbortError: A memory limit was exceeded.
     """
-    revokes = any(command[0] == Opcode.LEASE_REVOKE for command in commands)
-    names = frozenset(_names(commands)) if revokes else frozenset()
-    before = keyspace.revision
-    changed = False
+    names: frozenset[bytes] | None = None
+    before, usage = keyspace.revision, keyspace.batch.usage
+    written, changed = usage.written, False
     handlers = _INSIDE if keyspace.local.events is None else _RECORDING_INSIDE
     for command in commands:
-        handler = handlers.get(command[0])
-        if handler is None:
-            raise _opcode_error(command[0])
+        opcode = command[0]
+        if opcode not in handlers:
+            raise _opcode_error(opcode)
         try:
-            result = handler(keyspace, command)
+            result = handlers[opcode](keyspace, command)
         except AbortError:
             raise
         except CommandError as error:
             result = ErrorReply(error.message)
-        collect(command, result)
-        if command[0] == Opcode.LEASE_REVOKE and _remove_revoked(keyspace, command[1], names):
-            keyspace.revision = before + 1
+        if results is not None:
+            if usage.written or keyspace.dataset_bytes > bytes_max:
+                if keyspace.dataset_bytes + usage.flushed_since(written) > bytes_max:
+                    raise AbortError(OVERSHOOT)
+                if usage.written > WRITTEN_BYTES_FREE:
+                    charge_result(keyspace, command, result)
+            results.append(result)
+        if opcode == _LEASE_REVOKE:
+            if names is None:
+                names = frozenset(_names(commands))
+            if _remove_revoked(keyspace, command[1], names):
+                keyspace.revision = before + 1
         if keyspace.revision != before:
             # Reset it, so that every command takes the same next revision.
             keyspace.revision = before
