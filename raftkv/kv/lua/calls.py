@@ -8,7 +8,10 @@ and effects. The effects are the writes that changed something. Lua can reach th
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Generator
-from typing import Any, Final, NamedTuple
+from operator import length_hint
+from typing import Any, Final
+
+import msgspec
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -32,7 +35,7 @@ from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands.sort import sort_for_script
 from raftkv.kv.lua.host import NODE_COMMANDS, CallListener, ScriptHost
-from raftkv.kv.lua.replies import VerbatimText, error_table, format_number, to_lua
+from raftkv.kv.lua.replies import VerbatimText, error_table, to_lua
 from raftkv.kv.lua.runtime import ScriptError
 from raftkv.kv.scripts.eval import Budget
 from raftkv.kv.scripts.shebang import REDIS_VERSION
@@ -85,14 +88,16 @@ _GROWING: Final = frozenset(map(int, GROWING_OPCODES))
 _WRITES: Final = frozenset(map(int, WRITE_OPCODES))
 # Searching for a single byte is fastest.
 _MARK_START: Final = MARK[0]
-_BYTES: Final = frozenset((bytes,))
+_are_bytes: Final = frozenset((bytes,)).issuperset
+# Integers below this look the same in the format of other numbers, `%.17g`.
+_PLAIN_INTEGER_END: Final = 10**17
 
 
 class StopScriptError(Exception):
     """Stops the script; Lua code cannot catch it."""
 
 
-class _CommandSpec(NamedTuple):
+class _CommandSpec(msgspec.Struct, frozen=True):
     """Describes how a script may call a command.
 
     Attributes:
@@ -262,11 +267,10 @@ class Calls:
     def note(self, command: Command) -> None:
         """Record a command as an effect, and enforce the limit on their total size."""
         self.effects.append(command)
-        size = self.size + _OPERAND_BYTES * len(command)
-        for operand in command:
-            if type(operand) is bytes:
-                size += len(operand)
-        self.size = size
+        # `length_hint` is 0 for the operands that are not byte strings.
+        self.size = size = (
+            self.size + _OPERAND_BYTES * len(command) + sum(map(length_hint, command))
+        )
         limit = self._limits.request_bytes_max
         if self.cluster_version < cluster_version.VERSION_3:
             limit = min(limit, _OLD_EFFECTS_BYTES_MAX)
@@ -321,8 +325,10 @@ class Calls:
         """
         if self._fatal is not None or self._now_ms() > self._ends_ms:
             self.check_time()
-        args = _args_of(given)
-        spec = _find(args)
+        args = [*given] if given and _are_bytes(map(type, given)) else _args_of(given)
+        spec = _SPECS.get(args[0])
+        if spec is None or not spec.low <= len(args) <= spec.high:
+            spec = _find(args)
         keyspace = self._keyspace
         assert keyspace is not None
         if self.listener is not None:
@@ -388,41 +394,41 @@ class Calls:
 
     def _run_handler(self, keyspace: Keyspace, command: Command) -> object:
         """Run a command's handler, and record the command if it changed anything."""
-        opcode = command[0]
-        copied = keyspace.batch.copied_bytes
+        opcode, batch = command[0], keyspace.batch
+        copied = batch.copied_bytes
         if opcode not in _WRITES:
             # Reads are not logged, so they must not change the entry's count of copied bytes.
-            keyspace.batch.copied_bytes = 0
+            batch.copied_bytes = 0
             try:
                 if opcode in SLICED_HANDLERS:
                     return self._walk(SLICED_HANDLERS[Opcode(opcode)](keyspace, command))
                 return _READERS[opcode](keyspace, command)
             finally:
-                keyspace.batch.copied_bytes = copied
+                batch.copied_bytes = copied
         if not self.may_write:
             raise CommandError(_ONLY_READS)
         if not self._may_grow:
             self._check_room(opcode)
         if cluster_version.INTRODUCED_IN.get(opcode, 0) > self.cluster_version:
             raise CommandError(TOO_EARLY)
-        random_state = keyspace.batch.random_state
+        random_state = batch.random_state
         try:
             result = HANDLERS[opcode](keyspace, command)
         except CommandError as error:
-            keyspace.batch.copied_bytes = copied
+            batch.copied_bytes = copied
             if error.message == TOO_MUCH_ASKED:
                 raise StopScriptError(TOO_MUCH_ASKED + _UNDONE) from None
             raise
         if keyspace.revision == self._before:
             # Nothing changed, so the other nodes have nothing to replay.
-            keyspace.batch.random_state, keyspace.batch.copied_bytes = random_state, copied
+            batch.random_state, batch.copied_bytes = random_state, copied
             return result
         keyspace.revision = self._before
         self.has_changed = True
         self.note(command)
         held = keyspace.dataset_bytes
-        if keyspace.batch.usage.written != self._written:
-            held += keyspace.batch.usage.flushed_since(self._written)
+        if batch.usage.written != self._written:
+            held += batch.usage.flushed_since(self._written)
         if held > self._dataset_bytes_max:
             raise StopScriptError(_OVERSHOOT)
         return result
@@ -526,15 +532,15 @@ def _args_of(given: tuple[Any, ...]) -> list[bytes]:
     """
     if not given:
         raise CommandError(_NO_ARGUMENTS)
-    if _BYTES.issuperset(map(type, given)):
-        return [*given]
     return [one if type(one) is bytes else _number_of(one) for one in given]
 
 
 def _number_of(given: object) -> bytes:
     """Format a numeric argument, and reject any other type."""
+    if type(given) is int and abs(given) < _PLAIN_INTEGER_END:
+        return b"%d" % given
     if type(given) is int or type(given) is float:
-        return format_number(given)
+        return b"%.17g" % given
     raise CommandError(_WRONG_ARGUMENT_TYPE)
 
 

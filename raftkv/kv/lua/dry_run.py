@@ -24,7 +24,7 @@ import msgspec
 from raftkv.kv.apply import tentative
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, RESULT_TOO_LARGE
 from raftkv.kv.apply.forward_markers import ANSWER_BYTES_MAX, NOT_KEPT
-from raftkv.kv.apply.transactions import ABORTED_PREFIX, commands_inside
+from raftkv.kv.apply.transactions import ABORTED_PREFIX, NO_REPLY, commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     INTERNAL_ERROR,
@@ -55,7 +55,9 @@ _ONCE: Final = int(Opcode.ONCE)
 _SCRIPTED: Final = int(Opcode.SCRIPTED)
 _WHOLE: Final = int(Opcode.WHOLE)
 _FILLS_ENTRY: Final = 1 << 40
-_SCRIPTS: Final = frozenset(map(int, (Opcode.EVAL, Opcode.EVAL_RO)))
+_EVAL: Final = int(Opcode.EVAL)
+_EVAL_RO: Final = int(Opcode.EVAL_RO)
+_SCRIPTS: Final = frozenset((_EVAL, _EVAL_RO))
 # Commands that are a script or may contain one.
 SCRIPTING_OPCODES: Final = _SCRIPTS | {_EXEC, _ONCE}
 # Number of fields of EXEC before its watched keys.
@@ -72,7 +74,6 @@ _REFUSALS: Final = (
     RESULT_TOO_LARGE.message,
     *_LEASE_REFUSALS,
 )
-_NO_REPLY: Final = msgspec.msgpack.encode(None)
 # Accounted overhead per operand in a log entry.
 _OPERAND_BYTES: Final = 5
 _PACK: Final = msgspec.msgpack.Encoder()
@@ -99,7 +100,8 @@ def has_script(command: Command) -> bool:
     opcode = command[0]
     if opcode == _ONCE:
         return has_script(command[ONCE_HEAD:])
-    if opcode == _EXEC:
+    # Most transactions have no field that equals such an opcode, and need not be taken apart.
+    if opcode == _EXEC and (_EVAL in command or _EVAL_RO in command):
         return any(inner[0] in _SCRIPTS for inner in commands_inside(command))
     return opcode in _SCRIPTS
 
@@ -172,32 +174,31 @@ class DryRun:
             command: A command from a client or from the leader itself.
             logs_reply: Also log the reply of a script.
         """
-        performed = self._perform(command, logs_reply=logs_reply)
+        if command[0] in _SCRIPTS:
+            performed = self._perform_script(command, logs_reply=logs_reply)
+        else:
+            performed = self._perform(command)
         if self._keyspace.batch.usage.examined:
             # KEYS and SCAN may return more in apply, and a session rolls back a transaction whose
             # result is too large. So no script may follow.
             return msgspec.structs.replace(performed, size=_FILLS_ENTRY)
         return performed
 
-    def _perform(self, command: Command, *, logs_reply: bool) -> DryRunResult:
+    def _perform(self, command: Command) -> DryRunResult:
+        """Execute any command but a standalone script."""
         opcode = command[0]
         if opcode == _COMPACT:
             # Compaction cannot be rolled back, and scripts cannot observe it.
             return DryRunResult(command)
         keyspace, scripting = self._keyspace, self._scripting
-        is_script = opcode in _SCRIPTS
-        holds_scripts = not is_script and opcode in SCRIPTING_OPCODES and has_script(command)
+        holds_scripts = opcode in SCRIPTING_OPCODES and has_script(command)
         # The result of a nested script is stored in the log and in sessions, so it is limited.
-        scripting.expect(
-            0 if is_script else RESULT_BYTES_MAX, _bytes_beside(command) if holds_scripts else 0
-        )
+        scripting.expect(RESULT_BYTES_MAX, _bytes_beside(command) if holds_scripts else 0)
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, random_state = len(scripting.messages), keyspace.batch.random_state
         scripts, users = keyspace.system.scripts, keyspace.system.users
         result = tentative.execute(keyspace, self._handlers, command, self._report)
         self._savepoint.end_command()
-        if is_script:
-            return self._logged_script(result, logs_reply=logs_reply)
         if type(result) is ErrorReply and self._must_pin(command, result):
             if opcode == _WHOLE:
                 # Its chunks must be consumed, so log it unchanged and end the entry here.
@@ -218,16 +219,18 @@ class DryRun:
         size = _bytes_beside(command) + sum(one.size for one in scripting.done)
         return DryRunResult(_without_scripts(command, iter(scripting.done)), size=size)
 
-    def _logged_script(self, result: object, *, logs_reply: bool) -> DryRunResult:
-        """Return the command to log for a standalone script."""
-        done = self._scripting.done[0] if self._scripting.done else NO_OUTCOME
+    def _perform_script(self, command: Command, *, logs_reply: bool) -> DryRunResult:
+        """Run a standalone script."""
+        scripting = self._scripting
+        scripting.expect(0)
+        result = tentative.execute(self._keyspace, self._handlers, command, self._report)
+        self._savepoint.end_command()
+        done = scripting.done[0] if scripting.done else NO_OUTCOME
         if logs_reply:
             return _with_reply(done, result)
         if self._keyspace.cluster_version < cluster_version.VERSION_4:
             return DryRunResult(_replaying(done.effects), True, result, done.size)
-        return DryRunResult(
-            (_SCRIPTED, _NO_REPLY, *_counted(done.effects)), True, result, done.size
-        )
+        return DryRunResult((_SCRIPTED, NO_REPLY, *_counted(done.effects)), True, result, done.size)
 
     def _must_pin(self, command: Command, result: ErrorReply) -> bool:
         """Whether to log the error instead of the command, which might succeed when applied."""
@@ -300,12 +303,13 @@ def _with_reply(done: ScriptOutcome, result: object) -> DryRunResult:
     return DryRunResult(command, True, result, done.size + len(answer))
 
 
-def _counted(commands: tuple[Command, ...]) -> Iterator[Any]:
+def _counted(commands: tuple[Command, ...]) -> list[Any]:
     """Flatten commands into EXEC operands: their count, then each one's length and fields."""
-    yield len(commands)
+    operands: list[Any] = [len(commands)]
     for command in commands:
-        yield len(command)
-        yield from command
+        operands.append(len(command))
+        operands += command
+    return operands
 
 
 def _without_scripts(command: Command, done: Iterator[ScriptOutcome]) -> Command:

@@ -134,13 +134,9 @@ class Scripting:
         calls.asker, calls.messages = self.asker, self.messages
         budget = self._budget(keyspace, self.reply_bytes)
         if self._result_bytes_max:
-            budget = budget._replace(time_ms=min(budget.time_ms, self._time_left_ms()))
-        revision, random_state, known = (
-            keyspace.revision,
-            keyspace.batch.random_state,
-            keyspace.system.scripts,
-        )
-        copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
+            budget = Budget(min(budget.time_ms, self._time_left_ms()), budget.reply_bytes)
+        batch, revision, known = keyspace.batch, keyspace.revision, keyspace.system.scripts
+        random_state, copied, usage = batch.random_state, batch.copied_bytes, batch.usage.save()
         published, nested_undo = len(calls.messages), NestedUndo(keyspace)
         keep_effects = False
         result: object = None
@@ -157,9 +153,9 @@ class Scripting:
         finally:
             if not keep_effects:
                 keyspace.roll_back(revision)
-                keyspace.batch.random_state, keyspace.system.scripts = random_state, known
-                keyspace.batch.copied_bytes = copied
-                keyspace.batch.usage.restore(usage)
+                keyspace.system.scripts = known
+                batch.random_state, batch.copied_bytes = random_state, copied
+                batch.usage.restore(usage)
                 del calls.messages[published:]
                 calls.forget()
             nested_undo.close()

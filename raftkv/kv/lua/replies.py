@@ -38,13 +38,6 @@ class VerbatimText(bytes):
     __slots__ = ()
 
 
-def format_number(number: float) -> bytes:
-    """Format a Lua number as a command argument."""
-    if type(number) is int and abs(number) < 10**17:
-        return b"%d" % number
-    return b"%.17g" % number
-
-
 # ------------------------------------------------------------ into Lua
 
 
@@ -185,7 +178,7 @@ class ReplyReader:
             room = self._bytes_max - self.used_bytes
             size, *values = self._runtime.unpack_within(content, first, last, room)
             self._charge(size + _ELEMENT_BYTES * len(values))
-            elements += [self._read(one, depth) for one in values]
+            elements += [one if type(one) is bytes else self._read(one, depth) for one in values]
         return elements
 
 

@@ -9,12 +9,14 @@ The operands in the handlers' docstrings are part of the log format.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
-from raftkv.kv.catalog.arguments import Parser, check_key, integer_argument
+from raftkv.kv.catalog.arguments import Parser, check_keys, integer_argument
 from raftkv.kv.catalog.opcodes import Command, Opcode, ScriptKind
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
@@ -29,6 +31,8 @@ SCRIPT_COMMANDS: Final = frozenset(
 SCRIPT_KIND_BITS: Final = 4
 # The next bits hold the database. The rest is the user's number plus 1, or 0 for no restrictions.
 _DATABASE_BITS: Final = 8
+_KIND_MASK: Final = (1 << SCRIPT_KIND_BITS) - 1
+_DATABASE_MASK: Final = (1 << _DATABASE_BITS) - 1
 _DIGEST_LENGTH: Final = 40
 
 
@@ -36,7 +40,7 @@ class UndoneError(CommandError):
     """A script failed, and all its effects are rolled back."""
 
 
-class Budget(NamedTuple):
+class Budget(msgspec.Struct, frozen=True):
     """The limits of one script.
 
     Attributes:
@@ -85,8 +89,8 @@ def flush(keyspace: Keyspace, _command: Command) -> object:
 
 def unpack_context(where: int) -> tuple[int, int, int | None]:
     """Unpack the first operand of EVAL into kind, database and user number."""
-    rest, kind = divmod(where, 1 << SCRIPT_KIND_BITS)
-    user, database = divmod(rest, 1 << _DATABASE_BITS)
+    kind, database = where & _KIND_MASK, where >> SCRIPT_KIND_BITS & _DATABASE_MASK
+    user = where >> (SCRIPT_KIND_BITS + _DATABASE_BITS)
     return kind, database, user - 1 if user else None
 
 
@@ -127,8 +131,7 @@ def _parse_run(opcode: Opcode, kind: ScriptKind) -> Parser:
             raise CommandError("ERR Number of keys can't be greater than number of args")
         if key_count < 0:
             raise CommandError("ERR Number of keys can't be negative")
-        for key in args[:key_count]:
-            check_key(key, limits)
+        check_keys(args[:key_count], limits)
         return (code, where, text, key_count, *args)
 
     return parse

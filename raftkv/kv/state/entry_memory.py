@@ -8,7 +8,7 @@ is part of the log format, so the counts depend on the log alone.
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, TypeAlias
 
 from raftkv.errors import CommandError
 
@@ -37,12 +37,8 @@ class AbortError(CommandError):
     """
 
 
-class SavedUsage(NamedTuple):
-    """A saved copy of the attributes of `EntryUsage`."""
-
-    written: int = 0
-    returned: int = 0
-    written_before_flush: int = 0
+# The attributes `written`, `returned` and `written_before_flush` of `EntryUsage`.
+SavedUsage: TypeAlias = tuple[int, int, int]
 
 
 class EntryUsage:
@@ -64,7 +60,7 @@ class EntryUsage:
         self.written = self.returned = self.written_before_flush = self.examined = self.listed = 0
 
     def save(self) -> SavedUsage:
-        return SavedUsage(self.written, self.returned, self.written_before_flush)
+        return self.written, self.returned, self.written_before_flush
 
     def restore(self, counts: SavedUsage) -> None:
         """Reset the counts after a command that will not be logged."""

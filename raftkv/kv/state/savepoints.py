@@ -20,14 +20,12 @@ class Savepoint:
         batch, local, system = keyspace.batch, keyspace.local, keyspace.system
         self._keyspace = keyspace
         # What commands change besides keys, leases and sessions, which have their own undo.
-        saved = (
-            (keyspace, ("log_time_ms", "lease_time_ms", "cluster_version", "expired")),
-            (keyspace, ("dataset_bound", "dataset_bytes_max")),
-            (batch, ("random_state", "usage")),
-            (local, ("at_checkpoint", "ready")),
-            (system, ("chunks", "scripts", "settings", "users")),
-        )
-        self._saved = [(part, name, getattr(part, name)) for part, names in saved for name in names]
+        self._times = keyspace.log_time_ms, keyspace.lease_time_ms
+        self._cluster_version, self._expired = keyspace.cluster_version, keyspace.expired
+        self._dataset_bytes_max = keyspace.dataset_bytes_max
+        self._batch = batch.random_state, batch.usage
+        self._local = local.at_checkpoint, local.ready
+        self._system = system.chunks, system.scripts, system.settings, system.users
         self._sessions = system.sessions.save()
         self._revision = keyspace.revision
         self._intervals = keyspace.undo_intervals
@@ -58,9 +56,14 @@ class Savepoint:
         self.end_command()
         keyspace.undo, keyspace.leases.undo = self._undo, self._lease_undo
         keyspace.roll_back(self._revision)
-        for part, name, value in self._saved:
-            setattr(part, name, value)
-        keyspace.system.sessions.restore(self._sessions)
+        batch, local, system = keyspace.batch, keyspace.local, keyspace.system
+        keyspace.log_time_ms, keyspace.lease_time_ms = self._times
+        keyspace.cluster_version, keyspace.expired = self._cluster_version, self._expired
+        keyspace.limit_dataset(self._dataset_bytes_max)
+        batch.random_state, batch.usage = self._batch
+        local.at_checkpoint, local.ready = self._local
+        system.chunks, system.scripts, system.settings, system.users = self._system
+        system.sessions.restore(self._sessions)
 
 
 class NestedUndo:
