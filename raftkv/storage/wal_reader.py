@@ -10,7 +10,8 @@ two samples' positions. Any other entry in that range was truncated later.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from array import array
+from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -27,14 +28,6 @@ SAMPLE_BYTES = 128 * 1024
 SAMPLES_PER_STEP = 1024
 
 
-class Sample(NamedTuple):
-    """An index point: the entries at `position` of `segment` start with index `first`."""
-
-    first: int
-    segment: int
-    position: int
-
-
 class Extent(NamedTuple):
     """A byte range of one segment that holds the untruncated entries in [first, end)."""
 
@@ -47,10 +40,14 @@ class Extent(NamedTuple):
 
 
 class EntryIndex:
-    """Sparse map from log index to the frame that holds the entry."""
+    """Sparse map from log index to the frame that holds the entry.
+
+    Sample n says that the entries at `_positions[n]` of `_segments[n]` start with `_firsts[n]`.
+    Objects instead of arrays would each keep an arena of the allocator after a flush.
+    """
 
     def __init__(self) -> None:
-        self._samples: list[Sample] = []
+        self._firsts, self._segments, self._positions = array("Q"), array("Q"), array("Q")
 
     def add(self, records: Sequence[WalRecord], segment: int, position: int) -> None:
         """Index a frame that is being written at `position` of `segment`."""
@@ -63,25 +60,27 @@ class EntryIndex:
                 lowest = min(lowest, record.first) if lowest else record.first
                 rewinds = True
             elif type(record) is SnapshotRecord:
-                self._samples.clear()
+                self._forget(slice(None))
                 lowest = record.index + 1
                 rewinds = True
-        samples = self._samples
         if not lowest:
             return
         if rewinds:
-            while samples and samples[-1].first >= lowest:
-                samples.pop()
-        elif samples:
-            last = samples[-1]
-            distance = SAMPLE_BYTES * (1 + len(samples) // SAMPLES_PER_STEP)
-            if last.segment == segment and position - last.position < distance:
+            self._forget(slice(bisect_left(self._firsts, lowest), None))
+        elif self._firsts:
+            distance = SAMPLE_BYTES * (1 + len(self._firsts) // SAMPLES_PER_STEP)
+            if self._segments[-1] == segment and position - self._positions[-1] < distance:
                 return
-        samples.append(Sample(lowest, segment, position))
+        self._firsts.append(lowest)
+        self._segments.append(segment)
+        self._positions.append(position)
 
     def forget_before(self, segment: int) -> None:
         """Drop the samples of all segments before `segment`."""
-        self._samples = [sample for sample in self._samples if sample.segment >= segment]
+        self._forget(slice(bisect_left(self._segments, segment)))
+
+    def _forget(self, samples: slice) -> None:
+        del self._firsts[samples], self._segments[samples], self._positions[samples]
 
     def plan(
         self,
@@ -100,24 +99,21 @@ class EntryIndex:
             tags: Tag of each segment.
             bytes_max: Stop once the ranges after the first exceed this size.
         """
-        samples = self._samples
-        cursor = max(0, bisect_right(samples, first, key=lambda sample: sample.first) - 1)
+        firsts, segments, positions = self._firsts, self._segments, self._positions
+        cursor = max(0, bisect_right(firsts, first) - 1)
         extents: list[Extent] = []
         size = 0
-        while cursor < len(samples) and samples[cursor].first <= last and size <= bytes_max:
-            sample = samples[cursor]
-            following = samples[cursor + 1] if cursor + 1 < len(samples) else None
-            same = following is not None and following.segment == sample.segment
+        while cursor < len(firsts) and firsts[cursor] <= last and size <= bytes_max:
+            segment, is_last = segments[cursor], cursor + 1 == len(firsts)
+            ends_segment = is_last or segments[cursor + 1] != segment
             extents.append(
                 Extent(
-                    segment=sample.segment,
-                    tag=tags[sample.segment],
-                    position=sample.position,
-                    position_end=following.position
-                    if following is not None and same
-                    else ends[sample.segment],
-                    first=max(first, sample.first),
-                    end=min(last + 1, following.first if following else last + 1),
+                    segment=segment,
+                    tag=tags[segment],
+                    position=positions[cursor],
+                    position_end=ends[segment] if ends_segment else positions[cursor + 1],
+                    first=max(first, firsts[cursor]),
+                    end=last + 1 if is_last else min(last + 1, firsts[cursor + 1]),
                 )
             )
             # The first range does not count: it may start long before entry `first`.

@@ -7,12 +7,21 @@ C library keeps them: 3 of 60 MB on a node with 100,000 keys, and 5 of 400 MB wi
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cache
+
 
 def trim_heap() -> None:
     """Call `malloc_trim` if the C library has it, as glibc does."""
+    trim = _malloc_trim()
+    if trim is not None:
+        trim(0)
+
+
+@cache
+def _malloc_trim() -> Callable[[int], int] | None:
+    """Look the function up once: each `CDLL` is a reference cycle, which may never be collected."""
     # Imported lazily: most CLI commands never get here.
     import ctypes
 
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if trim is not None:
-        trim(0)
+    return getattr(ctypes.CDLL(None), "malloc_trim", None)

@@ -14,11 +14,13 @@ from __future__ import annotations
 
 import enum
 import json
+from collections.abc import Mapping
 
 import msgspec
 
 from raftkv.errors import DamagedDataError, ProtocolError
 from raftkv.kv.snapshot_writer import FORMAT_VERSION
+from raftkv.replica.snapshots.hash_ring import HashRing
 from raftkv.seams import PEER_STATE, Disk, Network, Observer
 from raftkv.storage.damage import damaged
 from raftkv.types import Configuration, NodeId
@@ -109,21 +111,13 @@ class _Hashes:
     """The state hashes or snapshot hashes of this node and its peers, by log index.
 
     Attributes:
-        own: This node's hashes, oldest first.
+        own: This node's hashes, oldest first; their owner adds to them.
         reports: The hashes that peers have reported.
     """
 
-    def __init__(self, own_max: int) -> None:
-        self._own_max = own_max
-        self.own: dict[int, bytes] = {}
+    def __init__(self, own: Mapping[int, bytes]) -> None:
+        self.own = own
         self.reports: dict[int, dict[NodeId, bytes]] = {}
-
-    def note(self, index: int, value: bytes) -> None:
-        """Remember this node's hash."""
-        own = self.own
-        own[index] = value
-        if len(own) > self._own_max:
-            del own[next(iter(own))]
 
     def received(self, node: NodeId, index: int, value: bytes) -> None:
         """Remember another node's hash."""
@@ -131,10 +125,6 @@ class _Hashes:
             self.reports.setdefault(index, {})[node] = value
             while len(self.reports) > REPORTS_MAX:
                 del self.reports[min(self.reports)]
-
-    def newest(self) -> tuple[int, bytes]:
-        """Return this node's newest index and hash, or 0 and an empty hash."""
-        return next(reversed(self.own.items()), (0, b""))
 
     def differ(self, index: int) -> bool:
         """Whether any peer reported a hash that differs from this node's."""
@@ -165,8 +155,10 @@ class CorruptionCheck:
         self._disk = disk
         self._network = network
         self._observer = observer
-        self._states = _Hashes(STATES_MAX)
-        self._snapshot_hashes = _Hashes(SNAPSHOT_HASHES_MAX)
+        self._own_states = HashRing(STATES_MAX)
+        self._own_snapshots: dict[int, bytes] = {}
+        self._states = _Hashes(self._own_states)
+        self._snapshot_hashes = _Hashes(self._own_snapshots)
         self._snapshot_format = FORMAT_VERSION
         self._snapshot_hashes_changed = False
         self._reported_ms = now_ms
@@ -179,10 +171,7 @@ class CorruptionCheck:
 
     def note_applied(self, index: int, state_hash: bytes) -> None:
         """Record this node's state hash after applying the entry at an index."""
-        own = self._states.own
-        own[index] = state_hash
-        if len(own) > STATES_MAX:
-            del own[next(iter(own))]
+        self._own_states.note(index, state_hash)
 
     def note_snapshot_hash(
         self, index: int, image_hash: bytes, image_format: int = FORMAT_VERSION
@@ -191,13 +180,16 @@ class CorruptionCheck:
         if image_format != self._snapshot_format:
             # Hashing began before the cluster switched to another format.
             return
-        self._snapshot_hashes.note(index, image_hash)
+        own = self._own_snapshots
+        own[index] = image_hash
+        if len(own) > SNAPSHOT_HASHES_MAX:
+            del own[next(iter(own))]
         self._snapshot_hashes_changed = self._urgent = True
 
     def forget(self) -> None:
         """Drop this node's hashes, because a snapshot has replaced the store."""
-        self._states.own.clear()
-        self._snapshot_hashes.own.clear()
+        self._own_states.clear()
+        self._own_snapshots.clear()
 
     def commit_index_of(self, node: NodeId | None) -> int:
         """Return the commit index that a peer last reported, or 0."""
@@ -259,12 +251,13 @@ class CorruptionCheck:
         if image_format != self._snapshot_format:
             # Hashes in the old format can no longer be compared.
             self._snapshot_format = image_format
-            self._snapshot_hashes = _Hashes(SNAPSHOT_HASHES_MAX)
+            self._own_snapshots.clear()
+            self._snapshot_hashes.reports.clear()
         if self._urgent or now_ms - self._reported_ms >= REPORT_MS:
             self._reported_ms = now_ms
             self._urgent = False
             self._commit_index = commit_index
-            body = self._report(index, self._snapshot_hashes.newest(), is_answer=False)
+            body = self._report(index, self._newest_snapshot_hash(), is_answer=False)
             for member in configuration.members:
                 if member.id != self._node_id:
                     self._network.send(member.id, PEER_STATE, body)
@@ -295,10 +288,14 @@ class CorruptionCheck:
         else:
             self._asking.discard(node)
         mine = self._snapshot_hashes.own.get(report.image_index)
-        if mine is not None and report.image_index < self._snapshot_hashes.newest()[0]:
+        if mine is not None and report.image_index < self._newest_snapshot_hash()[0]:
             # The peer is behind, and missed this node's report for that checkpoint.
             answer = self._report(0, (report.image_index, mine), is_answer=True)
             self._network.send(node, PEER_STATE, answer)
+
+    def _newest_snapshot_hash(self) -> tuple[int, bytes]:
+        """Return this node's newest checkpoint and its hash, or 0 and an empty hash."""
+        return next(reversed(self._own_snapshots.items()), (0, b""))
 
     def _report(self, index: int, hashed: tuple[int, bytes], *, is_answer: bool) -> bytes:
         state_hash = self._states.own.get(index, b"")

@@ -9,6 +9,8 @@ from collections import deque
 from itertools import islice
 from typing import NamedTuple
 
+import msgspec
+
 from raftkv.kv.acl.checker import AclChecker
 from raftkv.server.clients.redaction import HIDDEN, inside, summary, without_secrets
 from raftkv.server.clients.visibility import may_see
@@ -18,6 +20,9 @@ _LENGTH_MAX = 128
 # Limits: a request up to this size is kept whole, for the ACL check when it is shown.
 _KEPT_ARGS_MAX = 256
 _KEPT_BYTES_MAX = 4096
+# Entries are stored encoded, and above the 512 bytes up to which Python allocates from its arenas.
+# As small objects among the keys, they would keep hundreds of megabytes after a flush.
+_PADDING = bytes(512)
 
 
 class SlowEntry(NamedTuple):
@@ -46,6 +51,7 @@ class _StoredEntry(NamedTuple):
     entry: SlowEntry
     request: list[bytes]
     is_whole: bool
+    padding: bytes = _PADDING
 
     def shown_to(self, acl_checker: AclChecker | None) -> SlowEntry:
         if may_see(acl_checker, self.request, is_whole=self.is_whole):
@@ -53,11 +59,14 @@ class _StoredEntry(NamedTuple):
         return self.entry._replace(args=[self.entry.args[0], HIDDEN])
 
 
+_DECODER = msgspec.msgpack.Decoder(_StoredEntry)
+
+
 class SlowLog:
     """A bounded list of the newest SLOWLOG entries."""
 
     def __init__(self) -> None:
-        self._entries: deque[_StoredEntry] = deque(maxlen=_LENGTH_MAX)
+        self._entries: deque[bytes] = deque(maxlen=_LENGTH_MAX)
         self._next_number = 0
 
     def __len__(self) -> int:
@@ -89,13 +98,14 @@ class SlowLog:
         self._next_number += 1
         request = inside(requests[0])
         is_whole = len(request) <= _KEPT_ARGS_MAX and sum(map(len, request)) <= _KEPT_BYTES_MAX
-        self._entries.appendleft(
-            _StoredEntry(entry, without_secrets(request) if is_whole else args, is_whole)
-        )
+        stored = _StoredEntry(entry, without_secrets(request) if is_whole else args, is_whole)
+        self._entries.appendleft(msgspec.msgpack.encode(stored))
 
     def newest(self, count: int | None, acl_checker: AclChecker | None) -> list[SlowEntry]:
         """Return up to `count` entries, or all, hiding arguments that the user may not see."""
-        return [kept.shown_to(acl_checker) for kept in islice(self._entries, count)]
+        return [
+            _DECODER.decode(kept).shown_to(acl_checker) for kept in islice(self._entries, count)
+        ]
 
     def clear(self) -> None:
         """Delete all entries. Their numbers are not reused."""
