@@ -2,30 +2,44 @@
 
     python -m tests.tools.bench.growth --out DIR [--only keys,values,...] [--seconds 2] [--quick]
 
-Each part (keys, values, clients, pipeline, nodes, log) uses a fresh cluster. Writes growth.json,
-growth.md and growth.png to DIR. Takes about eight minutes; --quick uses only the two smallest
-sizes. Nothing is asserted: the plotted lines should be straight, and no steeper than the dashed
-ones.
+Each part (keys, overwrites, values, clients, pipeline, nodes, log) uses a fresh cluster. Writes
+growth.json, growth.md and growth.png to DIR. Takes about twelve minutes and 2 GB of memory; --quick
+uses only the two smallest sizes. Nothing is asserted: the plotted lines should be straight, and no
+steeper than the dashed ones.
 """
 
 from __future__ import annotations
 
 import argparse
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.support.cluster.processes import ClusterNode
 from tests.tools.bench.goals import snapshot_indexes, take_snapshots
 from tests.tools.bench.harness import plots, report
 from tests.tools.bench.harness.contenders import RaftKv, running
-from tests.tools.bench.harness.loads import ATTEMPTS_MAX, KEYS, Loader, Measurement, Workload, fill
+from tests.tools.bench.harness.loads import (
+    ATTEMPTS_MAX,
+    KEY_PREFIX,
+    KEYS,
+    VALUE_BYTES,
+    Loader,
+    Measurement,
+    Workload,
+    fill,
+)
 from tests.tools.bench.harness.ports import Ports
+from tests.tools.bench.harness.usage import processor_s, written_bytes
 from tests.tools.bench.startup import keep_bytecode, time_restart
 
 KEY_COUNTS = (1_000, 10_000, 100_000, 1_000_000)
+OVERWRITTEN_KEYS = (100_000, 1_000_000, 3_000_000)
 VALUE_SIZES = (10, 100, 1_000, 10_000, 100_000, 1_000_000)
 CLIENT_COUNTS = (1, 10, 100, 1_000)
 DEPTHS = (1, 4, 16, 64, 256)
@@ -35,6 +49,11 @@ LOG_WRITES = (1_000, 10_000, 100_000, 300_000)
 VALUES_BYTES_MAX = 64 * 1024 * 1024
 # Prevents snapshots from compacting the log while its length is measured.
 LONG_LOG = ("limits.snapshot_log_bytes=1073741824",)
+# A periodic checkpoint would add cost by the minute, not by the write.
+NO_CHECKPOINTS = ("timing.checkpoint_interval_ms=0",)
+# Overwrites are measured over whole intervals between snapshots, and over at least this many.
+OVERWRITES_MIN = 1_000_000
+OVERWRITE_S_MAX = 1800
 
 Point = tuple[float, float]
 Series = dict[str, Any]
@@ -122,6 +141,71 @@ def grow_keys(part: Part) -> list[Series]:
         series("Snapshot of every node", "keys", "seconds", {"snapshot": snapshots}, linear=True),
         series("Restart to the first read", "keys", "seconds", {"restart": restarts}, linear=True),
     ]
+
+
+def grow_overwrites(part: Part) -> list[Series]:
+    """The cost of an overwrite on one node, snapshots included, and the slowest restart."""
+    ours = RaftKv(1, NO_CHECKPOINTS)
+    times: list[Point] = []
+    written: list[Point] = []
+    restarts: list[Point] = []
+    with running([ours], part.directory, part.ports):
+        (node,) = ours.cluster.nodes
+        for keys in part.sizes(OVERWRITTEN_KEYS):
+            fill(ours, keys)
+            wait_for_saving(node, "0")
+            with overwriting(ours, keys):
+                node.call("BGSAVE")
+                first = used = use_at_snapshot(node)
+                while used[0] - first[0] < OVERWRITES_MIN:
+                    wait_for_saving(node, "0")
+                    used = use_at_snapshot(node)
+            writes, seconds, size = (now - then for now, then in zip(used, first, strict=True))
+            times.append((keys, seconds / writes * 1e6))
+            written.append((keys, size / writes / VALUE_BYTES))
+            # The last snapshot has only begun, so the log is at its longest.
+            time_restart(node)
+            restarts.append((keys, processor_s(node.pid)))
+            wait_for_saving(node, "1")
+            wait_for_saving(node, "0")
+            print(f"{writes:,} overwrites", times[-1], written[-1], restarts[-1], file=sys.stderr)
+    return [
+        series("Processor time of an overwrite", "keys", "microseconds", {"SET": times}),
+        series("Disk writes for a byte of a value", "keys", "bytes", {"SET": written}),
+        series("Processor time of a restart with the longest log", "keys", "seconds",
+               {"restart": restarts}, linear=True),
+    ]  # fmt: skip
+
+
+@contextmanager
+def overwriting(ours: RaftKv, keys: int) -> Iterator[None]:
+    """Overwrite random keys at full speed."""
+    command = [
+        sys.executable, "-m", "raftkv", "bench", "set", "--json", "--nodes", ours.address,
+        "--clients", "4", "--pipeline", "512", "--keys", str(keys), "--prefix", KEY_PREFIX,
+        "--value-size", str(VALUE_BYTES), "--duration", str(OVERWRITE_S_MAX),
+    ]  # fmt: skip
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as load:
+        try:
+            yield
+        finally:
+            load.kill()
+
+
+def wait_for_saving(node: ClusterNode, state: str) -> None:
+    deadline_s = time.monotonic() + OVERWRITE_S_MAX
+    while node.info("persistence")["rdb_bgsave_in_progress"] != state:
+        if time.monotonic() > deadline_s:
+            raise RuntimeError(f"rdb_bgsave_in_progress did not become {state}")
+        time.sleep(0.25)
+
+
+def use_at_snapshot(node: ClusterNode) -> tuple[int, float, int]:
+    """Wait for a snapshot to begin; return the writes, processor time and disk writes so far."""
+    wait_for_saving(node, "1")
+    status = node.status(timeout_s=60)
+    assert status is not None
+    return int(status["revision"]), processor_s(node.pid), written_bytes(node.pid)
 
 
 def grow_values(part: Part) -> list[Series]:
@@ -220,6 +304,7 @@ def grow_log(part: Part) -> list[Series]:
 
 PARTS: dict[str, Callable[[Part], list[Series]]] = {
     "keys": grow_keys,
+    "overwrites": grow_overwrites,
     "values": grow_values,
     "clients": grow_clients,
     "pipeline": grow_depth,
