@@ -44,6 +44,7 @@ from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.gc_timer import GcTimer
 from raftkv.replica.runtime.malloc_trim import trim_heap
+from raftkv.replica.runtime.memory_release import SIZE_POLL_S, MemoryRelease
 from raftkv.replica.stall_timer import ticking
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
 from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
@@ -296,6 +297,7 @@ class Node:
             collector=self._collector,
             stopwatches=Stopwatches(timings.write, timings.read, timings.commit, timings.apply),
         )
+        self._memory_release = MemoryRelease(self.replica.evict_log, self._return_memory)
         credentials.attach(self.mesh)
         self.mesh.set_members(self.replica.contacts)
         self._members = self.replica.configuration
@@ -513,6 +515,7 @@ class Node:
         await _open("listen.client_tls", listen.client_tls, self.listener.start_encrypted)
         await _open("listen.admin", listen.admin, self._admin_listener.bind)
         loop.call_soon(self._tick)
+        loop.call_soon(self._watch_store_size)
         # Start before the first replica iteration, whose garbage collection would scan everything
         # just loaded.
         self._collector.start()
@@ -535,6 +538,15 @@ class Node:
         """Poll the certificate and peer secret files for changes."""
         self._reload_credentials(at_once=False)
         asyncio.get_running_loop().call_later(RELOAD_POLL_S, self._tick)
+
+    def _watch_store_size(self) -> None:
+        if self.replica.stopped is None and not self._draining:
+            self._memory_release.check(self.replica.store)
+            asyncio.get_running_loop().call_later(SIZE_POLL_S, self._watch_store_size)
+
+    def _return_memory(self) -> None:
+        self._collector.empty_free_lists()
+        self._background.submit(trim_heap, lambda _: None)
 
     def _reload_credentials(self, *, at_once: bool = True) -> None:
         self._credentials.poll(at_once=at_once)

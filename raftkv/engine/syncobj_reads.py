@@ -18,6 +18,7 @@ See the Raft thesis, sections 6.4 and 6.4.1, and docs/adr/0023-read-levels.md.
 
 from __future__ import annotations
 
+from array import array
 from collections import deque
 from typing import Any, NamedTuple
 
@@ -82,7 +83,8 @@ class ReadOverrides(MembershipOverrides):
 
     def __init__(self, **arguments: Any) -> None:
         # Set before the library's __init__: see `EngineState`.
-        self.round_begun_ms: list[int] = [0] * ROUNDS_KEPT
+        # Not a list, whose integers would each keep an arena of the allocator after a flush.
+        self.round_begun_ms = array("q", [0] * ROUNDS_KEPT)
         # Rounds of the current term only; those of other terms prove nothing.
         self._heard: deque[_ReceivedRound] = deque(maxlen=_HEARD_KEPT)
         self._heard_term = Term(0)

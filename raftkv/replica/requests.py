@@ -127,6 +127,10 @@ class ReplicaRequests(ReplicaViews):
         """Return the watched keys whose collection was created or removed since the last call."""
         return self.store.take_ready()
 
+    def evict_log(self) -> None:
+        """Drop the applied and durable entries from memory; the WAL still has them."""
+        self._core.log.evict(self.store.applied_index, 0)
+
     def take_snapshot(self, completion: Completion) -> None:
         """Write a snapshot of this node's store; `completion` receives its log index."""
         if self.stopped is not None:

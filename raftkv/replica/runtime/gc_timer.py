@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from collections import defaultdict
 
 # Time between passes. At 200,000 writes or loaded keys per second, a pass sees 5,000 tuples and
 # takes about 1 ms.
@@ -26,6 +27,12 @@ IDLE_OBJECTS_MAX = 100
 # Every this many passes, the survivors are scanned a second time.
 SECOND_LOOK_PASSES = 4
 _YOUNG, _SURVIVORS = 0, 1
+# CPython caches this many freed tuples of each length; the store's tuples have these lengths.
+_CACHED_TUPLES = 2000
+_TUPLE_LENGTHS = range(1, 9)
+_ARENA_BITS = 20
+# Limit: arenas returned to the system per pass, at 0.1 ms each.
+ARENAS_PER_PASS = 16
 
 
 class GcTimer:
@@ -40,6 +47,7 @@ class GcTimer:
         self._timer: asyncio.TimerHandle | None = None
         self._passes = 0
         self._saw_bulk = False
+        self._cached: list[list[tuple[None, ...]]] = []
 
     def start(self) -> None:
         """Disable automatic collection, freeze all existing objects, and start the timer."""
@@ -63,6 +71,19 @@ class GcTimer:
         self._saw_bulk = True
         gc.freeze()
 
+    def empty_free_lists(self) -> None:
+        """Release the tuples that the interpreter caches for reuse, during the next passes.
+
+        After a flush they are the last objects in most arenas. Only a full collection empties the
+        cache, and would return all these arenas in one pause. So the tuples are taken out of it
+        here, by allocating as many, and freed a few arenas at a time.
+        """
+        arenas = defaultdict(list)
+        for length in _TUPLE_LENGTHS:
+            for cached in map(tuple, [[None] * length] * _CACHED_TUPLES):
+                arenas[id(cached) >> _ARENA_BITS].append(cached)
+        self._cached += arenas.values()
+
     def _wait(self, delay_s: float) -> None:
         self._timer = self._loop.call_later(delay_s, self._pass)
 
@@ -71,4 +92,10 @@ class GcTimer:
         is_idle = not self._saw_bulk and len(gc.get_objects(_YOUNG)) <= IDLE_OBJECTS_MAX
         self._saw_bulk = False
         gc.collect(_YOUNG if self._passes % SECOND_LOOK_PASSES else _SURVIVORS)
-        self._wait(IDLE_PASS_S if is_idle else PASS_S)
+        if self._cached:
+            del self._cached[-ARENAS_PER_PASS:]
+            gc.collect(_SURVIVORS)
+            # The full collection must find nothing to scan.
+            gc.freeze()
+            gc.collect()
+        self._wait(IDLE_PASS_S if is_idle and not self._cached else PASS_S)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import weakref
 from collections.abc import Callable, Iterator
 from typing import Any, cast
@@ -145,6 +146,22 @@ def test_knots_from_before_a_large_batch_are_freed(timer: GcTimer) -> None:
     timer.before_bulk()
     timer.after_bulk()
     assert knot() is None
+
+
+def test_cached_tuples_are_released_without_walking_the_keys(
+    loop: FakeLoop, timer: GcTimer
+) -> None:
+    old: Any = Knot()
+    loop.run(SECOND_LOOK_PASSES)
+    found = weakref.ref(old)
+    entries = [(number, 0, 0, 0, 0) for number in range(2000)]
+    del old, entries
+    before = sys.getallocatedblocks()
+    timer.empty_free_lists()
+    loop.run(100)
+    assert sys.getallocatedblocks() <= before - 1000
+    # A pass over the old objects would have found this cycle.
+    assert found() is not None
 
 
 class NotingCollector:
