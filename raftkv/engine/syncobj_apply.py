@@ -70,7 +70,7 @@ class ApplyOverrides(ConfChangeOverrides):
         if self.applied_index >= self.commit_index:
             self.apply_backlog = False
             return False
-        size = 0
+        size, committed = 0, self.ready.committed
         size_max = 0 if self.applies_slowly else self.settings.apply_bytes_max
         waiting = self._SyncObj__commandsWaitingCommit
         while self.applied_index < self.commit_index:
@@ -82,7 +82,7 @@ class ApplyOverrides(ConfChangeOverrides):
             if command[0] not in KINDS:
                 raise SafetyViolationError(f"entry {index} is of unknown kind {command[0]}")
             size += len(command) + APPLY_OVERHEAD_BYTES
-            if size > size_max and self.ready.committed:
+            if size > size_max and committed:
                 break
             self._SyncObj__raftLastApplied = index
             token = None
@@ -91,7 +91,7 @@ class ApplyOverrides(ConfChangeOverrides):
                     token = proposed
                 else:
                     self.ready.outcomes.append(ProposalOutcome(proposed, True, "entry discarded"))
-            self.ready.committed.append(
+            committed.append(
                 CommittedEntry(index, Term(term), command[0], memoryview(command)[1:], token)
             )
         self.apply_backlog = self.applied_index < self.commit_index

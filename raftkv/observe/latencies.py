@@ -38,7 +38,9 @@ class Latencies:
 
     def end(self, begun_s: float, clients: int) -> None:
         """Record the time elapsed since `begun_s`, as one sample for each client that waited."""
-        self.count(time.perf_counter() - begun_s, clients)
+        taken_s = time.perf_counter() - begun_s
+        self.counts[bisect_left(_BOUNDS_S, taken_s)] += clients
+        self.sum_s += taken_s * clients
 
     def count(self, taken_s: float, times: int = 1) -> None:
         """Record a duration measured by the caller."""

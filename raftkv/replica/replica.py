@@ -413,12 +413,12 @@ class Replica(ReadLevels):
 
         The delay is always short, and never applies while input from a member is waiting.
         """
-        if self._inbox.items:
+        writes, reads = self._batch_group_commit, self._read_group_commit
+        if self._inbox.items or not (writes.return_until_ms or reads.return_until_ms):
             return False
-        queued, reads = self._batches.queued, self._reads.new
         now_ms = self._clock.now_ms()
-        return self._batch_group_commit.grows(now_ms, len(queued)) or self._read_group_commit.grows(
-            now_ms, len(reads)
+        return writes.grows(now_ms, len(self._batches.queued)) or reads.grows(
+            now_ms, len(self._reads.new)
         )
 
     def turn(self) -> None:
@@ -757,7 +757,7 @@ class Replica(ReadLevels):
             return
         if ready.leader_changed or ready.configuration is not None:
             listener.leader_changed()
-        if self.accepting != self._was_accepting:
+        if (has_news or self._core.is_leader) and self.accepting != self._was_accepting:
             has_news = True
             self._was_accepting = self.accepting
             listener.accepting_changed()

@@ -72,6 +72,8 @@ class Wal:
 
     Attributes:
         segment_bytes: Size of new segments.
+        last_sequence: Highest write sequence number written.
+        synced_sequence: Highest write sequence number that is durable.
     """
 
     def __init__(
@@ -94,8 +96,7 @@ class Wal:
         self._index = recovered.index
         self._restart = recovered.restart
         self._restart_sequence = 0
-        self._sequence = recovered.sequence
-        self._synced_sequence = recovered.sequence
+        self.last_sequence = self.synced_sequence = WriteSequence(recovered.sequence)
         self._synced = recovered.synced
         self._file = disk.open(segment_name(last.number))
         self._position = last.end
@@ -186,16 +187,6 @@ class Wal:
     # ---------------------------------------------------------- appending
 
     @property
-    def last_sequence(self) -> WriteSequence:
-        """Highest write sequence number written."""
-        return WriteSequence(self._sequence)
-
-    @property
-    def synced_sequence(self) -> WriteSequence:
-        """Highest write sequence number that is durable."""
-        return WriteSequence(self._synced_sequence)
-
-    @property
     def last_index(self) -> Index:
         """Last index of the log."""
         return Index(self._state.last_index)
@@ -273,7 +264,7 @@ class Wal:
             Whether a mark was written. False if the last frame is already a mark, if a write is
             unsynced, or if the segment has no room left for one.
         """
-        if self._synced_sequence != self._sequence or self._position == self._marked_end:
+        if self.synced_sequence != self.last_sequence or self._position == self._marked_end:
             return False
         if self._position + MARK_SIZE > self._reserve_limit:
             return False
@@ -293,13 +284,13 @@ class Wal:
         """Check the order of writes and make room for a frame of `size` bytes."""
         if self._failed:
             raise DiskFailedError("the WAL has failed and cannot be written")
-        if sequence <= self._sequence:
-            raise ValueError(f"write out of sequence: got {sequence} after {self._sequence}")
+        if sequence <= self.last_sequence:
+            raise ValueError(f"write out of sequence: got {sequence} after {self.last_sequence}")
         limit = self._reserve_limit if reserve else self._entry_limit
         if self._position + size > limit:
             self._start_segment(size, reserve=reserve)
 
-    def _write(self, sequence: int, header: bytes, frame: bytes) -> None:
+    def _write(self, sequence: WriteSequence, header: bytes, frame: bytes) -> None:
         """Write one frame at the end of the current segment."""
         self._failed = True
         write_preallocated(self._file, frame, self._position)
@@ -308,7 +299,7 @@ class Wal:
         segment = self._segments[-1]
         self._position += len(frame)
         segment.end = self._position
-        self._sequence = sequence
+        self.last_sequence = sequence
         self._unsynced[segment.number] = self._file
 
     # ----------------------------------------------------------- segments
@@ -424,7 +415,7 @@ class Wal:
         header = SegmentHeader(
             number=number,
             size=prepared.size,
-            sequence=self._sequence,
+            sequence=self.last_sequence,
             base_index=self._state.last_index,
             base_term=self._state.last_term or 0,
             commit_hint=self._state.commit_hint,
@@ -461,7 +452,7 @@ class Wal:
         except DiskFullError:
             self.close()
             raise
-        self.mark(WriteSequence(self._sequence + 1))
+        self.mark(WriteSequence(self.last_sequence + 1))
         job = self.sync_job()
         if job is not None:
             job.run()
@@ -496,19 +487,19 @@ class Wal:
         Returns:
             None when everything is durable, or while another job is in flight.
         """
-        if self._job is not None or self._sequence == self._synced_sequence:
+        if self._job is not None or self.last_sequence == self.synced_sequence:
             return None
         marks = []
         for segment, file in self._unmarked:
             following = self._segments[segment.number + 1 - self._segments[0].number]
             synced = SyncedEnd(following.number, following.end)
             frame = encode_mark(
-                segment.tag, segment.end, self._sequence, synced, self._state.commit_hint
+                segment.tag, segment.end, self.last_sequence, synced, self._state.commit_hint
             )
             marks.append(ClosingMark(segment, file, frame))
         self._job = SyncJob(
             disk=self._disk,
-            sequence=WriteSequence(self._sequence),
+            sequence=self.last_sequence,
             end=SyncedEnd(self._segments[-1].number, self._position),
             files=self._unsynced,
             directory=self._directory_changed,
@@ -537,7 +528,7 @@ class Wal:
         if job is not self._job:
             raise ValueError("cannot finish a WAL sync that is not in progress")
         self._job = None
-        self._synced_sequence = job.sequence
+        self.synced_sequence = job.sequence
         self._synced = job.end
         for segment, file, _ in job.marks:
             segment.marked = True
@@ -580,7 +571,7 @@ class Wal:
 
     def _is_before_restart(self, segment: Segment, index: int) -> bool:
         """Whether a durable snapshot record in a later segment supersedes this segment."""
-        if self._restart is None or self._restart_sequence > self._synced_sequence:
+        if self._restart is None or self._restart_sequence > self.synced_sequence:
             return False
         number, restart_index = self._restart
         return segment.number < number and restart_index <= index

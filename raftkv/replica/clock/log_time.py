@@ -48,8 +48,10 @@ class LogTime:
             now_ms: Monotonic time.
             wall_ms: Median wall clock of the voters, approached slowly; None if unknown.
         """
-        elapsed = max(0, now_ms - self._read_ms)
-        self._read_ms = max(self._read_ms, now_ms)
+        elapsed = now_ms - self._read_ms
+        if elapsed <= 0:
+            return
+        self._read_ms = now_ms
         steady = self._log_time + elapsed
         error = wall_ms - steady if wall_ms is not None else 0.0
         room = elapsed * SLEW_RATE
@@ -66,8 +68,10 @@ class LogTime:
         the jump, time in the log would stand still until this clock had caught up. The time until
         those entries are applied belongs to the election gap, which no leader counts.
         """
-        self._log_time = max(self._log_time, float(log_time_ms))
-        self._lease_base += max(0, lease_time_ms - self.lease_time_ms)
+        if log_time_ms > self._log_time:
+            self._log_time = float(log_time_ms)
+        if (behind_ms := lease_time_ms - self.lease_time_ms) > 0:
+            self._lease_base += behind_ms
 
     @property
     def log_time_ms(self) -> int:

@@ -74,8 +74,7 @@ class Durability:
         """Submit a sync of all unsynced writes, unless one is already running."""
         if not self._always and not self.draining and not self._interval_over():
             return
-        job = self._wal.sync_job()
-        if job is not None:
+        if self._wal.last_sequence != self._wal.synced_sequence and (job := self._wal.sync_job()):
             self._syncer.submit(job.run, partial(self._synced, job))
 
     def _interval_over(self) -> bool:

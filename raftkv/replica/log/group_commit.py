@@ -31,13 +31,14 @@ class GroupCommit:
     Attributes:
         active: New requests were delayed at the last call, so they need not wake the replica.
         until_ms: When the wait ends at the latest, if it is active.
+        return_until_ms: Until when `grows` may delay a batch; 0 if it will not.
     """
 
     def __init__(self, clients_min: int = GROUP_COMMIT_CLIENTS_MIN) -> None:
         self.active = False
         self._clients_min = clients_min
         self.until_ms = 0
-        self._return_until_ms = 0
+        self.return_until_ms = 0
         self._seen = 0
 
     def begin(self, now_ms: int, clients: int) -> None:
@@ -66,7 +67,7 @@ class GroupCommit:
     def expect_return(self, now_ms: int, wait_ms: int = RETURN_MS) -> None:
         """Briefly delay the next batch, so that clients that just got a reply can join it."""
         self.active = False
-        self._return_until_ms = now_ms + wait_ms
+        self.return_until_ms = now_ms + wait_ms
         self._seen = 0
 
     def grows(self, now_ms: int, count: int) -> bool:
@@ -76,8 +77,8 @@ class GroupCommit:
             now_ms: Monotonic time.
             count: Number of queued requests.
         """
-        if count > self._seen and now_ms < self._return_until_ms:
+        if count > self._seen and now_ms < self.return_until_ms:
             self._seen = count
             return True
-        self._return_until_ms = 0
+        self.return_until_ms = 0
         return False

@@ -34,6 +34,9 @@ class Inbox:
     def take(self) -> list[Inbound]:
         """Remove and return the items to process in one replica iteration."""
         items = self.items
+        if len(items) <= 1:
+            self.items = []
+            return items
         size = 0
         for count, item in enumerate(items, 1):
             if type(item) is PeerMessage:
