@@ -76,11 +76,11 @@ revision and version, or just the key with `KEYSONLY`. While `more` is 1, repeat
 10,000), or fewer above 1 MiB. `COUNT` only counts the range. To start at a key named `PREFIX`, use
 `FROM`.
 
-The history is [bounded](config.md#limits), and `FLUSHALL` clears it. A write to a collection or a long
-string takes only as much of it as the write changed; deleting or replacing a value takes its whole
-size. A past hash or set of more than 256 elements may list them in another order than it did then.
-Reading outside the history gives `ERR revision N is compacted` or `is in the future`, with the
-nearest available revision.
+The history is [bounded](config.md#limits), and `FLUSHALL` clears it. A write to a
+collection or a long string takes only as much of it as the write changed; deleting or replacing a
+value takes its whole size. A past hash or set of more than 256 elements may list them in another
+order than it did then. Reading outside the history gives `ERR revision N is compacted` or
+`is in the future`, with the nearest available revision.
 `KV HISTORY` returns `newest`, `oldest`, `events`, `bytes`, and the bounds `revisions_kept` and
 `bytes_kept`.
 

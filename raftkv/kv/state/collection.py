@@ -99,9 +99,10 @@ class Collection(ABC):
         """
         ...
 
+    @abstractmethod
     def reverted(self, edit: Edit) -> Collection:
         """Return the value as it was before the write that recorded `edit`."""
-        raise NotImplementedError
+        ...
 
     @staticmethod
     def bytes_in(element: Part) -> int:

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -10,10 +9,11 @@ from raftkv.config.schema import Limits
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
 from tests.support.programs import has_node_package, node_path, report_absence
+from tests.support.repo import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-PROGRAM = Path(__file__).parents[2] / "support" / "cluster" / "bullmq_backlog.js"
+PROGRAM = ROOT / "tests" / "support" / "cluster" / "bullmq_backlog.js"
 REVISIONS = Limits().history_revisions
 # A job takes two revisions, so more than 6,000 jobs also make the leader compact the history.
 JOBS = int(os.environ.get("BULLMQ_JOBS", "200"))
