@@ -152,7 +152,10 @@ def grow_overwrites(part: Part) -> list[Series]:
     with running([ours], part.directory, part.ports):
         (node,) = ours.cluster.nodes
         for keys in part.sizes(OVERWRITTEN_KEYS):
-            fill(ours, keys)
+            subprocess.run(
+                set_command(ours, keys, "--in-order", "--requests", str(keys)),
+                stdout=subprocess.DEVNULL, check=True, timeout=OVERWRITE_S_MAX,
+            )  # fmt: skip
             wait_for_saving(node, "0")
             with overwriting(ours, keys):
                 node.call("BGSAVE")
@@ -177,14 +180,19 @@ def grow_overwrites(part: Part) -> list[Series]:
     ]  # fmt: skip
 
 
-@contextmanager
-def overwriting(ours: RaftKv, keys: int) -> Iterator[None]:
-    """Overwrite random keys at full speed."""
-    command = [
+def set_command(ours: RaftKv, keys: int, *more: str) -> list[str]:
+    """Return the command line that writes at full speed, in long pipelines."""
+    return [
         sys.executable, "-m", "raftkv", "bench", "set", "--json", "--nodes", ours.address,
         "--clients", "4", "--pipeline", "512", "--keys", str(keys), "--prefix", KEY_PREFIX,
-        "--value-size", str(VALUE_BYTES), "--duration", str(OVERWRITE_S_MAX),
+        "--value-size", str(VALUE_BYTES), *more,
     ]  # fmt: skip
+
+
+@contextmanager
+def overwriting(ours: RaftKv, keys: int) -> Iterator[None]:
+    """Overwrite random keys until the block ends."""
+    command = set_command(ours, keys, "--duration", str(OVERWRITE_S_MAX))
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as load:
         try:
             yield
