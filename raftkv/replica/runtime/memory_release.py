@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftkv.kv.store import KvStore
-from raftkv.replica.log.disk_reserve import store_bytes
 
 SIZE_POLL_S = 0.5
 # The store has shrunk if it has lost half of its greatest size, and at least this much.
@@ -34,7 +33,7 @@ class MemoryRelease:
 
     def check(self, store: KvStore) -> None:
         """Call this every `SIZE_POLL_S`, between the replica's turns."""
-        size = store_bytes(store)
+        size = store.dataset_bytes + store.history.byte_count
         if size <= min(self._peak_bytes // 2, self._peak_bytes - SHRUNK_BYTES_MIN):
             self._peak_bytes = size
             self._is_freeing = True
