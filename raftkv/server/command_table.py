@@ -12,6 +12,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterator, Mapping
 from copy import copy
+from operator import attrgetter
 from typing import Any
 
 from raftkv.errors import CommandError
@@ -269,6 +270,8 @@ class CommandTable:
                 if "sliced_when_long" in row.traits:
                     spec.make_long_form()
             self._add(spec)
+        # Every spec and each of its variants, because the total of their calls is sampled often.
+        self._forms = [form for spec in self.all() for form in (spec, spec.long_form) if form]
         self._once = self.find([b"kv", b"once"])
         self.in_runs = {name: spec for name, spec in self.by_command.items() if not spec.is_audited}
         self.plain = {name: spec for name, spec in self.in_runs.items() if _is_plain(spec)}
@@ -322,7 +325,7 @@ class CommandTable:
             return spec.long_form
         if spec is self._once:
             return self._once_form(spec, arguments)
-        return _audited_form(spec, arguments) if spec.name in _TRANSACTIONS else spec
+        return self._audited_form(spec, arguments) if spec.name in _TRANSACTIONS else spec
 
     def _once_form(self, once: CommandSpec, arguments: list[bytes]) -> CommandSpec:
         """Return a copy of the `KV ONCE` spec that counts its calls under the wrapped command."""
@@ -332,12 +335,29 @@ class CommandTable:
             if inner is None:
                 return once
             if inner.name in _TRANSACTIONS:
-                inner = _audited_form(inner, arguments[ONCE_ARGS:])
+                inner = self._audited_form(inner, arguments[ONCE_ARGS:])
         if inner.once_form is None:
             inner.once_form = copy(once)
             inner.once_form.calls = 0
             inner.once_form.is_audited = inner.is_audited
+            self._forms.append(inner.once_form)
         return inner.once_form
+
+    def _audited_form(self, spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:
+        """Return the audited variant of a KV EXEC or KV TXN if it contains an audited command.
+
+        Requests built by EXEC are list subclasses that already record this, and are skipped.
+        """
+        if type(arguments) is not list or not nested_audited_commands(arguments):
+            return spec
+        if spec.audited_form is None:
+            form = copy(spec)
+            form.is_audited = True
+            form.calls = 0
+            form.once_form = None
+            spec.audited_form = form
+            self._forms.append(form)
+        return spec.audited_form
 
     def count(self, requests: list[list[bytes]]) -> None:
         """Count the commands of a transaction that is being executed."""
@@ -362,14 +382,15 @@ class CommandTable:
             yield spec
             yield from spec.subcommands.values()
 
+    @property
+    def total_calls(self) -> int:
+        """Number of executions of all commands."""
+        return sum(map(attrgetter("calls"), self._forms))
+
     def reset_counters(self) -> None:
         """Set all counters to zero (CONFIG RESETSTAT)."""
-        for spec in self.all():
-            spec.failed = spec.rejected = 0
-            for one in (spec, spec.audited_form):
-                for form in () if one is None else (one, one.long_form, one.once_form):
-                    if form is not None:
-                        form.calls = 0
+        for form in self._forms:
+            form.calls = form.failed = form.rejected = 0
 
 
 def _is_plain(spec: CommandSpec) -> bool:
@@ -380,22 +401,6 @@ def _is_plain(spec: CommandSpec) -> bool:
         and not spec.subcommands
         and spec.long_form is None
     )
-
-
-def _audited_form(spec: CommandSpec, arguments: list[bytes]) -> CommandSpec:
-    """Return the audited variant of a KV EXEC or KV TXN if it contains an audited command.
-
-    Requests built by EXEC are list subclasses that already record this, and are skipped.
-    """
-    if type(arguments) is not list or not nested_audited_commands(arguments):
-        return spec
-    if spec.audited_form is None:
-        form = copy(spec)
-        form.is_audited = True
-        form.calls = 0
-        form.once_form = None
-        spec.audited_form = form
-    return spec.audited_form
 
 
 def printable(argument: bytes, size_max: int = _SHOWN_BYTES_MAX) -> str:

@@ -109,7 +109,7 @@ class ClientListener:
             "held_bytes": service.clients.memory.held_bytes,
             "watches": service.watches.count,
             "connections_blocked": len(service.blocked),
-            "commands": sum(spec.total_calls for spec in service.table.all()),
+            "commands": service.table.total_calls,
         }
 
     @property

@@ -555,8 +555,7 @@ class Service(Generic[C]):
         if self.flush_queue.dirty or self.relay.replies.unsent:
             self.turn_ended()
         if now_ms // 1000 != self.clients.seconds:
-            commands = sum(spec.total_calls for spec in self.table.all())
-            self.info.rates.note(now_ms, commands, self.statistics)
+            self.info.rates.note(now_ms, self.table.total_calls, self.statistics)
             self.clients.second_passed(now_ms)
             self.quotas.second_passed(now_ms)
 

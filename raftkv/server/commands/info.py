@@ -118,7 +118,7 @@ def _stats(context: CommandContext) -> Fields:
     hits, misses, expired = node.info.key_counts(status)
     return {
         "total_connections_received": statistics.connections_accepted,
-        "total_commands_processed": sum(spec.total_calls for spec in node.table.all()),
+        "total_commands_processed": node.table.total_calls,
         "instantaneous_ops_per_sec": node.info.rates.commands,
         "total_net_input_bytes": statistics.bytes_received,
         "total_net_output_bytes": statistics.bytes_sent,

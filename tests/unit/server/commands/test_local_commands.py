@@ -320,6 +320,19 @@ class TestInfo:
             assert name in fields
         assert "# Commandstats" not in text.decode()
 
+    def test_the_total_of_commands_includes_every_variant(self) -> None:
+        client = Node().client()
+        session = client.ask("KV SESSION OPEN")
+        client.ask("CONFIG RESETSTAT")
+        audited = "KV EXEC 0 1 1 FLUSHALL"
+        once = f"KV ONCE {session}"
+        for request in (f"{once} 1 1 INCR a", audited, f"{once} 2 2 {audited}", "KV GET a REV 1"):
+            client.ask(request)
+        fields = lines(client.ask("INFO stats commandstats"))
+        assert fields["cmdstat_kv|exec"].startswith("calls=2,")
+        # INFO counts itself.
+        assert fields["total_commands_processed"] == "5"
+
     def test_chosen_sections(self) -> None:
         client = Node().client()
         assert client.ask("INFO cluster") == b"# Cluster\r\ncluster_enabled:1\r\n"
