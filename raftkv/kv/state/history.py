@@ -23,7 +23,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
-from raftkv.kv.state.edits import ARRAY_OF_ONE, Edits, type_name
+from raftkv.kv.state.edits import Edits, type_name
 from raftkv.kv.state.entries import VALUE, Entry, value_bytes
 
 # A chunk is sealed at this many changes. Consecutive SETs append up to as many at once, so a chunk
@@ -229,12 +229,11 @@ class History:
         if len(recent) >= CHUNK_CHANGES:
             self._seal()
 
-    def add_edit(
-        self, revision: int, key: bytes, before: Entry, after: Entry, packed: bytes
+    def add_edits(
+        self, revision: int, key: bytes, before: Entry, after: Entry, edits: Edits
     ) -> None:
-        """Like `add`, but faster, for a revision that consists of one packed edit."""
+        """Like `add`, but faster, for a write whose `edits` lead back to the value `before`."""
         _, deadline_ms, create_revision, modify_revision, version = before
-        edits = Edits(ARRAY_OF_ONE + packed)
         before = (edits, deadline_ms, create_revision, modify_revision, version)
         value, deadline_ms, _, modify_revision, version = after
         name = "string" if value.__class__ is bytes else value.type_name

@@ -26,7 +26,15 @@ from raftkv.kv.state.batch import BatchState
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
 from raftkv.kv.state.database_index import DatabaseIndex
 from raftkv.kv.state.deadline_index import NEVER, DeadlineIndex
-from raftkv.kv.state.edits import EDITS_BYTES_MAX, SHORT_BYTES, Edit, outweigh, pack
+from raftkv.kv.state.edits import (
+    ARRAY_OF_ONE,
+    EDITS_BYTES_MAX,
+    SHORT_BYTES,
+    Edit,
+    Edits,
+    outweigh,
+    pack,
+)
 from raftkv.kv.state.entries import (
     DEADLINE,
     VALUE,
@@ -699,7 +707,7 @@ class Keyspace:
             after = self.buckets[bucket_of(key)].get(key)
             if type(way_back) is bytes and after is not None:
                 undo.clear()
-                history.add_edit(revision, key, before, after, way_back)
+                history.add_edits(revision, key, before, after, Edits(ARRAY_OF_ONE + way_back))
                 return
             if way_back is None and (after is not None or before is not None):
                 undo.clear()
@@ -745,7 +753,9 @@ class Keyspace:
             self.dataset_bytes -= bytes_of(key, present[VALUE], present[DEADLINE])
             if present[DEADLINE] and has_moved:
                 self.deadlines.discard(present[DEADLINE], key)
-        if self.expiring_hashes or (before is not None and type(before[VALUE]) is not bytes):
+        if self.expiring_hashes or (
+            before is not None and type(before[VALUE]) is not bytes and before[VALUE].due_ms
+        ):
             self._update_field_deadline(key, present, None if before is None else before[VALUE])
         if self.databases is not None and (before is None) != (present is None):
             (self.databases.remove if before is None else self.databases.add)(key)

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from raftkv.kv.state.database_index import DatabaseIndex
 from raftkv.kv.state.deadline_index import DeadlineIndex
-from raftkv.kv.state.edits import Edits, Moved, outweigh
+from raftkv.kv.state.edits import ARRAY_OF_ONE, Edits, Moved, outweigh
 from raftkv.kv.state.entries import VALUE, Bucket, Entry
 from raftkv.kv.state.entry_memory import FLUSH_BYTES
 from raftkv.kv.state.history import DELETE, EXPIRE, PUT, History
@@ -120,19 +120,22 @@ def move_to_history(
         if key is None:
             flushed = True
             history.dropped_bytes += max(0, before.dataset_bytes - dataset_bytes) + FLUSH_BYTES
+        elif not expiry:
+            written.append((key, before, way_back))
         elif isinstance(expiry, tuple):
             expiry_revision, after = expiry
             history.add(expiry_revision, PUT, key, _kept(before, way_back, lookup), after)
-        elif expiry:
-            history.add(expiry, EXPIRE, key, before, None)
         else:
-            written.append((key, before, way_back))
+            history.add(expiry, EXPIRE, key, before, None)
     undo.clear()
     if flushed:
         return False
     for key, before, way_back in written:
         after = lookup(key)
-        if before is not None:
+        if way_back is not None and before is not None:
+            if after is not None and not isinstance(way_back, Move):
+                history.add_edits(revision, key, before, after, _edits_of(way_back))
+                continue
             before = _kept(before, way_back, lookup)
         if after is not None:
             history.add(revision, PUT, key, before, after)
@@ -142,13 +145,17 @@ def move_to_history(
     return True
 
 
+def _edits_of(way_back: bytes | list[bytes]) -> Edits:
+    return Edits(ARRAY_OF_ONE + way_back) if isinstance(way_back, bytes) else Edits.of(way_back)
+
+
 def _kept(before: Entry, way_back: WayBack, lookup: Callable[[bytes], Entry | None]) -> Entry:
     """Return what the history keeps of the entry before a change."""
     if way_back is None:
         return before
     stand_in: Edits
     if not isinstance(way_back, Move):
-        stand_in = Edits.of([way_back] if isinstance(way_back, bytes) else way_back)
+        stand_in = _edits_of(way_back)
     elif lookup(way_back.target) is way_back.entry:
         stand_in = Moved.to(way_back.target, before[VALUE])
     else:
