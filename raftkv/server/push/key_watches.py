@@ -86,7 +86,7 @@ class WatchHub:
         # All watches, in the round-robin order of progress checks.
         self._progress_queue: deque[Watch] = deque()
         # Lagging watches whose next message is being prepared.
-        self._rebuilding: dict[Watch, tuple[History, Rebuilding]] = {}
+        self._rebuilding: dict[Watch, Rebuilding] = {}
         self._strings.clear()
         self._count = 0
         self._cost_left = 0
@@ -321,9 +321,8 @@ class WatchHub:
 
     def _with_strings(self, watch: Watch, changes: list[Change]) -> list[Change] | None:
         """Return a watch's next changes with their strings; None if that takes further turns."""
-        history = self._history()
-        started_on, steps = self._rebuilding.pop(watch, (None, None))
-        if steps is None or started_on is not history:
+        steps = self._rebuilding.pop(watch, None)
+        if steps is None:
             if not _lacks_strings(watch, changes):
                 return changes
             steps = self._strings.completed(
@@ -335,7 +334,7 @@ class WatchHub:
         except StopIteration as stop:
             completed: list[Change] = stop.value
             return completed
-        self._rebuilding[watch] = (history, steps)
+        self._rebuilding[watch] = steps
         return None
 
     def _end_compacted(self, watch: Watch, oldest: int) -> None:

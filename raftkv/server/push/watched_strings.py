@@ -2,6 +2,9 @@
 
 Rebuilding goes backwards from the current value, but a lagging watch goes forwards. So the versions
 that follow the one asked for are kept for a while, which also serves other watches of the key.
+
+Only one value is rebuilt at a time, or each of a thousand watches would rebuild and hold the same
+versions. Every waiting watch works on the oldest job, so none depends on another's client.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from raftkv.kv.algorithms.long_string import SHORT_BYTES_MAX, String
 from raftkv.kv.commands.past_values import SLICE_CHANGES, SLICE_EDITS, trail_of, versions
 from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, is_string
-from raftkv.kv.state.history import Change, History
+from raftkv.kv.state.history import Change, CompactedError, History
 
 # Limit: bytes of the versions kept from one rebuild, and from all. Beyond `SHORT_BYTES_MAX`, the
 # versions of a string share their pieces.
@@ -48,6 +51,23 @@ def _lacks_before(change: Change) -> bool:
     return _lacks_after(change)
 
 
+class _Job:
+    """The rebuilding of one value.
+
+    Attributes:
+        history: The history that it reads.
+        steps: Yield the work done, and return the value.
+        value: None until it is rebuilt.
+    """
+
+    __slots__ = ("history", "steps", "value")
+
+    def __init__(self, history: History, steps: Generator[float, None, String]) -> None:
+        self.history = history
+        self.steps = steps
+        self.value: String | None = None
+
+
 class WatchedStrings:
     """Recently rebuilt versions of strings."""
 
@@ -61,6 +81,8 @@ class WatchedStrings:
         self._runs: deque[tuple[list[_Name], int]] = deque()
         self._byte_count = 0
         self._idle_ms = 0
+        # Unfinished jobs, oldest first.
+        self._jobs: dict[_Job, None] = {}
 
     def tick(self, elapsed_ms: int) -> None:
         self._idle_ms += elapsed_ms
@@ -77,7 +99,7 @@ class WatchedStrings:
         """Return the changes of one revision with their strings.
 
         Once these exceed `bytes_max`, the message carries no values, so the rest is not rebuilt.
-        The caller must abandon the steps if the revision is compacted or the store is replaced.
+        The caller must abandon the steps if the revision is compacted.
         """
         self._idle_ms = 0
         completed = changes.copy()
@@ -99,13 +121,37 @@ class WatchedStrings:
 
     def _with_value(self, key: bytes, entry: Entry, revision: int) -> Generator[float, None, Entry]:
         """Fill in the value of the entry that a key had right after `revision`."""
-        value = self._values.get((key, entry[MODIFY_REVISION]))
-        if value is None:
-            value = yield from self._rebuild(key, revision)
+        name = (key, entry[MODIFY_REVISION])
+        value = self._values.get(name)
+        while value is None:
+            job = _Job(self._history(), self._rebuild(name, revision))
+            self._jobs[job] = None
+            try:
+                while job in self._jobs:
+                    yield self._advance(next(iter(self._jobs)))
+            finally:
+                self._jobs.pop(job, None)
+            value = job.value
         return (value, *entry[1:])
 
-    def _rebuild(self, key: bytes, revision: int) -> Generator[float, None, String]:
-        history = self._history()
+    def _advance(self, job: _Job) -> float:
+        """Take one step and return its work; a job whose history is gone ends without a value."""
+        work = 0.0
+        try:
+            if job.history is self._history():
+                return next(job.steps)
+        except StopIteration as stop:
+            job.value = stop.value
+        except CompactedError:
+            work = 1.0
+        del self._jobs[job]
+        return work
+
+    def _rebuild(self, name: _Name, revision: int) -> Generator[float, None, String]:
+        if name in self._values:
+            # An earlier job has rebuilt it.
+            return self._values[name]
+        key, history = name[0], self._history()
         steps = trail_of(history, self._held, key, revision)
         try:
             while True:

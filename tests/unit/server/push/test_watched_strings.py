@@ -112,16 +112,35 @@ def edited(count):
 
 
 def test_lagging_watches_share_one_pass_over_the_edits_in_short_turns(reverts):
-    node = edited(500)
-    for number in (1, 2):
+    node = edited(200)
+    for number in range(5):
         node.watch(1, number=number)
     node.is_awake = True
     while node.is_awake:
         node.is_awake, before = False, len(reverts)
         node.hub.turn()
         assert len(reverts) - before <= 2 * past_values.SLICE_EDITS
-    assert len(node.values(1)) == len(node.values(2)) == 500
-    assert len(reverts) <= 2 * 500
+    assert [len(node.values(number)) for number in range(5)] == [200] * 5
+    assert len(reverts) <= 200
+
+
+@pytest.mark.parametrize("fate", ["blocked", "compacted", "removed"])
+def test_no_watch_depends_on_the_one_that_began_to_rebuild(fate, monkeypatch):
+    monkeypatch.setattr(past_values, "SLICE_CHANGES", 8)
+    node, other = edited(200), Node()
+    first = Watch(other, 1, b"", is_prefix=True, previous=True)
+    node.hub.add(first, 2)
+    node.hub.turn()
+    if fate == "blocked":
+        other.is_writable, other.has_room = False, lambda: False
+    elif fate == "removed":
+        node.hub.remove(first)
+    else:
+        node.store.history.compact(99)
+    node.watch(101)
+    node.settle()
+    assert [len(one[2]) for one in node.values()] == [2001 + at // 8 for at in range(100, 200)]
+    assert not node.hub._strings._jobs
 
 
 def test_a_watch_ends_if_its_revision_is_compacted_while_it_is_rebuilt():
