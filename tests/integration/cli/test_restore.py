@@ -375,3 +375,38 @@ def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
                 r"^raftkv_history_oldest_revision (\S+)", first.http("/metrics")[1], re.M
             )
             assert old_token < float(metric[1]) < lock.token
+
+
+@pytest.mark.long
+def test_edited_values_are_restored_from_a_backup_and_the_log_after_it(tmp_path):
+    archive, file = tmp_path / "archive", tmp_path / "backup"
+
+    def edit(client, step):
+        for request in (
+            ("SETRANGE", "long", 70_000 - step, b"\xff"),
+            ("HSET", "hash", b"\xf5" * step, b"\xc0", step, step),
+            ("XADD", "stream", "MAXLEN", 2, f"{2**64 - 1}-{step + 1}", "", step),
+            ("ZADD", "ranks", step, "member", 0, step),
+            ("RENAME", "long", "other"),
+            ("RENAME", "other", "long"),
+        ):
+            client.execute(*request)
+        return client.execute("KV", "REVISIONS", "long")[0], contents(cluster.addresses)
+
+    with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        (node,) = cluster.nodes
+        with client_of(cluster.addresses) as client:
+            states = [edit(client, step) for step in range(2)]
+            run("backup", "create", file, nodes_of(cluster))
+            with following(cluster, archive):
+                states += [edit(client, step) for step in range(2, 5)]
+        revision, state = states[3]
+        run("restore", archive, "--at", revision, "--keys", "*", "--replace", nodes_of(cluster))
+        assert contents(cluster.addresses) == state
+        for source, step in (((archive, "--at", states[2][0]), 2), ((file,), 1)):
+            node.kill()
+            restore_node(node, *source)
+            cluster.start()
+            assert contents(cluster.addresses) == states[step][1]
