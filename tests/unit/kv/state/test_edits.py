@@ -509,6 +509,10 @@ def golden_log():
         SETRANGE t 1100 a; APPEND t b; SETBIT t 7 1; SETRANGE t 1099 cdef
     """
     requests = [one for line in lines.strip().splitlines() for one in line.split(";")]
+    # Past 256 elements and back, where the order of insertion is lost.
+    full = [f"{number * 7 % 256:x}" for number in range(256)]
+    requests += [f"SADD full {' '.join(full)}", "SADD full x", "SREM full 7", "SREM full e 0"]
+    requests += [f"HSET wide {' v '.join(full)} v", "HSET wide x v", "HDEL wide 7", "HDEL wide e 0"]
     for request in (*requests, transaction("RPUSH l i", "LPOP l")):
         (result,) = log.send(request)
         assert type(result) is not ErrorReply, request
