@@ -2,8 +2,8 @@
 
 A change holds the entries before and after it. In place of the value before, it may hold `Edits`.
 In place of the value after, it holds the name of its type, unless that value is a string that was
-written whole; `commands.past_values` rebuilds both. Changes are stored in revision order in sealed
-chunks; freezing the history for a snapshot copies only the list of chunks.
+written whole and not edited since; `commands.past_values` rebuilds both. Changes are stored in
+revision order in sealed chunks; freezing the history for a snapshot copies only the list of chunks.
 
 The history is replicated: its content follows from the log alone. The leader drops old revisions
 with a logged command (`compact`), and `enforce` keeps every node within a multiple of the bounds
@@ -17,14 +17,14 @@ its current entry.
 from __future__ import annotations
 
 import enum
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
-from raftkv.kv.state.edits import Edits, type_name
-from raftkv.kv.state.entries import VALUE, Entry, value_bytes
+from raftkv.kv.state.edits import SHORT_BYTES, Edits, Moved, type_name
+from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, value_bytes
 
 # A chunk is sealed at this many changes. Consecutive SETs append up to as many at once, so a chunk
 # may hold almost twice that.
@@ -33,6 +33,8 @@ CHUNK_CHANGES: Final = 512
 CHANGE_BYTES: Final = 160
 # The same for a change that holds edits, whose entries nothing else shares.
 EDITED_BYTES: Final = 360
+# `_release_strings` remembers the revisions with more changes than this.
+_FEW_CHANGES: Final = 16
 
 # Default bounds, until a leader logs its own.
 REVISIONS_KEPT: Final = 10_000
@@ -144,9 +146,11 @@ class History:
         "_chunk_bytes",
         "_chunk_is_plain",
         "_chunks",
+        "_edited",
         "_is_cut_back",
         "_recent_bytes",
         "_recent_is_plain",
+        "_released",
         "byte_count",
         "bytes_kept",
         "change_count",
@@ -179,6 +183,10 @@ class History:
         self._chunk_is_plain: list[bool] = []
         self._recent_bytes = 0
         self._recent_is_plain = True
+        # These spare `_release_strings` a search, and are not replicated: the large revisions that
+        # it has searched, and the revision of the last edit of each string.
+        self._released: set[int] = set()
+        self._edited: dict[bytes, int] = {}
 
     @classmethod
     def restored(
@@ -218,6 +226,8 @@ class History:
                 self._recent_is_plain = False
             elif after is not None:
                 after = without_value(after)
+            if isinstance(value, Moved):
+                self._release_strings(before[MODIFY_REVISION])
         if after is not None and after[VALUE].__class__ not in _WHOLE_OR_NAME:
             after = without_value(after)
         recent = self.recent
@@ -233,13 +243,40 @@ class History:
         self, revision: int, key: bytes, before: Entry, after: Entry, edits: Edits
     ) -> None:
         """Like `add`, but faster, for a write whose `edits` lead back to the value `before`."""
-        _, deadline_ms, create_revision, modify_revision, version = before
+        value, deadline_ms, create_revision, modify_revision, version = before
+        if value.__class__ is bytes:
+            if self._edited.get(key) != modify_revision:
+                self._release_strings(modify_revision)
+            self._edited[key] = revision
         before = (edits, deadline_ms, create_revision, modify_revision, version)
         value, deadline_ms, _, modify_revision, version = after
         name = "string" if value.__class__ is bytes else value.type_name
         after = (name, deadline_ms, create_revision, modify_revision, version)
         self.recent.append((revision, PUT, key, before, after))
         self.extended(1, EDITED_BYTES + len(key) + len(edits), revision)
+
+    def _release_strings(self, revision: int) -> None:
+        """Replace the long strings that a revision wrote with their type's name.
+
+        Once such a string is edited or moved, no later change accounts for it, and the history
+        would keep a copy beyond its bound. All are released at once, so that a large revision is
+        searched only once. Snapshots do not read the entries after changes.
+        """
+        if revision <= self.compacted or revision in self._released:
+            return
+        count = 0
+        for chunk in self._chunks_after(revision - 1):
+            first = bisect_left(chunk, revision, key=revision_of)
+            end = bisect_right(chunk, revision, first, key=revision_of)
+            for position in range(first, end):
+                _, kind, key, before, after = chunk[position]
+                if after is not None and len(after[VALUE]) > SHORT_BYTES:
+                    chunk[position] = (revision, kind, key, before, without_value(after))
+            count += end - first
+            if end < len(chunk):
+                break
+        if count > _FEW_CHANGES:
+            self._released.add(revision)
 
     def extended(self, count: int, size: int, revision: int) -> None:
         """Account for changes without a collection that were appended to `recent` directly.
@@ -319,7 +356,7 @@ class History:
         yield self.recent
 
     def freeze(self) -> list[Chunk]:
-        """Return all changes, oldest first, in lists that later writes will not modify."""
+        """Return all changes, oldest first; later writes modify only their entries after."""
         self._seal()
         return self._chunks.copy()
 
@@ -377,6 +414,8 @@ class History:
         if revision <= self.compacted:
             return
         self.compacted = revision
+        self._released = {one for one in self._released if one > revision}
+        self._edited.clear()
         self._seal()
         whole = bisect_right(self._chunks, revision, key=_last_revision)
         for chunk, size, is_plain in zip(

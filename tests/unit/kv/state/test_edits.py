@@ -454,6 +454,36 @@ def test_the_history_takes_about_the_memory_that_it_counts():
     assert taken < 1.3 * store.history.byte_count
 
 
+@pytest.mark.parametrize(
+    ("between", "at_once", "length"),
+    [
+        ("STRLEN {}", False, 100_000),
+        ("STRLEN {}", True, 20_000),
+        ("EXPIRE {} 9", False, 20_000),
+        ("RENAME {} {}:new", True, 100_000),
+    ],
+)
+def test_the_history_lets_go_of_a_string_once_it_is_edited(between, at_once, length):
+    store, keys = store_at(), [f"k{number}" for number in range(20)]
+    tracemalloc.start()
+    try:
+        if at_once:
+            apply(store, [command("MSET", *(one for key in keys for one in (key, b"v" * length)))])
+        else:
+            apply(store, [command("SET", key, b"v" * length) for key in keys])
+        revision = store.revision
+        for key in keys:
+            name, *words = between.format(key, key).split()
+            edited = words[1] if name == "RENAME" else key
+            apply(store, [command(name, *words), command("APPEND", edited, "x")])
+        taken, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert taken < 1.3 * (store.dataset_bytes + store.history.byte_count)
+    assert bytes(entry_at(store, b"k7", revision)[0]) == b"v" * length
+    check_invariants(store)
+
+
 def test_where_a_run_of_sets_ends_does_not_change_the_trimming(monkeypatch):
     def outcome():
         store = store_at()
