@@ -114,16 +114,11 @@ def cut(args: list[bytes], size_max: int = _ARGUMENT_BYTES_MAX) -> list[bytes]:
     ]
 
 
-def summary(requests: list[list[bytes]]) -> list[bytes]:
-    """Summarize requests for SLOWLOG: the first one, truncated, and a count of the others."""
-    args = inside(requests[0])
-    shown = cut(
-        without_secrets(args)[
-            : _ARGUMENTS_MAX if len(args) <= _ARGUMENTS_MAX else _ARGUMENTS_MAX - 1
-        ]
-    )
+def summary(args: list[bytes], others: int) -> list[bytes]:
+    """Truncate a redacted request for SLOWLOG, and add the number of `others` in its batch."""
+    shown = cut(args if len(args) <= _ARGUMENTS_MAX else args[: _ARGUMENTS_MAX - 1])
     if len(args) > _ARGUMENTS_MAX:
         shown.append(b"... (%d more arguments)" % (len(args) - _ARGUMENTS_MAX + 1))
-    if len(requests) > 1:
-        shown.append(b"... (%d more requests of the same batch)" % (len(requests) - 1))
+    if others:
+        shown.append(b"... (%d more requests of the same batch)" % others)
     return shown

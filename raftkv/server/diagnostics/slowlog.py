@@ -91,14 +91,15 @@ class SlowLog:
         name: bytes,
     ) -> None:
         """Add an entry for slow requests, dropping the oldest if the log is full."""
-        args = summary(requests)
+        request = inside(requests[0])
+        redacted = without_secrets(request)
+        args = summary(redacted, len(requests) - 1)
         entry = SlowEntry(
             self._next_number, wall_seconds, taken_us, args, address.encode(), name[:128]
         )
         self._next_number += 1
-        request = inside(requests[0])
         is_whole = len(request) <= _KEPT_ARGS_MAX and sum(map(len, request)) <= _KEPT_BYTES_MAX
-        stored = _StoredEntry(entry, without_secrets(request) if is_whole else args, is_whole)
+        stored = _StoredEntry(entry, redacted if is_whole else args, is_whole)
         self._entries.appendleft(msgspec.msgpack.encode(stored))
 
     def newest(self, count: int | None, acl_checker: AclChecker | None) -> list[SlowEntry]:
