@@ -89,6 +89,7 @@ HISTORY_IN_IMAGE = {
     *("byte_count", "bytes_kept", "change_count", "compacted", "revision", "revisions_kept"),
 }
 HISTORY_DERIVED = {
+    *("_edited", "_released"),  # caches
     "_chunk_bytes",  # from the changes
     "_recent_bytes",  # from the changes
     "_chunk_is_plain",  # from the changes
