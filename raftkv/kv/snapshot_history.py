@@ -6,6 +6,10 @@ once, and the keys must be loaded first.
 
 The order of revisions, the kinds of change and the existence of keys are validated. Of edits, only
 the form is: to see whether they fit their value, every past version would have to be rebuilt.
+
+One irregularity is accepted. Before cluster version 4, SWAPDB numbered the expired keys that it
+replaced upwards from its own revision, and then returned to that revision. These expirations are
+out of order, and a flush or a compaction may have left them behind, with the changes that follow.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ import msgspec
 from raftkv.errors import ProtocolError
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.commands.generic import SWAPPED_MAX
 from raftkv.kv.snapshot_writer import (
     CONTINUED,
     TYPE_EDITS,
@@ -31,6 +36,7 @@ from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry
 from raftkv.kv.state.history import (
     CHUNK_CHANGES,
+    EXPIRE,
     PUT,
     ChangeKind,
     Chunk,
@@ -54,6 +60,7 @@ class HistoryLoader:
 
     __slots__ = (
         "_chunks",
+        "_compacted",
         "_find",
         "_has_edits",
         "_later",
@@ -69,6 +76,7 @@ class HistoryLoader:
     def __init__(self, find: Callable[[bytes], Entry | None]) -> None:
         """Create a loader; `find` looks up a key's current entry once all keys are loaded."""
         self._find = find
+        self._compacted = 0
         self._has_edits = False
         # The moves in the oldest revision so far.
         self._moves: list[Moved] = []
@@ -87,13 +95,17 @@ class HistoryLoader:
         self._unfinished: tuple[tuple[int, int, bytes], int, int, tuple[Any, ...]] | None = None
         self.started = False
 
-    def take(self, body: memoryview) -> None:
+    def take(self, body: memoryview, compacted: int) -> None:
         """Load the changes in one piece (length-prefixed block) of a snapshot.
+
+        Args:
+            body: The piece.
+            compacted: The revision up to which the header says the history was compacted.
 
         Raises:
             ProtocolError: The piece is invalid or out of order.
         """
-        self.started = True
+        self.started, self._compacted = True, compacted
         for revision, kind, key, type_code, content in _RECORDS.decode(body):
             change = (revision, kind, key)
             if self._unfinished is not None:
@@ -135,16 +147,18 @@ class HistoryLoader:
 
     def _add(self, change: tuple[int, int, bytes], before: Entry | None) -> None:
         revision, kind, key = change
-        if not 0 < revision <= self._oldest:
+        if not 0 < revision <= self._oldest + _lead(kind):
             raise ProtocolError(f"revision {revision} is out of order in snapshot history")
-        if revision != self._oldest:
+        if revision < self._oldest:
             self._check_moves()
+            self._oldest = revision
         after = self._later[key] if key in self._later else _as_after(self._find(key))
-        if kind not in _KINDS or (kind == PUT) != (after is not None):
+        if kind == EXPIRE and after and self._was_swapped_in(after, revision):
+            after = None
+        # `finish` refuses a history that starts with a compacted change.
+        is_left_behind = revision <= self._compacted
+        if kind not in _KINDS or not (is_left_behind or _fits(revision, kind, before, after)):
             raise ProtocolError(f"inconsistent change at revision {revision} in snapshot history")
-        if after[MODIFY_REVISION] != revision if after is not None else before is None:
-            raise ProtocolError(f"inconsistent change at revision {revision} in snapshot history")
-        self._oldest = revision
         if before is None or not isinstance(before[VALUE], Edits):
             self._later[key] = _as_after(before)
         elif isinstance(before[VALUE], Moved):
@@ -162,6 +176,10 @@ class HistoryLoader:
         self._recent.append((revision, kind, key, before, after))
         if len(self._recent) == CHUNK_CHANGES:
             self._seal()
+
+    def _was_swapped_in(self, entry: Entry, expired_at: int) -> bool:
+        """Whether an entry may be from a SWAPDB whose transaction also flushed the history."""
+        return expired_at - SWAPPED_MAX <= entry[MODIFY_REVISION] <= self._compacted
 
     def _check_moves(self) -> None:
         """Check that each value moved in the revision just loaded has arrived at its target."""
@@ -198,7 +216,9 @@ class HistoryLoader:
                 "corrupt snapshot: the history ends in the middle of a change, or does not have "
                 f"the {meta.change_count} changes that the header declares"
             )
-        first, last = (chunks[0][0][0], chunks[-1][-1][0]) if chunks else (revision + 1, revision)
+        first, last = revision + 1, revision
+        if chunks:
+            first, last = chunks[0][0][0], chunks[-1][-1][0] - _lead(chunks[-1][-1][1])
         if not meta.compacted < first or last > revision or meta.compacted > revision:
             raise ProtocolError("revisions in snapshot history do not match the header")
         if min(meta.revisions_kept, meta.bytes_kept, meta.byte_count) < 0:
@@ -210,6 +230,18 @@ class HistoryLoader:
                 f"snapshot history has {history.byte_count} bytes, expected {meta.byte_count}"
             )
         return history
+
+
+def _lead(kind: int) -> int:
+    """Return by how many revisions a change of this kind may be ahead of those after it."""
+    return SWAPPED_MAX if kind == EXPIRE else 0
+
+
+def _fits(revision: int, kind: int, before: Entry | None, after: Entry | None) -> bool:
+    """Whether a change agrees with the entries before and after it."""
+    if after is None:
+        return kind != PUT and before is not None
+    return kind == PUT and after[MODIFY_REVISION] == revision
 
 
 def _edited(type_code: int, content: msgspec.Raw) -> Entry:

@@ -172,7 +172,7 @@ class SnapshotLoader:
                 self._take_keys(body)
             elif kind == PIECE_HISTORY and self.meta is not None and self.meta.history is not None:
                 self._expect_whole()
-                self._history.take(body)
+                self._history.take(body, self.meta.history.compacted)
             elif kind == PIECE_LEASES and self.meta is not None and self.meta.history is not None:
                 self._expect_whole()
                 self._take_leases(body)
