@@ -61,6 +61,8 @@ _REFUSED = (
 EXPECTED_ERROR = re.compile(f"{_LOST}|{_REFUSED}")
 
 BRIDGE_LIMIT_S = 30.0
+# A dozen interpreters start and import their libraries at once.
+START_LIMIT_S = 120.0
 # Calls that a client makes before the first fault and after each fault.
 CALLS = 10
 # The user that TLS clients log in as.
@@ -223,7 +225,7 @@ class Run:
         ]
         clients = [Client(one, addresses, self._certificates) for one in self.diaries.values()]
         try:
-            self._wait_for_answers(time.monotonic())
+            self._wait_for_answers(time.monotonic(), START_LIMIT_S)
             if self._certificates is not None:
                 # By now a cluster client may be connected only to the leader.
                 is_asked = any(map(knows_one_node, self.diaries))
@@ -275,14 +277,14 @@ class Run:
         node.kill()
         node.start()
 
-    def _wait_for_answers(self, start_s: float) -> None:
+    def _wait_for_answers(self, start_s: float, limit_s: float = BRIDGE_LIMIT_S) -> None:
         def all_answered() -> bool:
             return all(
                 diary.defect is not None or diary.answers_since(start_s) >= CALLS
                 for diary in self.diaries.values()
             )
 
-        end_s = start_s + BRIDGE_LIMIT_S
+        end_s = start_s + limit_s
         # A client that gets no reply in time fails its own test later.
         while not all_answered() and time.monotonic() < end_s:
             time.sleep(PAUSE_S)

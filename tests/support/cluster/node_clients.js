@@ -121,22 +121,30 @@ async function useEveryTypeOfNodeRedis(client) {
   }
 }
 
+const pause = (ms) => new Promise((done) => setTimeout(done, ms));
+// A busy machine may lose its leader; any other error is a bug.
+const LEADER_LOST = /^(UNKNOWN|NOTAPPLIED|CLUSTERDOWN|Connection|Socket closed|(read|write|connect) E)/;
+
+async function despiteFailovers(call) {
+  const end = Date.now() + 60000;
+  for (;;) {
+    try {
+      return await call();
+    } catch (error) {
+      if (!LEADER_LOST.test(error.message) || Date.now() > end) throw error;
+    }
+    await pause(10);
+  }
+}
+
 async function main() {
-  const pause = (ms) => new Promise((done) => setTimeout(done, ms));
   const isIoredis = library === 'ioredis';
   const client = await (isIoredis ? connectIoredis() : connectNodeRedis());
   const useEveryType = isIoredis ? useEveryTypeOfIoredis : useEveryTypeOfNodeRedis;
-  for (let used = false; !used;) {
-    try {
-      for (const part of 'thlszp') await client.del(`{${key}}:${part}`);
-      await useEveryType(client);
-      used = true;
-    } catch (error) {
-      // A busy machine may lose its leader; anything else is a defect.
-      if (!/^(UNKNOWN|NOTAPPLIED|CLUSTERDOWN|Connection)/.test(error.message)) throw error;
-      await pause(10);
-    }
-  }
+  await despiteFailovers(async () => {
+    for (const part of 'thlszp') await client.del(`{${key}}:${part}`);
+    await useEveryType(client);
+  });
   console.log('types');
   let counting = true;
   process.stdin.on('end', () => { counting = false; });
@@ -150,7 +158,7 @@ async function main() {
     }
     await pause(10);
   }
-  console.log(`read ${await client.get(key)}`);
+  console.log(`read ${await despiteFailovers(() => client.get(key))}`);
   process.exit(0);
 }
 

@@ -21,6 +21,7 @@ import inspect
 import os
 import re
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
@@ -33,8 +34,11 @@ SOCKET_TIMEOUT_S = 5.0
 SENTINEL_NAME = MASTER_NAME.decode()
 
 PAUSE_S = 0.01
-# On a busy machine, an election may interrupt the type checks; any other error is a bug.
+# On a busy machine, a change of leader may interrupt the type checks or the last read; any other
+# error is a bug. The libraries' own errors are known by class, because their texts vary.
 _LEADER_LOST = re.compile("UNKNOWN|NOTAPPLIED|CLUSTERDOWN|no leader elected|Connection")
+_LEADER_LOST_CLASSES = frozenset(("ConnectionError", "TimeoutError", "ClusterDownError"))
+_ATTEMPTS_S = 60.0
 
 Addresses = Sequence[tuple[str, int]]
 Opened = Callable[[AsyncExitStack, Addresses], Any]
@@ -314,8 +318,7 @@ async def count_until_told(kind: str, key: str, addresses: Sequence[str]) -> Non
     loop = asyncio.get_running_loop()
     ended = loop.run_in_executor(None, sys.stdin.read)
     async with connected(kind, addresses) as client:
-        while not await _used_every_type(kind, client):
-            await asyncio.sleep(PAUSE_S)
+        await _despite_failovers(lambda: use_every_type(kind, client))
         say("types")
         while not ended.done():
             try:
@@ -324,19 +327,23 @@ async def count_until_told(kind: str, key: str, addresses: Sequence[str]) -> Non
                 say(f"error {type(error).__name__}: {error}")
                 await asyncio.sleep(PAUSE_S)
             await asyncio.sleep(PAUSE_S)
-        say(f"read {await settle(client.get(key))}")
+        say(f"read {await _despite_failovers(lambda: client.get(key))}")
 
 
-async def _used_every_type(kind: str, client: Any) -> bool:
-    try:
-        await use_every_type(kind, client)
-    except AssertionError:
-        raise
-    except Exception as error:
-        if _LEADER_LOST.match(str(error)) is None:
+async def _despite_failovers(call: Callable[[], Any]) -> Any:
+    """Return the result of a call, which is repeated if a change of leader interrupts it."""
+    end_s = time.monotonic() + _ATTEMPTS_S
+    while True:
+        try:
+            return await settle(call())
+        except AssertionError:
             raise
-        return False
-    return True
+        except Exception as error:
+            classes = {one.__name__ for one in type(error).__mro__}
+            is_lost = classes & _LEADER_LOST_CLASSES or _LEADER_LOST.match(str(error))
+            if not is_lost or time.monotonic() > end_s:
+                raise
+        await asyncio.sleep(PAUSE_S)
 
 
 def say(line: str) -> None:
