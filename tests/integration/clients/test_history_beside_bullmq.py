@@ -41,10 +41,14 @@ def test_the_history_holds_its_revisions_and_past_reads_agree(tmp_path):
                 for key in (*KEYS, f"bull:jobs:{1 + len(seen) % JOBS}"):
                     if reply := wire.call("KV", "GET", key):
                         seen[key, as_map(reply)[b"modify_revision"]] = reply
+                if {key for key, _ in seen} >= {KEYS[0], KEYS[3]}:
+                    # The worker starts only now, so the backlog cannot be missed.
+                    queue.stdin.close()
                 return queue.poll() is not None
 
             arguments = ["node", str(PROGRAM), node.client, str(JOBS)]
-            with subprocess.Popen(arguments, env={**os.environ, **node_path()}) as queue:
+            environment = {**os.environ, **node_path()}
+            with subprocess.Popen(arguments, env=environment, stdin=subprocess.PIPE) as queue:
                 try:
                     cluster.wait_until(has_ended, "the jobs have run", limit_s=120 + JOBS / 10)
                 finally:

@@ -1,4 +1,5 @@
-// Queues a backlog of BullMQ jobs, then works it off while as many again arrive.
+// Queues a backlog of BullMQ jobs. Once standard input has ended, works it off while as many again
+// arrive.
 //
 //     node bullmq_backlog.js HOST:PORT COUNT
 
@@ -19,6 +20,7 @@ async function add(jobs) {
 async function main() {
   const backlog = Math.floor(count / 2);
   await add(backlog);
+  await new Promise((done) => process.stdin.on('end', done).resume());
   let completed = 0;
   const worker = new Worker('jobs', async (job) => 2 * job.data.left, { connection, concurrency: 10 });
   worker.on('completed', () => {
