@@ -69,7 +69,8 @@ _NEVER_APPENDED = (_LOCAL, *_FORWARDED_ALONE)
 SHUTTING_DOWN_REPLY = encode_error("NOTAPPLIED shutting down")
 OVERLOADED_REPLY = encode_error(OVERLOADED)
 _QUEUED: Final = b"+QUEUED\r\n"
-# Limit: commands that are queued in one step. Near a size limit, each step may be in vain.
+# Limit: commands that are queued together. This bounds the work that is repeated when a group
+# exceeds a size limit and its commands are queued one by one.
 _QUEUED_TOGETHER_MAX: Final = 32
 _SELECT_INSIDE: Final = "ERR SELECT inside MULTI must name the current database"
 # Executed immediately inside MULTI instead of being queued.

@@ -198,8 +198,12 @@ class Forwarder:
             sent.paused_ms += paused_ms
             run = sent.run
             late_ms = due_ms - run.arrived_ms - sent.paused_ms
-            # A blocking command may also use its own timeout, or wait for ever.
-            if 0 < run.pop.timeout_ms <= late_ms if isinstance(run, BlockedRun) else late_ms >= 0:
+            if isinstance(run, BlockedRun):
+                # It may also use up its own timeout; without one, it waits for ever.
+                is_overdue = 0 < run.pop.timeout_ms <= late_ms
+            else:
+                is_overdue = late_ms >= 0
+            if is_overdue:
                 self._lose(number, "timeout")
         if self.lost:
             self.settle()
