@@ -38,6 +38,7 @@ from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver, configure_logging
 from raftkv.observe.loop_lag import LoopLag
 from raftkv.observe.member_events import member_events
+from raftkv.observe.recovery_probes import answering_probes
 from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler
 from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
@@ -255,7 +256,10 @@ class Node:
             observer.event("peer_secret_created", path=config.security.peer_secret_file)
         self._credentials = credentials = CredentialReloader(config, observer, self._clock.wall_ms)
         self._disk.keys = load_data_keys(config.security.data_key_file)
-        recovered = recover(config, self._disk, clock=self._clock, observer=observer, random=source)
+        with answering_probes(config.listen.admin, credentials.context_for("admin"), observer):
+            recovered = recover(
+                config, self._disk, clock=self._clock, observer=observer, random=source
+            )
         if config.security.data_key_file:
             in_use = ",".join(keys_in_use(self._disk))
             observer.event("data_keys", newest=self._disk.keys.newest_id, in_use=in_use)

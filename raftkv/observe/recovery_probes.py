@@ -1,0 +1,115 @@
+"""Answers health checks on the admin port while a node loads its data.
+
+Recovery blocks the node's event loop, for minutes in a large store. Without an answer to `/livez`,
+a supervisor would restart the node before it ever finishes. A thread therefore serves the port
+until recovery ends. It reads nothing of the node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import ssl
+import threading
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from raftkv.seams import Observer
+from raftkv.transport.listener import SocketListener
+
+# Most recoveries end sooner, and a closed port is what clients expect of a node that starts.
+DELAY_S: Final = 3.0
+REASON: Final = "recovering: this node is loading its data"
+# Limit: concurrent connections. A new one evicts the oldest.
+CONNECTIONS_MAX: Final = 16
+# Limit: the request line and headers.
+_REQUEST_BYTES_MAX: Final = 16 * 1024
+_POLL_S: Final = 0.02
+
+
+def response_to(request: bytes) -> bytes:
+    """Return the HTTP response to a request: 200 for `/livez`, and 503 for any other."""
+    method, _, rest = request.partition(b" ")
+    path = rest.partition(b" ")[0].partition(b"?")[0]
+    document: dict[str, object]
+    if path == b"/livez":
+        status, document = "200 OK", {"live": True, "reasons": []}
+    elif path == b"/readyz":
+        status = "503 Service Unavailable"
+        document = {"ready": False, "reasons": [REASON], "warnings": [], "leader": None}
+    else:
+        status, document = "503 Service Unavailable", {"error": REASON}
+    body = json.dumps(document, indent=2) + "\n"
+    head = (
+        f"HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n"
+        "Cache-Control: no-store\r\nConnection: close\r\nServer: raftkv\r\n\r\n"
+    )
+    return (head if method == b"HEAD" else head + body).encode()
+
+
+class _Probe(asyncio.Protocol):
+    """One connection, which gets one response."""
+
+    _transport: asyncio.Transport
+
+    def __init__(self, connections: list[asyncio.Transport]) -> None:
+        self._connections = connections
+        self._request = b""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        self._connections.append(transport)
+        if len(self._connections) > CONNECTIONS_MAX:
+            self._connections.pop(0).abort()
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        if self._transport in self._connections:
+            self._connections.remove(self._transport)
+
+    def data_received(self, data: bytes) -> None:
+        self._request += data
+        if b"\r\n\r\n" in self._request:
+            self._transport.write(response_to(self._request))
+            self._transport.close()
+        elif len(self._request) > _REQUEST_BYTES_MAX:
+            self._transport.abort()
+
+
+@contextlib.contextmanager
+def answering_probes(
+    address: str, tls: Callable[[], ssl.SSLContext] | None, observer: Observer
+) -> Iterator[None]:
+    """Serve `address` if the block takes longer than `DELAY_S`, and release it at the end."""
+    done = threading.Event()
+
+    async def serve() -> None:
+        connections: list[asyncio.Transport] = []
+        listener = SocketListener(
+            address,
+            lambda: _Probe(connections),
+            observer,
+            failure_event="admin_accept_failed",
+            tls=tls,
+        )
+        # If the address is taken, the node reports it when it opens its ports.
+        with contextlib.suppress(OSError):
+            await listener.start()
+            while not done.is_set():
+                await asyncio.sleep(_POLL_S)
+        listener.stop()
+        for transport in connections:
+            transport.abort()
+
+    def run() -> None:
+        if not done.wait(DELAY_S):
+            asyncio.run(serve())
+
+    thread = threading.Thread(target=run, name="raftkv-probes", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()

@@ -1,0 +1,67 @@
+"""The admin port answers health checks while the node's own thread is busy recovering."""
+
+import contextlib
+import http.client
+import json
+import socket
+import time
+
+import pytest
+
+from raftkv.observe import recovery_probes
+from raftkv.observe.recovery_probes import CONNECTIONS_MAX, REASON, answering_probes, response_to
+from tests.support.free_ports import can_listen, free_port
+
+WAIT_S = 30
+
+
+class Events(list):
+    def event(self, name, **fields):
+        self.append(name)
+
+
+def get(port, path):
+    deadline = time.monotonic() + WAIT_S
+    while True:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, WAIT_S)) as client:
+            try:
+                client.request("GET", path)
+            except ConnectionRefusedError:
+                assert time.monotonic() < deadline
+                time.sleep(0.01)
+                continue
+            response = client.getresponse()
+            return response.status, json.load(response)
+
+
+@pytest.fixture
+def port(monkeypatch):
+    monkeypatch.setattr(recovery_probes, "DELAY_S", 0)
+    return free_port()
+
+
+def test_a_recovering_node_is_live_but_not_ready(port):
+    with answering_probes(f"127.0.0.1:{port}", None, Events()):
+        assert get(port, "/livez") == (200, {"live": True, "reasons": []})
+        status, document = get(port, "/readyz?allow_witness")
+        assert (status, document["ready"], document["reasons"]) == (503, False, [REASON])
+        assert get(port, "/api/status") == (503, {"error": REASON})
+    assert can_listen(port)
+
+
+def test_idle_and_endless_requests_do_not_block_a_probe(port):
+    with answering_probes(f"127.0.0.1:{port}", None, Events()), contextlib.ExitStack() as stack:
+        get(port, "/livez")
+        oldest, *_, newest = (
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), WAIT_S))
+            for _ in range(CONNECTIONS_MAX + 1)
+        )
+        newest.sendall(b"x" * 20_000)
+        for closed in (oldest, newest):
+            with contextlib.suppress(ConnectionResetError):
+                assert closed.recv(1) == b""
+        assert get(port, "/livez")[0] == 200
+
+
+def test_the_response_to_head_has_no_body():
+    assert response_to(b"HEAD /livez HTTP/1.1\r\n\r\n").endswith(b"\r\n\r\n")
