@@ -301,6 +301,11 @@ class Foresight:
         if self._seat is not None and all(knows_busy_frames(one) for one in nodes if one.alive):
             self._announced[node.name] = end_ms
 
+    def stops_announcing(self, node: SimNode, end_ms: float) -> None:
+        """Record that a node's timer no longer ticks, although it may sleep until `end_ms`."""
+        until_ms = self._ailing_until.get(node.name, 0.0)
+        self._ailing_until[node.name] = max(until_ms, end_ms + WAKE_MS)
+
     def _sample(self) -> None:
         now_ms = self._cluster.world.now_ms
         self._look_at_nodes(now_ms)

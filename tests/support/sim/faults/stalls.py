@@ -46,6 +46,7 @@ def stall(
         if node.paused_until_ms != end_ms:
             # Another fault froze or resumed the node; its next turn ends the stall.
             node.stalled_ms += HOLD_MS_MAX + node.config.timing.election_timeout_ms[0]
+            node.cluster.foresight.stops_announcing(node, end_ms)
             node.wake()
         elif not node.is_frozen:
             node.guarded(stalls.end)
