@@ -6,11 +6,13 @@ from raftkv.kv import store
 from raftkv.kv.catalog.opcodes import Opcode
 from tests.support.sim.clients.odd_requests import takes_part
 from tests.support.sim.cluster import Violation
+from tests.support.sim.faults.versions import EVERY_SEEDS
 from tests.support.sim.run import run_seed
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-SEEDS = [seed for seed in range(40) if takes_part(seed)][:2]
+# A cluster that starts with older members may never reach the version that the client needs.
+SEEDS = [seed for seed in range(40) if takes_part(seed) and seed % EVERY_SEEDS != 1][:2]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
