@@ -7,7 +7,7 @@ Each workload runs in turn on three nodes of this checkout, three of another, on
 turn are idle. Ratios are taken within a round, and the tables have the medians of all rounds.
 Processor time is that of the servers alone. Memory is the growth of one fresh node's resident set.
 
-Writes costs.json and costs.md to DIR. A round takes about two minutes.
+Writes costs.json and costs.md to DIR. A round takes about three minutes.
 """
 
 from __future__ import annotations
