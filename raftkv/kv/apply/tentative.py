@@ -26,6 +26,9 @@ from raftkv.kv.state.savepoints import Savepoint
 
 # A savepoint cannot undo these; they change no key.
 _IRREVERSIBLE: Final = (Opcode.COMPACT, Opcode.PART)
+# These reads need a history that is as new as the keys, and tentative changes are not in it. A
+# range read would also copy them into the sorted key index, which no rollback restores.
+NEEDS_HISTORY: Final = frozenset(map(int, (Opcode.KV_GET_AT, Opcode.KV_RANGE)))
 
 
 def expire_due(keyspace: Keyspace, keys_max: int) -> None:
@@ -42,7 +45,12 @@ def execute(
     command: Command,
     report: Callable[[Command, Exception], None],
 ) -> object:
-    """Execute one command and return its result; `report` receives unexpected exceptions."""
+    """Execute one command and return its result; `report` receives unexpected exceptions.
+
+    A command in `NEEDS_HISTORY` is skipped, and its result is None.
+    """
+    if command[0] in NEEDS_HISTORY:
+        return None
     revision = keyspace.revision
     try:
         if keyspace.dataset_bytes > keyspace.dataset_bound and command[0] in GROWING_OPCODES:

@@ -178,9 +178,10 @@ class DryRun:
             performed = self._perform_script(command, logs_reply=logs_reply)
         else:
             performed = self._perform(command)
-        if self._keyspace.batch.usage.examined:
-            # KEYS and SCAN may return more in apply, and a session rolls back a transaction whose
-            # result is too large. So no script may follow.
+        if self._keyspace.batch.usage.examined or command[0] in tentative.NEEDS_HISTORY:
+            # KEYS, SCAN and a read that was skipped here may return more in apply. A large result
+            # counts against the entry's limits, and a session rolls back a transaction that has
+            # one. So no script may follow.
             return msgspec.structs.replace(performed, size=_FILLS_ENTRY)
         return performed
 

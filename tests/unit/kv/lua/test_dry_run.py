@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.kv.apply import chunked_commands, exactly_once
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.commands.leases import LEASE_EXISTS
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.state import keyspace, sessions
@@ -146,3 +146,32 @@ def test_nor_is_such_a_lease_granted_inside_a_transaction(is_inside):
     else:
         (refused, _), seen = leader.take(multi(*commands), EXISTS)
     assert (refused, seen, leader.get("k")) == (ErrorReply(LEASE_EXISTS), 0, None)
+
+
+def keys_in_range(leader):
+    (page,) = leader.take((int(Opcode.KV_RANGE), b"", b"", 10, None, int(RangeReadFlag.KEYS_ONLY)))
+    return page[-1]
+
+
+@pytest.mark.parametrize("has_index", [False, True])
+@pytest.mark.parametrize("write", [command("SET", "new", "v"), command("DEL", "old")])
+def test_a_range_read_in_a_dry_run_leaves_the_key_index_intact(has_index, write):
+    leader = leader_at()
+    leader.take(command("SET", "old", "v"))
+    if has_index:
+        assert keys_in_range(leader) == [b"old"]
+    pipeline = [write, (int(Opcode.KV_RANGE), b"", b"", 10, None, 0), EXISTS]
+    rehearsed(leader.store, leader.scripts, (leader.now_ms, leader.now_ms, 0), pipeline)
+    # That entry is lost, and another takes its revision.
+    leader.take(command("SET", "other", "v"))
+    assert keys_in_range(leader) == [b"old", b"other"]
+
+
+def test_a_past_read_in_a_dry_run_does_not_apply_edits_to_a_tentative_value():
+    leader = leader_at()
+    leader.take(command("HSET", "h", "a", "1"))
+    past = (int(Opcode.KV_GET_AT), b"h", leader.store.revision)
+    leader.take(command("HSET", "h", "b", "2"))
+    results = leader.take(command("DEL", "h"), past, EXISTS)
+    assert results[1][1] == [b"a", b"1"]
+    assert not leader.store.alarms
