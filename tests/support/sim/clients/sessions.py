@@ -163,7 +163,7 @@ class _SessionClient:
 
     def _open(self, node: SimNode) -> None:
         clients = self.clients
-        self._ttl_ms = clients.dice.choice(TTL_MS)
+        ttl_ms = clients.dice.choice(TTL_MS)
         sent_ms = clients.world.now_ms
         self._waits = True
         late = False
@@ -179,12 +179,13 @@ class _SessionClient:
                 clients.judge_id(results[0])
                 if not late:
                     self.session, self._next_number, self.unfinished = results[0], 1, set()
+                    self._ttl_ms = ttl_ms
                     self.renewed(results[0], sent_ms)
                     clients.note("opened")
             if not late:
                 self._waits = False
 
-        clients.send(node, (Opcode.SESSION_OPEN, self._ttl_ms), opened)
+        clients.send(node, (Opcode.SESSION_OPEN, ttl_ms), opened)
         clients.world.after(2000, give_up)
 
     def _leave(self, node: SimNode) -> None:
