@@ -175,7 +175,7 @@ def overwritten(value: String, offset: int, data: bytes) -> String:
     return LongString(_patched(root, shift, offset, data), shift, length)
 
 
-def way_back(before: String, spans: Iterable[tuple[int, int]]) -> list[Any]:
+def inverse_edit(before: String, spans: Iterable[tuple[int, int]]) -> list[Any]:
     """Return the edit that `reverted` needs to restore `before` after writes to these spans.
 
     A span is an offset and an end, and may reach past the string.

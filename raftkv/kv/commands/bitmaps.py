@@ -12,7 +12,7 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.interruptible import in_order
-from raftkv.kv.algorithms.long_string import String, overwritten, way_back
+from raftkv.kv.algorithms.long_string import String, inverse_edit, overwritten
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR, Parser, check_key, integer_argument
 from raftkv.kv.catalog.opcodes import BitfieldKind, BitOperation, Command, Opcode, Overflow
@@ -350,7 +350,7 @@ def bitfield(keyspace: Keyspace, command: Command) -> object:
         results.append(result)
     if spans:
         deadline_ms = 0 if entry is None else entry[DEADLINE]
-        put_string(keyspace, key, value, deadline_ms, way_back(before, spans))
+        put_string(keyspace, key, value, deadline_ms, inverse_edit(before, spans))
     return results
 
 

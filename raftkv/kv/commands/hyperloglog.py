@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.kv.algorithms.hyperloglog import REGISTERS, encode_registers, estimate, merged, updated
-from raftkv.kv.algorithms.long_string import way_back
+from raftkv.kv.algorithms.long_string import inverse_edit
 from raftkv.kv.catalog.arguments import Parser, parse_key_and_elements, parse_keys
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler, put_string, string_of
@@ -27,7 +27,7 @@ def pfadd(keyspace: Keyspace, command: Command) -> object:
     if changed is None and hll is not None:
         return 0
     value, spans = changed or (_EMPTY, [])
-    edit = way_back(hll, spans) if hll and spans else None
+    edit = inverse_edit(hll, spans) if hll and spans else None
     put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE], edit)
     return 1
 

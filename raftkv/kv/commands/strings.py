@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.lcs import common_length, common_pieces
-from raftkv.kv.algorithms.long_string import LongString, String, overwritten, way_back
+from raftkv.kv.algorithms.long_string import LongString, String, inverse_edit, overwritten
 from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.arguments import (
     NO_EXPIRY,
@@ -498,7 +498,7 @@ def setrange(keyspace: Keyspace, command: Command) -> object:
         raise CommandError(STRING_TOO_LONG)
     value = overwritten(before, position, piece)
     replaces_most = 2 * (min(end, len(before)) - position) > len(before)
-    edit = None if replaces_most else way_back(before, [(position, end)])
+    edit = None if replaces_most else inverse_edit(before, [(position, end)])
     put_string(keyspace, key, value, 0 if entry is None else entry[DEADLINE], edit)
     return len(value)
 

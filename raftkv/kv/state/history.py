@@ -77,7 +77,7 @@ class KeyEvent(NamedTuple):
         kind: A `ChangeKind`; a changed deadline is a PUT.
         key: The key, which has no other event in this revision.
         entry: The entry after the change, as the change holds it; None if the key was removed.
-        previous: Likewise the entry before; None if the key did not exist.
+        previous: The entry before the change, in the same form; None if the key did not exist.
     """
 
     revision: int

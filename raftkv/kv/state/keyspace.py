@@ -701,15 +701,15 @@ class Keyspace:
     def record(self) -> None:
         """Move the current command's changes from the non-empty undo list into the MVCC history."""
         history, revision, undo = self.history, self.revision, self.undo
-        key, before, expiry_revision, way_back = undo[0]
+        key, before, expiry_revision, inverse = undo[0]
         if len(undo) == 1 and key is not None and not expiry_revision:
             # Shortcuts for the usual case of one write.
             after = self.buckets[bucket_of(key)].get(key)
-            if type(way_back) is bytes and after is not None:
+            if type(inverse) is bytes and after is not None:
                 undo.clear()
-                history.add_edits(revision, key, before, after, Edits(ARRAY_OF_ONE + way_back))
+                history.add_edits(revision, key, before, after, Edits(ARRAY_OF_ONE + inverse))
                 return
-            if way_back is None and (after is not None or before is not None):
+            if inverse is None and (after is not None or before is not None):
                 undo.clear()
                 history.add(revision, DELETE if after is None else PUT, key, before, after)
                 return

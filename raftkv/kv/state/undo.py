@@ -30,14 +30,14 @@ class Move:
 
 # How the history can do without the value before: a packed edit; several, oldest first, if records
 # were merged; a move; or None if it cannot.
-WayBack: TypeAlias = bytes | list[bytes] | Move | None
+Inverse: TypeAlias = bytes | list[bytes] | Move | None
 
 # One of:
-#   (key, entry before, 0, way back)                        a write or deletion
-#   (key, entry before, revision, None)                     the key expired, under its own revision
-#   (key, entry before, (revision, entry after), way back)  hash fields expired
-#   (None, BeforeFlush, 0, None)                            a flush
-UndoRecord: TypeAlias = tuple[bytes | None, Any, int | tuple[int, Entry | None], WayBack]
+#   (key, entry before, 0, inverse)                        a write or deletion
+#   (key, entry before, revision, None)                    the key expired, under its own revision
+#   (key, entry before, (revision, entry after), inverse)  hash fields expired
+#   (None, BeforeFlush, 0, None)                           a flush
+UndoRecord: TypeAlias = tuple[bytes | None, Any, int | tuple[int, Entry | None], Inverse]
 
 
 class BeforeFlush(NamedTuple):
@@ -58,13 +58,13 @@ def drop_intermediate(undo: list[UndoRecord]) -> bool:
     """
     positions: dict[bytes, int] = {}
     kept: list[UndoRecord] = []
-    later: dict[int, list[WayBack]] = {}
+    later: dict[int, list[Inverse]] = {}
     for record in undo:
-        key, _, expiry, way_back = record
+        key, _, expiry, inverse = record
         if key is None:
             positions.clear()
         elif key in positions:
-            later.setdefault(positions[key], []).append(way_back)
+            later.setdefault(positions[key], []).append(inverse)
             if not expiry:
                 continue
         elif not expiry:
@@ -72,22 +72,22 @@ def drop_intermediate(undo: list[UndoRecord]) -> bool:
         kept.append(record)
     if not later:
         return False
-    for position, ways_back in later.items():
+    for position, inverses in later.items():
         key, before, _, first = kept[position]
         if first is not None and not isinstance(first, Move):
-            kept[position] = (key, before, 0, _merged([first, *ways_back], before))
+            kept[position] = (key, before, 0, _merged([first, *inverses], before))
     undo[:] = kept
     return True
 
 
-def _merged(ways_back: list[WayBack], before: Entry) -> list[bytes] | None:
+def _merged(inverses: list[Inverse], before: Entry) -> list[bytes] | None:
     """Return the edits of consecutive writes to a key; None if the whole value must be kept."""
     packed: list[bytes] = []
-    for way_back in ways_back:
-        if isinstance(way_back, bytes):
-            packed.append(way_back)
-        elif isinstance(way_back, list):
-            packed += way_back
+    for inverse in inverses:
+        if isinstance(inverse, bytes):
+            packed.append(inverse)
+        elif isinstance(inverse, list):
+            packed += inverse
         else:
             return None
     return None if outweigh(sum(map(len, packed)), before[VALUE]) else packed
@@ -114,29 +114,29 @@ def move_to_history(
         recording each deletion would keep all the flushed keys in memory.
     """
     drop_intermediate(undo)
-    written: list[tuple[bytes, Entry | None, WayBack]] = []
+    written: list[tuple[bytes, Entry | None, Inverse]] = []
     flushed = False
-    for key, before, expiry, way_back in undo:
+    for key, before, expiry, inverse in undo:
         if key is None:
             flushed = True
             history.dropped_bytes += max(0, before.dataset_bytes - dataset_bytes) + FLUSH_BYTES
         elif not expiry:
-            written.append((key, before, way_back))
+            written.append((key, before, inverse))
         elif isinstance(expiry, tuple):
             expiry_revision, after = expiry
-            history.add(expiry_revision, PUT, key, _kept(before, way_back, lookup), after)
+            history.add(expiry_revision, PUT, key, _kept(before, inverse, lookup), after)
         else:
             history.add(expiry, EXPIRE, key, before, None)
     undo.clear()
     if flushed:
         return False
-    for key, before, way_back in written:
+    for key, before, inverse in written:
         after = lookup(key)
-        if way_back is not None and before is not None:
-            if after is not None and not isinstance(way_back, Move):
-                history.add_edits(revision, key, before, after, _edits_of(way_back))
+        if inverse is not None and before is not None:
+            if after is not None and not isinstance(inverse, Move):
+                history.add_edits(revision, key, before, after, _edits_of(inverse))
                 continue
-            before = _kept(before, way_back, lookup)
+            before = _kept(before, inverse, lookup)
         if after is not None:
             history.add(revision, PUT, key, before, after)
         elif before is not None:
@@ -145,19 +145,19 @@ def move_to_history(
     return True
 
 
-def _edits_of(way_back: bytes | list[bytes]) -> Edits:
-    return Edits(ARRAY_OF_ONE + way_back) if isinstance(way_back, bytes) else Edits.of(way_back)
+def _edits_of(inverse: bytes | list[bytes]) -> Edits:
+    return Edits(ARRAY_OF_ONE + inverse) if isinstance(inverse, bytes) else Edits.of(inverse)
 
 
-def _kept(before: Entry, way_back: WayBack, lookup: Callable[[bytes], Entry | None]) -> Entry:
+def _kept(before: Entry, inverse: Inverse, lookup: Callable[[bytes], Entry | None]) -> Entry:
     """Return what the history keeps of the entry before a change."""
-    if way_back is None:
+    if inverse is None:
         return before
     stand_in: Edits
-    if not isinstance(way_back, Move):
-        stand_in = _edits_of(way_back)
-    elif lookup(way_back.target) is way_back.entry:
-        stand_in = Moved.to(way_back.target, before[VALUE])
+    if not isinstance(inverse, Move):
+        stand_in = _edits_of(inverse)
+    elif lookup(inverse.target) is inverse.entry:
+        stand_in = Moved.to(inverse.target, before[VALUE])
     else:
         # The target was written again.
         return before

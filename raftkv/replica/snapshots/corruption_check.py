@@ -20,7 +20,7 @@ import msgspec
 
 from raftkv.errors import DamagedDataError, ProtocolError
 from raftkv.kv.snapshot_writer import FORMAT_VERSION
-from raftkv.replica.snapshots.hash_ring import HashRing
+from raftkv.replica.snapshots.recent_hashes import RecentHashes
 from raftkv.seams import PEER_STATE, Disk, Network, Observer
 from raftkv.storage.damage import damaged
 from raftkv.types import Configuration, NodeId
@@ -155,7 +155,7 @@ class CorruptionCheck:
         self._disk = disk
         self._network = network
         self._observer = observer
-        self._own_states = HashRing(STATES_MAX)
+        self._own_states = RecentHashes(STATES_MAX)
         self._own_snapshots: dict[int, bytes] = {}
         self._states = _Hashes(self._own_states)
         self._snapshot_hashes = _Hashes(self._own_snapshots)

@@ -13,10 +13,10 @@ from raftkv.kv.algorithms.long_string import (
     SHORT_BYTES_MAX,
     LongString,
     in_pieces,
+    inverse_edit,
     is_equal,
     overwritten,
     reverted,
-    way_back,
 )
 from tests.support.cases import first_short
 
@@ -39,7 +39,7 @@ def test_writes_slices_and_their_reversal_match_a_byte_array(seed):
         model = bytearray(bytes(value))
         offset = near(dice, *edges, len(value), len(value))
         data = dice.randbytes(near(dice, 1, 1, *EDGES[:4]))
-        past.append((value, bytes(model), way_back(value, [(offset, offset + len(data))])))
+        past.append((value, bytes(model), inverse_edit(value, [(offset, offset + len(data))])))
         value = overwritten(value, offset, data)
         model = model.ljust(offset, b"\0")
         model[offset : offset + len(data)] = data

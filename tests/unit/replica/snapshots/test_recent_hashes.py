@@ -5,14 +5,14 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.replica.snapshots.hash_ring import HashRing
+from raftkv.replica.snapshots.recent_hashes import RecentHashes
 
 SIZE = 5
 
 
 @given(st.lists(st.sampled_from([0, 1, 1, 1, 1, 2, SIZE, 12]), max_size=20))
 def test_the_ring_has_the_last_indexes_and_no_other(steps: list[int]) -> None:
-    ring, index = HashRing(SIZE), 0
+    ring, index = RecentHashes(SIZE), 0
     model: dict[int, bytes] = {}
     for step in steps:
         index += step

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 _SLOT = struct.Struct("<Q16s")
 
 
-class HashRing(Mapping[int, bytes]):
+class RecentHashes(Mapping[int, bytes]):
     """Maps each of the last `size` log indexes to a hash of 16 bytes, oldest first."""
 
     def __init__(self, size: int) -> None:
