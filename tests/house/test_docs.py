@@ -143,7 +143,7 @@ def test_the_version_is_in_the_changelog() -> None:
 
 
 def test_the_guide_says_what_a_node_keeps_for_itself() -> None:
-    assert f"a node keeps {RESERVED} file descriptors" in prose(DOCS / "howto" / "operate.md")
+    assert f"a node keeps {RESERVED} file descriptors" in prose(DOCS / "howto" / "deploy.md")
 
 
 def test_the_readme_is_short() -> None:

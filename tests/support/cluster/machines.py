@@ -27,7 +27,10 @@ from tests.support.cluster.processes import LOG_TAIL_LINES, WAIT_S, node_environ
 from tests.support.free_ports import free_base_port
 from tests.support.repo import ROOT
 
-PAGE = (ROOT / "docs" / "howto" / "operate.md").read_text(encoding="utf-8")
+PAGE = "".join(
+    (ROOT / "docs" / "howto" / name).read_text(encoding="utf-8")
+    for name in ("operate.md", "deploy.md")
+)
 NAMES = ("r1", "r2", "r3", "r4", "r5", "r6", "vault")
 
 _UNITS = {"raftkv": "Deploy on three machines", "raftkv-archive": "Back up"}
