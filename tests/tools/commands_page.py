@@ -205,6 +205,8 @@ KV LEASE KEEPALIVE 42      -> 10000, the remaining milliseconds
 * `TTL` returns `id`, `ttl_ms`, `remaining_ms`, `key_count`, and with `KEYS` also `keys`; for a
   missing lease, null. A lease may have keys in several databases: `key_count` counts all, and
   `keys` lists those of the selected one. `LIST` returns up to 1000 ids per page.
+* `KV LEASED key` returns `ttl_ms` and `remaining_ms` of a key's lease, or null. It is a read, so
+  `remaining_ms` may be 200 ms too high. `PTTL` ignores leases.
 * `REVOKE` needs write permission on every key of the lease.
 * Lease commands work in transactions. Leases and bindings have no revision.
 * An ended lease's keys are removed in slices; only then can its id be reused.

@@ -269,6 +269,7 @@ class Opcode(enum.IntEnum):
     LEASE_ATTACH = 305
     LEASE_DETACH = 306
     LEASE_SET = 307
+    LEASED = 308
 
     # Scripts: 320 to 339.
     EVAL = 320  # never logged: its effects are, as EXEC or SCRIPTED
@@ -1480,6 +1481,9 @@ KV|LEASE GRANT|KEEPALIVE|REVOKE|TTL|LIST|ATTACH|DETACH [argument ...]
     Grant, renew, revoke and inspect leases, and attach keys to them
     kv 0.2.0 O(N); write fast; \
     log LEASE_GRANT LEASE_KEEPALIVE LEASE_REVOKE LEASE_TTL LEASE_LIST LEASE_ATTACH LEASE_DETACH
+KV|LEASED key
+    Return the TTL and the remaining time of a key's lease
+    kv 0.3.0 O(1); readonly fast; keys RO
 KV|SET key value LEASE lease [option ...]
     Set a key to a string and attach it to a lease
     kv 0.2.0 O(1); write denyoom fast; keys RW access update variable_flags; log LEASE_SET

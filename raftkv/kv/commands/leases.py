@@ -104,6 +104,19 @@ def describe(keyspace: Keyspace, command: Command) -> object:
     return Pairs(fields)
 
 
+def describe_of_key(keyspace: Keyspace, command: Command) -> object:
+    """Execute KV LEASED. Operands: key.
+
+    The result omits the lease's id, with which a user who may only read the key could renew it.
+    """
+    key = command[1]
+    if keyspace.find(key) is None or not (lease_id := keyspace.lease_of(key)):
+        return NullArray()
+    lease = keyspace.leases.held[lease_id]
+    remaining_ms = lease.deadline_ms - keyspace.lease_time_ms
+    return Pairs([b"ttl_ms", lease.ttl_ms, b"remaining_ms", remaining_ms])
+
+
 def list_ids(keyspace: Keyspace, command: Command) -> object:
     """List the ids of live leases. Operands: lease id to start after, maximum number of ids."""
     _, after_id, count = command
@@ -183,4 +196,5 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.LEASE_ATTACH: attach,
     Opcode.LEASE_DETACH: detach,
     Opcode.LEASE_SET: set_leased,
+    Opcode.LEASED: describe_of_key,
 }

@@ -47,6 +47,11 @@ _GET_ARGS: Final = 3
 # Default page size of KV RANGE.
 _RANGE_LIMIT: Final = 1000
 
+_KEY_READS: Final = {
+    b"GET": Opcode.KV_GET,
+    b"REVISIONS": Opcode.REVISIONS,
+    b"LEASED": Opcode.LEASED,
+}
 _TARGETS: Final = {
     b"VALUE": CompareTarget.VALUE,
     b"EXISTS": CompareTarget.EXISTS,
@@ -234,8 +239,7 @@ class KvParser:
             return parse_session(arguments)
         for key in arguments[2:]:
             check_key(key, limits)
-        opcode = Opcode.KV_GET if subcommand == b"GET" else Opcode.REVISIONS
-        return (int(opcode), *arguments[2:])
+        return (int(_KEY_READS[subcommand]), *arguments[2:])
 
     def _parse_exec(self, args: _ArgumentReader, limits: Limits) -> Command:
         count = args.take_count(limits.request_arguments_max, "limits.request_arguments_max")

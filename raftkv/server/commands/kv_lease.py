@@ -39,6 +39,8 @@ LEASE ATTACH <id> <key> [<key> ...]
     Attach keys to a lease and return how many of them exist.
 LEASE DETACH <key> [<key> ...]
     Detach keys from their leases and return how many had one.
+LEASED <key>
+    Return the TTL and the remaining milliseconds of a key's lease; null if it has none.
 SET <key> <value> LEASE <id> [<option> ...]
     Atomically set a key and attach it to a lease. Takes the options of SET."""
 

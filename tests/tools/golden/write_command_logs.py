@@ -304,6 +304,9 @@ def new_in_version_4():
         reads = ("HSCAN h 0 NOVALUES", "ZRANK z n WITHSCORE", "XREAD STREAMS s +")
         log.send(*reads, transaction(*reads), database=database)
         log.append([(int(Opcode.CONFIGURE), 1, b"notify-keyspace-events", b"KEA")])
+        lease = database + 1
+        log.send(f"KV LEASE GRANT 60000 ID {lease}")
+        log.send(f"KV SET held v LEASE {lease}", "KV LEASED held", "KV LEASED h", database=database)
         if database == 0:
             log.take_snapshot()
     return log

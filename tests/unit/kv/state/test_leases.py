@@ -700,3 +700,13 @@ class LeaseMachine(RuleBasedStateMachine):
 
 
 TestLeaseMachine = LeaseMachine.TestCase
+
+
+def test_a_key_tells_when_its_lease_ends_but_not_which_it_is() -> None:
+    store = KvStore()
+    run(store, grant(7), leased_set(7, b"held", b"v"), (Opcode.SET, b"plain", b"v"))
+    assert run(store, (Opcode.LEASED, b"held"), at_ms=30) == [
+        b"ttl_ms", TTL_MS, b"remaining_ms", TTL_MS - 30,
+    ]  # fmt: skip
+    for key, at_ms in ((b"plain", 30), (b"missing", 30), (b"held", TTL_MS)):
+        assert isinstance(run(store, (Opcode.LEASED, key), at_ms=at_ms), NullArray)
