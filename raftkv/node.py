@@ -39,6 +39,7 @@ from raftkv.observe.logs import LogObserver, configure_logging
 from raftkv.observe.loop_lag import LoopLag
 from raftkv.observe.member_events import member_events
 from raftkv.observe.recovery_probes import answering_probes
+from raftkv.observe.systemd import Notifier
 from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler
 from raftkv.replica.ports import Stopped, Stopwatches
 from raftkv.replica.recovery import recover
@@ -176,6 +177,7 @@ class Node:
         self._journal = journal
         self._timings = Timings()
         self._loop_lag = LoopLag(self._timings.loop_lag.count)
+        self._notifier = Notifier(os.environ, observer)
         self._draining = False
         self._ended = asyncio.Event()
         self._stopped: Stopped | None = None
@@ -227,7 +229,9 @@ class Node:
         except OSError as error:
             await self._abort()
             return self._report(EXIT_IN_USE, "address_in_use", error)
+        self._notifier.serving(self._describe)
         await self._ended.wait()
+        self._notifier.stopping()
         if self._stopped is not None:
             if not self._stopped.orderly:
                 try:
@@ -256,7 +260,11 @@ class Node:
             observer.event("peer_secret_created", path=config.security.peer_secret_file)
         self._credentials = credentials = CredentialReloader(config, observer, self._clock.wall_ms)
         self._disk.keys = load_data_keys(config.security.data_key_file)
-        with answering_probes(config.listen.admin, credentials.context_for("admin"), observer):
+        admin_tls = credentials.context_for("admin")
+        with (
+            answering_probes(config.listen.admin, admin_tls, observer, self._count_reads),
+            self._notifier.recovering(self._count_reads),
+        ):
             recovered = recover(
                 config, self._disk, clock=self._clock, observer=observer, random=source
             )
@@ -410,6 +418,19 @@ class Node:
         if self.listener.encrypted is not None:
             counts["handshakes_failed_total"] = self.listener.encrypted.handshakes_failed_count
         return counts
+
+    def _count_reads(self) -> int:
+        return self._disk.read_count
+
+    def _describe(self) -> str:
+        """Return the line that `systemctl status` shows."""
+        from raftkv.observe.admin_http import unready_reasons
+
+        status = self.replica.status()
+        if reasons := unready_reasons(status, draining=False, allow_witness=True):
+            return f"not ready: {'; '.join(reasons)}"
+        role = "leader" if self.replica.is_leader else f"follower of {status.leader_id}"
+        return "; ".join((role, *status.warnings))
 
     def _failure(self) -> str:
         return self._stopped.reason if self._stopped is not None else ""

@@ -69,6 +69,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "listener_failed": logging.ERROR,
     "must_be_upgraded": logging.ERROR,
     "no_password": logging.WARNING,
+    "notify_failed": logging.WARNING,
     "peer_accept_failed": logging.ERROR,
     "peer_handshake_failed": logging.WARNING,
     "peer_link_down": logging.WARNING,

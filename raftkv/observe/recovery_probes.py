@@ -2,7 +2,8 @@
 
 Recovery blocks the node's event loop, for minutes in a large store. Without an answer to `/livez`,
 a supervisor would restart the node before it ever finishes. A thread therefore serves the port
-until recovery ends. It reads nothing of the node.
+until recovery ends. It reads nothing of the node but a count of its progress, by which `/livez`
+tells a long recovery from one that hangs.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import contextlib
 import json
 import ssl
 import threading
+import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -21,6 +23,8 @@ from raftkv.transport.listener import SocketListener
 # Most recoveries end sooner, and a closed port is what clients expect of a node that starts.
 DELAY_S: Final = 3.0
 REASON: Final = "recovering: this node is loading its data"
+# Limit: time without progress. One step may have to apply the longest command.
+STALL_S: Final = 300.0
 # Limit: concurrent connections. A new one evicts the oldest.
 CONNECTIONS_MAX: Final = 16
 # Limit: the request line and headers.
@@ -28,12 +32,16 @@ _REQUEST_BYTES_MAX: Final = 16 * 1024
 _POLL_S: Final = 0.02
 
 
-def response_to(request: bytes) -> bytes:
-    """Return the HTTP response to a request: 200 for `/livez`, and 503 for any other."""
+def response_to(request: bytes, stalled_s: float = 0.0) -> bytes:
+    """Return the HTTP response to a request: 503, except for `/livez` while recovery progresses."""
     method, _, rest = request.partition(b" ")
     path = rest.partition(b" ")[0].partition(b"?")[0]
     document: dict[str, object]
-    if path == b"/livez":
+    if path == b"/livez" and stalled_s > STALL_S:
+        status = "503 Service Unavailable"
+        reason = f"recovery has made no progress for {stalled_s:.0f} s"
+        document = {"live": False, "reasons": [reason]}
+    elif path == b"/livez":
         status, document = "200 OK", {"live": True, "reasons": []}
     elif path == b"/readyz":
         status = "503 Service Unavailable"
@@ -48,12 +56,28 @@ def response_to(request: bytes) -> bytes:
     return (head if method == b"HEAD" else head + body).encode()
 
 
+class _Progress:
+    """Measures for how long a count has not changed."""
+
+    def __init__(self, count: Callable[[], int]) -> None:
+        self._count = count
+        self._seen = count()
+        self._changed_s = time.monotonic()
+
+    def stalled_s(self) -> float:
+        now_s = time.monotonic()
+        if (count := self._count()) != self._seen:
+            self._seen, self._changed_s = count, now_s
+        return now_s - self._changed_s
+
+
 class _Probe(asyncio.Protocol):
     """One connection, which gets one response."""
 
     _transport: asyncio.Transport
 
-    def __init__(self, connections: list[asyncio.Transport]) -> None:
+    def __init__(self, connections: list[asyncio.Transport], progress: _Progress) -> None:
+        self._progress = progress
         self._connections = connections
         self._request = b""
 
@@ -71,7 +95,7 @@ class _Probe(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._request += data
         if b"\r\n\r\n" in self._request:
-            self._transport.write(response_to(self._request))
+            self._transport.write(response_to(self._request, self._progress.stalled_s()))
             self._transport.close()
         elif len(self._request) > _REQUEST_BYTES_MAX:
             self._transport.abort()
@@ -79,16 +103,20 @@ class _Probe(asyncio.Protocol):
 
 @contextlib.contextmanager
 def answering_probes(
-    address: str, tls: Callable[[], ssl.SSLContext] | None, observer: Observer
+    address: str,
+    tls: Callable[[], ssl.SSLContext] | None,
+    observer: Observer,
+    count_progress: Callable[[], int],
 ) -> Iterator[None]:
     """Serve `address` if the block takes longer than `DELAY_S`, and release it at the end."""
     done = threading.Event()
+    progress = _Progress(count_progress)
 
     async def serve() -> None:
         connections: list[asyncio.Transport] = []
         listener = SocketListener(
             address,
-            lambda: _Probe(connections),
+            lambda: _Probe(connections, progress),
             observer,
             failure_event="admin_accept_failed",
             tls=tls,

@@ -17,6 +17,7 @@ import errno
 import fcntl
 import os
 import sys
+from collections.abc import Callable
 
 from raftkv.errors import (
     DirectoryInUseError,
@@ -64,9 +65,12 @@ def sync_data(descriptor: int) -> None:
 class RealFile:
     """One open file; implements `seams.DiskFile`."""
 
-    __slots__ = ("_descriptor", "_path")
+    __slots__ = ("_descriptor", "_on_read", "_path")
 
-    def __init__(self, descriptor: int, path: str) -> None:
+    def __init__(
+        self, descriptor: int, path: str, on_read: Callable[[], None] = lambda: None
+    ) -> None:
+        self._on_read = on_read
         self._descriptor = descriptor
         self._path = path
 
@@ -94,6 +98,7 @@ class RealFile:
         Raises:
             DiskFailedError: The read failed.
         """
+        self._on_read()
         try:
             data = os.pread(self._descriptor, size, position)
             if len(data) == size or not data:
@@ -184,6 +189,7 @@ class RealDisk:
 
     Attributes:
         keys: Encryption keys. Must be set before any file is read.
+        read_count: Grows with every read of a file, and so shows that a recovery makes progress.
 
     Raises:
         DiskFullError: There is no space to create the directory.
@@ -194,6 +200,7 @@ class RealDisk:
         self._directory = os.path.abspath(directory)
         self._lock_descriptor = -1
         self.keys: DataKeys = NO_KEYS
+        self.read_count = 0
         try:
             if not os.path.isdir(self._directory):
                 os.makedirs(self._directory, mode=0o700, exist_ok=True)
@@ -254,11 +261,14 @@ class RealDisk:
         path = self.path(name)
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         try:
-            return RealFile(os.open(path, flags, 0o600), path)
+            return RealFile(os.open(path, flags, 0o600), path, self._count_read)
         except (FileNotFoundError, FileExistsError):
             raise
         except OSError as error:
             raise _translate(error, "cannot open", path) from error
+
+    def _count_read(self) -> None:
+        self.read_count += 1
 
     def exists(self, name: str) -> bool:
         return os.path.lexists(self.path(name))

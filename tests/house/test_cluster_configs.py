@@ -22,7 +22,10 @@ def test_a_file_loads_without_a_warning(path: Path) -> None:
 
 
 def test_nothing_else_lies_there() -> None:
-    assert sorted(path for path in CONFIGS.rglob("*") if path.is_file()) == FILES
+    """The directories that are left out here have tests of their own."""
+    others = {"container", "kubernetes", "monitoring", "systemd"}
+    found = {path for path in CONFIGS.rglob("*") if path.is_file()} - set(FILES)
+    assert {path.relative_to(CONFIGS).parts[0] for path in found} <= others
 
 
 def test_the_local_cluster_is_what_init_writes_for_redirects(tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ def port(monkeypatch):
 
 
 def test_a_recovering_node_is_live_but_not_ready(port):
-    with answering_probes(f"127.0.0.1:{port}", None, Events()):
+    with answering_probes(f"127.0.0.1:{port}", None, Events(), int):
         assert get(port, "/livez") == (200, {"live": True, "reasons": []})
         status, document = get(port, "/readyz?allow_witness")
         assert (status, document["ready"], document["reasons"]) == (503, False, [REASON])
@@ -50,7 +50,10 @@ def test_a_recovering_node_is_live_but_not_ready(port):
 
 
 def test_idle_and_endless_requests_do_not_block_a_probe(port):
-    with answering_probes(f"127.0.0.1:{port}", None, Events()), contextlib.ExitStack() as stack:
+    with (
+        answering_probes(f"127.0.0.1:{port}", None, Events(), int),
+        contextlib.ExitStack() as stack,
+    ):
         get(port, "/livez")
         oldest, *_, newest = (
             stack.enter_context(socket.create_connection(("127.0.0.1", port), WAIT_S))
@@ -61,6 +64,18 @@ def test_idle_and_endless_requests_do_not_block_a_probe(port):
             with contextlib.suppress(ConnectionResetError):
                 assert closed.recv(1) == b""
         assert get(port, "/livez")[0] == 200
+
+
+def test_a_recovery_is_live_only_while_it_makes_progress(port, monkeypatch):
+    monkeypatch.setattr(recovery_probes, "STALL_S", 0)
+    reads = []
+    with answering_probes(f"127.0.0.1:{port}", None, Events(), lambda: len(reads)):
+        status, document = get(port, "/livez")
+        assert (status, document["live"]) == (503, False)
+        assert document["reasons"][0].startswith("recovery has made no progress for ")
+        reads.append(1)
+        assert get(port, "/livez")[0] == 200
+        assert get(port, "/livez")[0] == 503
 
 
 def test_the_response_to_head_has_no_body():
