@@ -105,7 +105,8 @@ class Probe:
         (reply,) = await self._exchange([(b"AUTH", *self._login)])
         self._needs_login = isinstance(reply, Exception)
         self._login_error = _text(reply) if self._needs_login else ""
-        if self._login_error.startswith("WRONGPASS"):
+        # A node without a leader rejects a password with the same words, as CLUSTERDOWN.
+        if "invalid username-password pair" in self._login_error:
             self._login_due_s = time.monotonic() + LOGIN_RETRY_S
 
     async def _ask(self) -> Report:

@@ -54,7 +54,7 @@ _REJECTIONS: Final = {
         web.HTTPForbidden, "This user may not see the cluster. It needs permission for RAFT STATUS."
     ),
     "CLUSTERDOWN": _Rejection(
-        web.HTTPServiceUnavailable, "Logins are disabled: this node cannot reach a leader."
+        web.HTTPUnauthorized, "Wrong user or password, as far as this node knows. It has no leader."
     ),
 }
 

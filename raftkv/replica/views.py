@@ -22,6 +22,7 @@ from raftkv.replica.log.tail import LogTail, log_tail
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.status import build_status
+from raftkv.replica.writes.logged_users import LoggedUsers, logged_users
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import Clock
 from raftkv.types import Configuration, Member, NodeId, Status, Term
@@ -163,6 +164,10 @@ class ReplicaViews:
     def may_be_new_member(self, hello: PeerHello) -> bool:
         """Whether an unknown peer may be a member that was added by entries this node lacks."""
         return self._core.may_be_new_member(hello)
+
+    def logged_users(self) -> LoggedUsers | None:
+        """Return the users at the end of the log; None if no unapplied entry changes them."""
+        return logged_users(self._core.log, self.store)
 
     def log_tail(self, count_max: int) -> LogTail:
         """Return the newest entries of this node's log, without their contents."""

@@ -2,7 +2,9 @@
 
 Passwords are checked as on the client port (`auth.logins`), and denials are counted and appear in
 ACL LOG in the same way. So that pollers need not wait for the leader each time, a login is cached
-for a minute after its last use, unless this node applies a change that invalidates it.
+for a minute after its last use, unless this node applies a change that invalidates it. The port
+shows only the status, so a provisional login is enough; it ends as soon as the node applies the
+revocation of its password.
 
 Called only on the event loop thread.
 """
@@ -18,12 +20,13 @@ from typing import Any, Final
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, Refusal
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.auth.logins import WRONG_PASSWORD, Login
+from raftkv.server.auth.logins import UNKNOWN_PASSWORD, WRONG_PASSWORD, Login
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.service import Service
 
 # The command that reveals the same information on the client port.
 _EQUIVALENT_COMMAND: Final = [b"RAFT", b"STATUS"]
+_WRONG: Final = (WRONG_PASSWORD, UNKNOWN_PASSWORD)
 _CACHE_MS: Final = 60_000
 # Limit: cached logins.
 _CACHE_MAX: Final = 1000
@@ -97,8 +100,7 @@ class AdminLogins:
             path: The requested URL path, for ACL LOG.
 
         Raises:
-            CommandError: The password is wrong, the permission is missing, or there is no leader to
-                confirm that this node's ACL is up to date.
+            CommandError: The password is wrong, or the permission is missing.
         """
         user, secret = (text.encode("utf-8", "surrogateescape") for text in (name, password))
         now_ms = self._service.clock.now_ms()
@@ -126,7 +128,7 @@ class AdminLogins:
             # The request may have been cancelled.
             if not checked.done():
                 checked.set_result(outcome)
-            if isinstance(outcome, CommandError) and outcome.message == WRONG_PASSWORD:
+            if isinstance(outcome, CommandError) and outcome.message in _WRONG:
                 self._log_denial(Refusal(AUTH, user), user, client, path)
 
         service.logins.begin(Login(client.rpartition(":")[0], user, password, on_checked))

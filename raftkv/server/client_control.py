@@ -18,7 +18,7 @@ from raftkv.kv.acl.users import DEFAULT
 from raftkv.resp.encoder import encode_error
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.acl_log import AclLog
-from raftkv.server.auth.logins import WRONG_PASSWORD, Login, Logins
+from raftkv.server.auth.logins import NO_LEADER, UNKNOWN_PASSWORD, WRONG_PASSWORD, Login, Logins
 from raftkv.server.auth.quotas import Quotas
 from raftkv.server.auth.rate_limiter import Limited
 from raftkv.server.blocking.blocked_clients import BlockedClients
@@ -27,6 +27,7 @@ from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.clients.registry import ClientRegistry, OpenClient
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import DeferredResult, Run
+from raftkv.server.clients.session import UnconfirmedLogin
 from raftkv.server.command_table import CommandTable
 from raftkv.server.diagnostics.client_info import ListedConnection, describe
 from raftkv.server.diagnostics.traces import Step, Trace
@@ -83,7 +84,8 @@ class ClientServices:
         name = connection.certificate_name.encode()
         user = self.accounts.find(name) if name else None
         if user is not None and user.is_on:
-            self.accounts.log_in(connection.session, name, user.number)
+            unconfirmed = UnconfirmedLogin(None) if self.logins.is_cut_off else None
+            self.accounts.log_in(connection.session, name, user.number, unconfirmed)
         else:
             self.accounts.admit(connection.session)
         if refusal := self.quotas.place(connection):
@@ -198,17 +200,21 @@ class ClientHandle:
 
         def on_checked(outcome: int | CommandError) -> None:
             if name is None and services.accounts.users.by_name[DEFAULT].needs_no_password:
-                run.resolve([CommandError(NO_PASSWORD_SET)])
+                run.resolve([CommandError(NO_LEADER if login.is_provisional else NO_PASSWORD_SET)])
                 return
             if isinstance(outcome, int):
-                services.accounts.log_in(self.session, user, outcome)
+                if login.is_provisional and self._receives_pushes:
+                    run.resolve([CommandError(NO_LEADER)])
+                    return
+                unconfirmed = UnconfirmedLogin(password) if login.is_provisional else None
+                services.accounts.log_in(self.session, user, outcome, unconfirmed)
                 if refusal := services.quotas.place(connection):
                     run.resolve([CommandError(refusal)])
                     close_after_replies(connection)
                 else:
                     run.resolve([reply(run)])
                 return
-            if outcome.message == WRONG_PASSWORD:
+            if outcome.message in (WRONG_PASSWORD, UNKNOWN_PASSWORD):
                 services.denials.add(
                     Refusal(AUTH, user),
                     user=user,
@@ -217,7 +223,15 @@ class ClientHandle:
                 )
             run.resolve([outcome])
 
-        services.logins.begin(Login(self.address.rpartition(":")[0], user, password, on_checked))
+        login = Login(self.address.rpartition(":")[0], user, password, on_checked)
+        services.logins.begin(login)
+
+    @property
+    def _receives_pushes(self) -> bool:
+        """Whether the client gets data without asking, which a provisional connection must not."""
+        session = self.session
+        is_monitor = self._connection in self._services.monitors
+        return session.is_subscribed or session.is_tracking or is_monitor
 
     # ------------------------------------------------------------ MONITOR, tracking, traces
 

@@ -18,6 +18,7 @@ from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import History
 from raftkv.kv.state.settings import Settings
+from raftkv.replica.writes.logged_users import LoggedUsers
 from raftkv.seams import Completion, Network
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
 
@@ -246,6 +247,10 @@ class Replica(ReplicaControl, Protocol):
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Report each processing step of `asker`'s requests to the callback; None stops it."""
+        ...
+
+    def logged_users(self) -> LoggedUsers | None:
+        """Return the users at the end of the log; None if no unapplied entry changes them."""
         ...
 
     def host_scripts(self, host: ScriptHost) -> None:

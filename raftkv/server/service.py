@@ -20,6 +20,7 @@ from raftkv.kv.state.history import History
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Clock, Observer
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.acl_log import AclLog
+from raftkv.server.auth.confirmation import LoginConfirmation
 from raftkv.server.auth.initial_password import InitialPassword, open_address
 from raftkv.server.auth.logins import Logins
 from raftkv.server.auth.quotas import Quotas
@@ -168,6 +169,9 @@ class Service(Generic[C]):
             flush_queue=self.flush_queue,
             statistics=self.statistics,
             observer=observer,
+        )
+        self._confirmation: LoginConfirmation[C] = LoginConfirmation(
+            self.accounts, self.logins, clients=self.clients.all, reject=close_after_replies
         )
         self._build_push()
         self._build_pipelines(network)
@@ -540,6 +544,7 @@ class Service(Generic[C]):
         self.holding.retry()
         self.holding.refuse_late(now_ms)
         self.logins.tick(now_ms)
+        self._confirmation.tick()
         self._first_password.tick(leads=self.leader_tracker.leads)
         self.blocked.tick(now_ms)
         self.clients.tick()

@@ -7,6 +7,9 @@ has not logged in acts as `default`, as long as that user needs no password.
 A permission change takes effect in the replica iteration that applies it. On the leader, that is
 before any client learns of the change (`LeaderTracker.leads`), so no later write can bypass it.
 
+After a restart, the log may end with changes of users that the node does not know to be committed.
+Until it knows, logins are checked against those newer users, and none of them is confirmed.
+
 Runs only on the event loop thread.
 """
 
@@ -19,7 +22,8 @@ from raftkv.kv.acl.checker import UnauthenticatedChecker
 from raftkv.kv.acl.checker_cache import CheckerCache
 from raftkv.kv.acl.users import DEFAULT, User, Users
 from raftkv.server.auth.initial_password import InitialPassword
-from raftkv.server.clients.session import ClientSession
+from raftkv.server.auth.provisional import ProvisionalChecker
+from raftkv.server.clients.session import ClientSession, UnconfirmedLogin
 from raftkv.server.ports import Replica
 
 UNAUTHENTICATED: Final = UnauthenticatedChecker()
@@ -36,6 +40,7 @@ class Accounts:
 
     Attributes:
         on_change: Called when the users change, to update the permissions of all clients.
+        has_provisional: A provisional login may be waiting for its second check.
     """
 
     def __init__(self, replica: Replica, first_password: InitialPassword) -> None:
@@ -44,12 +49,27 @@ class Accounts:
         self._replica = replica
         self._first_password = first_password
         self._checkers = CheckerCache()
-        self._checkers.follow(first_password.applied_to(replica.store.users))
+        self.has_provisional = False
+        self._logged = replica.logged_users()
+        self.follow()
 
     def follow(self) -> None:
         """Reload the ACL users from the store if they have changed."""
-        if self._checkers.follow(self._first_password.applied_to(self._replica.store.users)):
+        replica, logged = self._replica, self._logged
+        if logged is not None and (
+            replica.store.applied_index >= logged.entry_index
+            or replica.applied_term > logged.entry_term
+        ):
+            # The entry has been applied, or replaced by a later leader.
+            logged = self._logged = None
+        users = replica.store.users if logged is None else logged.users
+        if self._checkers.follow(self._first_password.applied_to(users)):
             self.on_change()
+
+    @property
+    def are_committed(self) -> bool:
+        """Whether `users` is known to contain only committed changes."""
+        return self._logged is None
 
     @property
     def users(self) -> Users:
@@ -58,8 +78,11 @@ class Accounts:
     @property
     def is_open(self) -> bool:
         """Whether clients can run commands as the `default` user without a password."""
-        user = self.users.by_name[DEFAULT]
-        return user.is_on and user.needs_no_password
+        return _is_open(self.users) and (self.are_committed or _is_open(self._applied))
+
+    @property
+    def _applied(self) -> Users:
+        return self._first_password.applied_to(self._replica.store.users)
 
     def find(self, name: bytes) -> User | None:
         return self.users.by_name.get(name)
@@ -68,9 +91,17 @@ class Accounts:
         """Return the name for a user number; None if the user was deleted."""
         return self._checkers.name_of(number)
 
-    def log_in(self, session: ClientSession, name: bytes, number: int) -> None:
-        """Switch a session to an authenticated user."""
+    def log_in(
+        self,
+        session: ClientSession,
+        name: bytes,
+        number: int,
+        unconfirmed: UnconfirmedLogin | None = None,
+    ) -> None:
+        """Switch a session to an authenticated user; provisionally if `unconfirmed` is given."""
         session.user, session.user_number, session.is_logged_in = name, number, True
+        session.unconfirmed = unconfirmed
+        self.has_provisional |= unconfirmed is not None
         self.admit(session)
 
     def admit(self, session: ClientSession) -> bool:
@@ -83,5 +114,17 @@ class Accounts:
         else:
             number, is_there = self.users.by_name[DEFAULT].number, self.is_open
         acl_checker = self._checkers.find(number) if is_there else UNAUTHENTICATED
+        if is_there and acl_checker is not None and self._is_provisional(session):
+            acl_checker = ProvisionalChecker(acl_checker)
         session.acl_checker = None if acl_checker is None or acl_checker.is_free else acl_checker
         return is_there or not session.is_logged_in
+
+    def _is_provisional(self, session: ClientSession) -> bool:
+        if session.is_logged_in or self.are_committed:
+            return session.unconfirmed is not None
+        return self.users.by_name[DEFAULT] != self._applied.by_name[DEFAULT]
+
+
+def _is_open(users: Users) -> bool:
+    user = users.by_name[DEFAULT]
+    return user.is_on and user.needs_no_password

@@ -2,7 +2,8 @@
 
 A node first catches up to the leader's read index, so a password that was revoked before the login
 began is never accepted. Without a leader, the login waits for one like any request. After that wait
-the node uses its local state, unless that is more than ten seconds stale.
+the node uses its local state. If that is more than ten seconds stale, the login is only provisional
+(`auth.provisional`).
 
 A check deliberately takes tens of milliseconds. A verified password is therefore cached for as long
 as the user has it, so clients reconnect quickly after a failover. Wrong passwords delay only their
@@ -19,7 +20,7 @@ import hashlib
 import secrets
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, TypeVar
 
@@ -36,8 +37,13 @@ from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.ports import Replica
 
 WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
-_CUT_OFF: Final = "CLUSTERDOWN logins are disabled: no contact with a leader for 10 s"
-# Maximum staleness of the users on a node that has no leader.
+# The password may be newer than the node's users, so clients must retry, or try another node.
+UNKNOWN_PASSWORD: Final = (
+    "CLUSTERDOWN invalid username-password pair or user is disabled, as far as this node knows: "
+    "it has no leader"
+)
+NO_LEADER: Final = "CLUSTERDOWN no leader can confirm this login"
+# Maximum staleness of the users for a login that is not provisional.
 _CUT_OFF_MS: Final = 10_000
 # Limits: cached valid passwords, and addresses with recent failures.
 _VERIFIED_MAX: Final = 10_000
@@ -62,16 +68,20 @@ class Login:
     Attributes:
         address: The client's address, without the port.
         name: The user name.
-        password: The password as the client sent it.
+        password: The password as the client sent it; None if a certificate named the user.
         answer: Called with the user's number, or with the error.
         since_ms: Clock time at which the attempt started.
+        needs_leader: Fail with `NO_LEADER` instead of waiting for one.
+        is_provisional: Set before the answer, if the node's users were too stale to rely on.
     """
 
     address: str
     name: bytes
-    password: bytes
+    password: bytes | None = field(repr=False)
     answer: Callable[[int | CommandError], None]
     since_ms: int = 0
+    needs_leader: bool = False
+    is_provisional: bool = False
 
 
 class _ReadBarrier:
@@ -84,7 +94,7 @@ class _ReadBarrier:
         self._login = login
 
     def resolve(self, _results: Sequence[object]) -> None:
-        self._logins.look_up(self._login)
+        self._logins.caught_up(self._login)
 
     def fail(self, _failure: Failure) -> None:
         self._logins.hold(self._login)
@@ -115,6 +125,7 @@ class Logins:
         self._flush_queue = flush_queue
         self._leader_wait_ms = leader_wait_ms
         self._held: list[Login] = []
+        self._leader_seen_ms = clock.now_ms()
         self._worker: Worker | None = None
         self._key = secrets.token_bytes(32)
         # Verified credentials: a keyed per-process hash of user and password -> stored hash.
@@ -142,40 +153,75 @@ class Logins:
             self._replica.read((_ANY_READ,), slot)
         elif self._replica.can_read_by_index:
             self._replica.read_by_index((_ANY_READ,), slot)
-        elif self._replica.status().level < cluster_version.VERSION_3:
-            # An older leader offers no read index, and there are no ACL users yet.
-            self.look_up(login)
+        elif self._has_older_leader:
+            self.caught_up(login)
+        else:
+            self.hold(login)
+
+    @property
+    def can_confirm(self) -> bool:
+        """Whether a login that begins now can be checked against the cluster's current users."""
+        replica = self._replica
+        return replica.is_leader or replica.can_read_by_index or self._has_older_leader
+
+    @property
+    def _has_older_leader(self) -> bool:
+        """Whether the cluster has no ACL users yet, so that its leader may offer no read index."""
+        replica = self._replica
+        return (
+            replica.store.cluster_version < cluster_version.VERSION_3
+            and replica.has_leader
+            and replica.applied_term == replica.term
+            and not replica.is_raising_cluster_version
+        )
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node's own users are too stale for more than a provisional login."""
+        staleness_ms = self._replica.staleness_ms()
+        if staleness_ms is None:
+            return not self._has_older_leader
+        return staleness_ms > _CUT_OFF_MS or not self._accounts.are_committed
+
+    def caught_up(self, login: Login) -> None:
+        """Continue a login after this node has applied all that was committed when it began."""
+        self._accounts.follow()
+        if self._accounts.are_committed:
+            self._look_up(login)
         else:
             self.hold(login)
 
     def hold(self, login: Login) -> None:
         """Queue a login until there is a leader."""
-        self._held.append(login)
+        if login.needs_leader:
+            self._answer(login, CommandError(NO_LEADER))
+        else:
+            self._held.append(login)
 
     def tick(self, now_ms: int) -> None:
         """Retry the logins that wait for a leader; called every 50 ms.
 
-        A login that has waited too long is checked against this node's own copy of the users.
+        A login that has waited too long is checked against this node's own copy of the users. So is
+        every login once the node itself has waited that long, so that status tools get an answer.
         """
+        if self._replica.has_leader:
+            self._leader_seen_ms = now_ms
         held, self._held = self._held, []
         for login in held:
-            if now_ms < login.since_ms + self._leader_wait_ms:
+            if now_ms < min(login.since_ms, self._leader_seen_ms) + self._leader_wait_ms:
                 self.begin(login)
             else:
-                self._look_up_stale(login)
+                login.is_provisional = self.is_cut_off
+                self._look_up(login)
 
-    def _look_up_stale(self, login: Login) -> None:
-        """Authenticate against this node's own copy of the users, unless it is too stale."""
-        staleness_ms = self._replica.staleness_ms()
-        if staleness_ms is None or staleness_ms > _CUT_OFF_MS:
-            self._answer(login, CommandError(_CUT_OFF))
-        else:
-            self.look_up(login)
-
-    def look_up(self, login: Login) -> None:
+    def _look_up(self, login: Login) -> None:
         """Accept a login that needs no hashing; queue any other for the worker."""
         self._accounts.follow()
         user = self._accounts.find(login.name)
+        if login.password is None:
+            is_on = user is not None and user.is_on
+            self._answer(login, user.number if user and is_on else CommandError(WRONG_PASSWORD))
+            return
         if user is not None and user.is_on:
             known = self._verified.get(self._digest(user, login.password))
             if user.needs_no_password or known in user.passwords:
@@ -204,6 +250,7 @@ class Logins:
             self._waiting[address] = logins
         self._is_checking = True
         user = self._accounts.find(login.name)
+        assert login.password is not None
         job = partial(_find, user, login.password)
         self.worker.submit(job, partial(self._checked, login, user))
 
@@ -214,6 +261,7 @@ class Logins:
         user = self._accounts.find(login.name)
         if user is not None and user.is_on and record in user.passwords:
             assert isinstance(record, bytes)
+            assert login.password is not None
             self._verified[self._digest(user, login.password)] = record
             if len(self._verified) > _VERIFIED_MAX:
                 self._verified.popitem(last=False)
@@ -223,11 +271,11 @@ class Logins:
         if isinstance(record, bytes) and user and checked and user.passwords != checked.passwords:
             # The same password may have a new salt, as when the leader logs the initial one.
             self._end_check()
-            self.look_up(login)
+            self._look_up(login)
             return
         # Pause before the next check, to bound the CPU spent on wrong passwords.
         self._later(_REST_S, self._end_check)
-        wrong = CommandError(WRONG_PASSWORD)
+        wrong = CommandError(UNKNOWN_PASSWORD if login.is_provisional else WRONG_PASSWORD)
         self._later(self._pause_s(login.address), partial(self._answer, login, wrong))
 
     def _end_check(self) -> None:

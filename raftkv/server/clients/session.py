@@ -6,11 +6,26 @@ gives RESET, AUTH and SELECT one place to update. MULTI state is in `multi`.
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from raftkv.config.schema import Config
 from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.acl.users import DEFAULT
 from raftkv.server.clients.select_db import SelectedDatabase
 from raftkv.types import Index
+
+
+@dataclass(slots=True)
+class UnconfirmedLogin:
+    """A provisional login, which must be checked again; see `auth.confirmation`.
+
+    Attributes:
+        password: As the client sent it; None if a certificate named the user.
+        is_being_checked: The second check has begun.
+    """
+
+    password: bytes | None = field(repr=False)
+    is_being_checked: bool = False
 
 
 class ClientSession:
@@ -36,6 +51,7 @@ class ClientSession:
         user: The user's name.
         user_number: Distinguishes the user from a later one with the same name.
         is_logged_in: The client has authenticated as `user`; otherwise it acts as `default`.
+        unconfirmed: The login, as long as it is provisional.
         acl_checker: The user's ACL checker, set by `accounts`; None if everything is allowed.
         is_tls: The client connected over TLS, so it can use only TLS addresses.
         is_page: The client is a browser page, which cannot follow redirects.
@@ -63,6 +79,7 @@ class ClientSession:
         "readonly",
         "selected",
         "stale_reads",
+        "unconfirmed",
         "user",
         "user_number",
     )
@@ -84,6 +101,7 @@ class ClientSession:
         self.user = DEFAULT
         self.user_number = 0
         self.is_logged_in = False
+        self.unconfirmed: UnconfirmedLogin | None = None
         self.name = b""
         self.proxied = (
             self.is_page or self.is_on_observer or self._config.writes.on_follower == "proxy"

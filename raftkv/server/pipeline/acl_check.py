@@ -4,6 +4,8 @@ A follower may deny a request only because it has not yet applied a grant. So be
 denial, it catches up to the leader's read index and checks again. If no leader responds, the local
 ACL state decides.
 
+A request that is denied only because the login is provisional waits as it would for a leader.
+
 Runs only on the event loop thread.
 """
 
@@ -17,6 +19,7 @@ from raftkv.kv.acl.checker import AUTH
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import NOT_LEADER, Failure
 from raftkv.server.auth.acl_log import DeniedError
+from raftkv.server.auth.provisional import UNCONFIRMED
 from raftkv.server.clients.runs import Run
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.pipeline.context import PipelineContext
@@ -61,10 +64,22 @@ class AclCheck:
             raise DeniedError(refusal)
 
     def begins_again(
-        self, pipeline: RequestPipeline, error: CommandError, arguments: list[bytes]
+        self,
+        pipeline: RequestPipeline,
+        error: CommandError,
+        requests: list[list[bytes]],
+        position: int,
     ) -> bool:
-        """Retry a denied request if this node's ACLs may be stale; return True if it is retried."""
-        replica = self._context.replica
+        """Retry a denied request if this node's ACLs may be stale; return True if it is retried.
+
+        The requests after it then wait.
+        """
+        replica, arguments = self._context.replica, requests[position]
+        if isinstance(error, DeniedError) and error.refusal is UNCONFIRMED:
+            if pipeline.is_patient and not self._context.leader_tracker.draining:
+                pipeline.hold(requests, position)
+                return True
+            return False
         if (
             not isinstance(error, DeniedError)
             or error.refusal.reason == AUTH
@@ -78,6 +93,7 @@ class AclCheck:
         run = Run(pipeline, [arguments], 0, 1)
         pipeline.begin_alone(run)
         replica.read_by_index((_ANY_READ,), _Confirmation(pipeline, run))
+        pipeline.wait(requests, position + 1)
         return True
 
     def note(self, pipeline: RequestPipeline, error: CommandError, context: str) -> None:
@@ -88,7 +104,7 @@ class AclCheck:
         session = pipeline.session
         if not isinstance(error, DeniedError) or session.is_relayed:
             return
-        if error.refusal.reason != AUTH:
+        if error.refusal.reason != AUTH and error.refusal is not UNCONFIRMED:
             self._context.denials.add(
                 error.refusal, user=session.user, context=context, describe=pipeline.client.describe
             )

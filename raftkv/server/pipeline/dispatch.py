@@ -186,8 +186,7 @@ class RequestDispatcher:
             pipeline.wait(requests, position + 1)
             return 0
         except CommandError as error:
-            if self._acl_check.begins_again(pipeline, error, arguments):
-                pipeline.wait(requests, position + 1)
+            if self._acl_check.begins_again(pipeline, error, requests, position):
                 return 0
             self._acl_check.note(pipeline, error, "toplevel")
             return int(pipeline.refuse(error, arguments))
@@ -502,8 +501,7 @@ class RequestDispatcher:
                 self._enqueue(pipeline, transaction, spec, arguments)
                 return 1
         except CommandError as error:
-            if self._acl_check.begins_again(pipeline, error, arguments):
-                pipeline.wait(requests, position + 1)
+            if self._acl_check.begins_again(pipeline, error, requests, position):
                 return 0
             transaction.has_failed = True
             self._acl_check.note(pipeline, error, "multi")

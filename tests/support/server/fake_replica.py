@@ -123,6 +123,8 @@ class SharedStore:
         self.store._keyspace.cluster_version = cluster_version.NEWEST
         self.clock = clock or FakeClock()
         self.awaited: list[Container[bytes]] = []
+        # What a node finds in its log when it starts.
+        self.logged_users = None
         self.store.await_keys(self)
         self.store.measure_idle_times_with(self.clock.wall_ms)
         self.scripting = scripting()
@@ -228,6 +230,9 @@ class FakeReplica:
         self.followed[asker] = tell
         if tell is None:
             del self.followed[asker]
+
+    def logged_users(self):
+        return self.shared.logged_users
 
     def host_scripts(self, host):
         self._script_host = host

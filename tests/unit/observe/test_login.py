@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import aiohttp
@@ -164,27 +163,24 @@ def test_a_page_may_try_a_few_times_and_has_to_say_who_it_is() -> None:
     run(closed_node(), scenario)
 
 
-def test_a_node_without_a_leader_says_so_and_keeps_those_it_knows() -> None:
+def test_a_node_without_a_leader_goes_by_the_users_that_it_has() -> None:
     node = closed_node()
+    node.replica.lead(None)
+    node.replica.stale_ms = 60_000
+    node.wait(60_000)
 
     async def scenario(port: AdminPort) -> None:
         assert await port.see_status("bob", "pw") == "200 n1"
-        node.replica.lead(None)
-        node.replica.staleness_ms = lambda: 60_000  # type: ignore[method-assign]
-        waiting = asyncio.create_task(port.see_status("default", "pw"))
-        while not node.service.logins._held:
-            await asyncio.sleep(0.002)
-        node.clock.ms += node.config.timing.leader_wait_ms
-        assert (await waiting).startswith("503 Logins are disabled")
+        assert await port.see_live("default", "pw") == "n1"
+        reason = "Wrong user or password, as far as this node knows. It has no leader."
+        assert await port.see_status("bob", "wrong") == f"401 {reason}"
         async with port.connect("/api/live") as socket:
             assert await hear(socket) == {"login": "needed"}
-            await socket.send_json({"password": "pw"})
-            while not node.service.logins._held:
-                await asyncio.sleep(0.002)
-            node.clock.ms += node.config.timing.leader_wait_ms
-            told = await hear(socket)
-            assert (told["login"], told["passing"]) == ("refused", True)
-        assert await port.see_status("bob", "pw") == "200 n1"
+            await socket.send_json({"password": "wrong"})
+            assert await hear(socket) == {"login": "refused", "reason": reason}
+        node.replica.lead("n1")
+        change(node, "ACL SETUSER bob resetpass")
+        assert await port.see_status("bob", "pw") == "401 Wrong user or password."
 
     run(node, scenario)
 

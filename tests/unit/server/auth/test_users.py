@@ -300,16 +300,14 @@ class TestOtherNodes:
         node = self.behind
         node.replica.lead(None)
         node.replica.can_read_by_index = False
-        for stale_ms, expected in ((9_000, b"OK"), (10_001, "CLUSTERDOWN"), (None, "CLUSTERDOWN")):
-            node.replica.stale_ms = stale_ms
-            client = node.client()
-            client.send("AUTH ann x")
-            node.wait(100)
-            assert client.replies() == []
-            node.wait(node.config.timing.leader_wait_ms)
-            node.replica.turn()
-            (reply,) = client.replies()
-            assert reply.split()[0] == expected
+        node.replica.stale_ms = 9_000
+        client = node.client()
+        client.send(pipeline("AUTH ann x", "READONLY", "GET a"))
+        node.wait(100)
+        assert client.replies() == []
+        node.wait(node.config.timing.leader_wait_ms)
+        node.replica.turn()
+        assert client.replies() == [b"OK", b"OK", None]
 
     def test_a_login_waits_for_a_leader(self) -> None:
         node = self.behind

@@ -1,0 +1,77 @@
+"""Checks provisional logins again once the node has caught up with a leader.
+
+A connection that passes gets its user's permissions, and one that fails is closed. The password is
+kept until then: its stored hash may have been replaced by another hash of the same password.
+
+Runs only on the event loop thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Generic, Protocol, TypeVar
+
+from raftkv.errors import CommandError
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.auth.logins import WRONG_PASSWORD, Login, Logins
+from raftkv.server.clients.session import ClientSession, UnconfirmedLogin
+
+
+class Connection(Protocol):
+    """What the confirmation needs from a client connection."""
+
+    session: ClientSession
+
+    @property
+    def client_address(self) -> str: ...
+
+
+C = TypeVar("C", bound=Connection)
+
+
+class LoginConfirmation(Generic[C]):
+    """Confirms or ends the provisional logins of one node."""
+
+    def __init__(
+        self,
+        accounts: Accounts,
+        logins: Logins,
+        *,
+        clients: Callable[[], Iterable[C]],
+        reject: Callable[[C], None],
+    ) -> None:
+        """Check the connections that `clients` returns; `reject` closes one."""
+        self._accounts = accounts
+        self._logins = logins
+        self._clients = clients
+        self._reject = reject
+
+    def tick(self) -> None:
+        """Begin the second check of each provisional login, if a leader can be asked."""
+        if not self._accounts.has_provisional or not self._logins.can_confirm:
+            return
+        self._accounts.has_provisional = False
+        for client in [*self._clients()]:
+            unconfirmed = client.session.unconfirmed
+            if unconfirmed is not None and not unconfirmed.is_being_checked:
+                unconfirmed.is_being_checked = True
+                address = client.client_address.rpartition(":")[0]
+                answer = partial(self._checked, client, unconfirmed)
+                user, password = client.session.user, unconfirmed.password
+                self._logins.begin(Login(address, user, password, answer, needs_leader=True))
+
+    def _checked(
+        self, client: C, unconfirmed: UnconfirmedLogin, outcome: int | CommandError
+    ) -> None:
+        session = client.session
+        if session.unconfirmed is not unconfirmed:
+            return  # The client has logged in again, or sent RESET.
+        if outcome == session.user_number:
+            self._accounts.log_in(session, session.user, session.user_number)
+        elif isinstance(outcome, CommandError) and outcome.message != WRONG_PASSWORD:
+            # The leader was lost again.
+            unconfirmed.is_being_checked = False
+            self._accounts.has_provisional = True
+        else:
+            self._reject(client)
