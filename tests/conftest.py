@@ -27,6 +27,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # closed, and its ResourceWarning fails whichever test runs when it is collected.
 asyncio.set_event_loop(None)
 
+# The profile of whoever runs the tests may name a cluster in production.
+os.environ["RAFTKV_PROFILE"] = "none"
+
 LAST_START_S = pytest.StashKey[float]()
 OUT_OF_TIME = "not started within the --minutes limit"
 

@@ -171,6 +171,7 @@ class LazyGroup(click.Group):
 @click.option("--key", metavar="FILE", help="Private key for --cert (RAFTKV_KEY).")
 @click.option("--user", metavar="NAME", help="User to log in as (RAFTKV_USER).")
 @click.option("--password-file", metavar="FILE", help="Password file; or set RAFTKV_PASSWORD.")
+@click.option("--profile", metavar="FILE", help="File with nodes and login (RAFTKV_PROFILE).")
 @click.version_option(__version__, prog_name="raftkv", message="%(prog)s %(version)s")
 @click.pass_context
 def command(context: click.Context, /, **shared: Any) -> None:

@@ -1,7 +1,8 @@
 """Options shared by all commands that talk to a cluster.
 
 `target_options` adds `--nodes`, `--json`, `--deadline` and the TLS and login options, passes the
-command a `Target`, and converts errors to exit codes.
+command a `Target`, and converts errors to exit codes. Options override the environment, which
+overrides the profile.
 
 The password comes from a file, from RAFTKV_PASSWORD or from a prompt, because other users of the
 machine can see command-line arguments.
@@ -20,7 +21,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from raftkv import Client
+from raftkv.cli import profile as profiles
 from raftkv.cli import terminal
+from raftkv.cli.profile import Profile
 from raftkv.client.protocol import (
     LONE_WORD,
     Login,
@@ -31,7 +34,7 @@ from raftkv.client.protocol import (
     uses_tls_urls,
 )
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
-from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
@@ -76,12 +79,19 @@ class Access:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """The cluster that a command talks to, and its output format."""
+    """The cluster that a command talks to, and its output format.
+
+    Attributes:
+        source: Where the addresses come from, for messages; empty for the default.
+        unused_profile: Why a profile that exists does not apply, for messages.
+    """
 
     addresses: tuple[str, ...]
     json: bool
     deadline_s: float
     access: Access = Access()
+    source: str = ""
+    unused_profile: str = ""
 
     def open(self, *, keep_state: bool = False, exactly_once: bool = False) -> Client[bytes]:
         """Return a client of the cluster.
@@ -161,11 +171,73 @@ def _addresses(nodes: tuple[str, ...], host: str | None, port: int | None) -> tu
     return (address,)
 
 
-def _login(target: Target, user: str | None, path: str | None) -> tuple[str | None, str | None]:
-    """Return the user and password from the file, the environment, the URLs or a prompt."""
+def _on_command_line(option: str) -> bool:
+    """Whether an option was typed, before or after the subcommand."""
+    context = click.get_current_context()
+    source = context.get_parameter_source(option)
+    return source is click.core.ParameterSource.COMMANDLINE or option in (
+        context.find_root().obj or {}
+    )
+
+
+def _source_of_nodes() -> str:
+    """Return the option or variable that names the nodes; empty if there is none."""
+    if typed := next(filter(_on_command_line, ("nodes", "host", "port")), None):
+        return f"--{typed}"
+    source = click.get_current_context().get_parameter_source("nodes")
+    return "RAFTKV_NODES" if source is click.core.ParameterSource.ENVIRONMENT else ""
+
+
+def _profile(named: str | None, addresses: tuple[str, ...], source: str) -> tuple[Profile, str]:
+    """Return the profile that applies, which may be empty, and why one that exists does not.
+
+    Args:
+        named: The value of --profile or of its variable.
+        addresses: The nodes according to the options and the environment.
+        source: See `_source_of_nodes`.
+    """
+    path = None if named == profiles.NONE else named or profiles.default_path()
+    if path is None:
+        return Profile(), ""
+    if not named and not source and (directory := profiles.running_local_cluster()):
+        terminal.echo_warning(f"using the cluster of `raftkv up` in {directory}, not {path}")
+        return Profile(), ""
+    try:
+        profile = profiles.read_profile(path)
+    except ConfigError as error:
+        if named or not source:
+            raise click.UsageError(str(error)) from None
+        terminal.echo_warning(f"the profile is ignored: {error.problems[0]}")
+        return Profile(), ""
+    foreign = profile.foreign(addresses) if source else []
+    if not foreign:
+        return profile, ""
+    if not _on_command_line("profile"):
+        return Profile(), f"The profile {path} is not used, because it does not list {foreign[0]}."
+    if source == "RAFTKV_NODES":
+        raise click.UsageError(
+            f"RAFTKV_NODES names {foreign[0]}, which the profile {path} does not list. "
+            "Unset the variable, or give --nodes."
+        )
+    return profile, ""
+
+
+def _login(
+    target: Target, user: str | None, path: str | None, profile: Profile
+) -> tuple[str | None, str | None]:
+    """Return the user and password from the file, environment, URLs, profile or a prompt."""
     url_user, url_password = credentials_in(click.get_current_context().meta[_URLS])
     if not url_password:
         user = user or url_user or None
+    option = "--password-file"
+    if not (path or os.environ.get(_PASSWORD) or url_password):
+        # The profile's password is that of the profile's user.
+        if user in (None, profile.user or "default"):
+            user, path = user or profile.user, profile.password_file
+            option = f"{profile.path}: password_file"
+    elif not _source_of_nodes():
+        # Whoever gives both nodes and a password means the user that they meant without a profile.
+        user = user or profile.user
     if path:
         from raftkv.cli.password_file import choose_password
 
@@ -173,7 +245,7 @@ def _login(target: Target, user: str | None, path: str | None) -> tuple[str | No
             with target.with_login(user, password).open() as client:
                 client.ping()
 
-        return user, choose_password(path, log_in)
+        return user, choose_password(path, log_in, option=option)
     if password := os.environ.get(_PASSWORD):
         return user, password
     if url_password:
@@ -240,16 +312,27 @@ def target_options(function: Function) -> Function:
         "--password-file", envvar="RAFTKV_PASSWORD_FILE", metavar="FILE",
         help="File with the password; or set RAFTKV_PASSWORD.",
     )  # fmt: skip
+    @click.option(
+        "--profile", envvar=profiles.VARIABLE, metavar="FILE",
+        help="File with the nodes, TLS files and login, or `none` (RAFTKV_PROFILE).",
+    )  # fmt: skip
     @functools.wraps(function)
     def run(
         *arguments: Any, nodes: tuple[str, ...], host: str | None, port: int | None,
         json_output: bool, deadline: float,
         tls: bool, cacert: str | None, cert: str | None, key_file: str | None,
-        user: str | None, password_file: str | None, **options: Any,
+        user: str | None, password_file: str | None, profile: str | None, **options: Any,
     ) -> Any:  # fmt: skip
         addresses = _addresses(nodes, host, port)
-        urls = click.get_current_context().meta[_URLS]
+        source, meta = _source_of_nodes(), click.get_current_context().meta
+        saved, unused = _profile(_with_global_option("profile", profile), addresses, source)
+        if saved.nodes and not source:
+            addresses, source = parse_addresses(saved.nodes), saved.path
+            meta[_URLS] = saved.nodes
+        urls = meta[_URLS]
         files, ignored = parse_parameters(urls)
+        cert = _with_global_option("cert", cert) or files.get("cert")
+        key_file = _with_global_option("key", key_file) or files.get("key")
         for warning in ignored:
             terminal.echo_warning(warning)
         target = Target(
@@ -257,16 +340,18 @@ def target_options(function: Function) -> Function:
             json=_with_global_option("json", json_output),
             deadline_s=_with_global_option("deadline", deadline),
             access=Access(
-                tls=_with_global_option("tls", tls) or uses_tls_urls(urls),
-                cacert=_with_global_option("cacert", cacert) or files.get("cacert"),
-                cert=_with_global_option("cert", cert) or files.get("cert"),
-                key=_with_global_option("key", key_file) or files.get("key"),
+                tls=_with_global_option("tls", tls) or uses_tls_urls(urls) or saved.tls,
+                cacert=_with_global_option("cacert", cacert) or files.get("cacert") or saved.cacert,
+                cert=cert or saved.cert,
+                key=key_file or (None if cert else saved.key),
             ),
+            source=source,
+            unused_profile=unused,
         )
         user = _with_global_option("user", user)
         password_file = _with_global_option("password-file", password_file)
         try:
-            target = target.with_login(*_login(target, user, password_file))
+            target = target.with_login(*_login(target, user, password_file, saved))
             return function(*arguments, target=target, **options)
         except RaftKvError as error:
             target.fail(error)

@@ -16,18 +16,21 @@ from raftkv.errors import CommandError, ConfigError, RaftKvError
 from raftkv.secret_files import older_passwords_of, password_of, password_warnings, read_option_file
 
 
-def choose_password(path: str, log_in: Callable[[str], object]) -> str:
+def choose_password(
+    path: str, log_in: Callable[[str], object], *, option: str = "--password-file"
+) -> str:
     """Return the password in a file, or an empty string if the file is empty.
 
     Args:
         path: Path of the file.
         log_in: Tries a password on the cluster. Not called if the file contains only a password.
+        option: What names the file, for messages.
 
     Raises:
         UsageError: The file is unreadable or contains no password.
     """
     try:
-        file = read_option_file("--password-file", path)
+        file = read_option_file(option, path)
         if not file.raw.strip(b"\r\n"):
             return ""
         password = decode_text(password_of(file))

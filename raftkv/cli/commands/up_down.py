@@ -23,7 +23,7 @@ from typing import Any, NoReturn
 import click
 
 from raftkv import Client
-from raftkv.cli import terminal
+from raftkv.cli import profile, terminal
 from raftkv.cli.commands import cluster as admin
 from raftkv.cli.commands.local_cluster import (
     DIRECTORY_DEFAULT,
@@ -37,6 +37,7 @@ from raftkv.cli.commands.local_cluster import (
 from raftkv.cli.commands.node import OBSERVERS, ROUTING_HELP, ROUTINGS, WITNESSES, refuse
 from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
+from raftkv.deploy.cluster_files import BASE_PORT
 from raftkv.deploy.restore_marker import unfinished_restore
 from raftkv.errors import ConfigError
 
@@ -136,6 +137,7 @@ def up(
             overrides=overrides,
         )
         cluster.check_free()
+    _set_profile_aside(cluster)
     with _stop_signals():
         try:
             cluster.start(overrides)
@@ -168,6 +170,24 @@ def down(directory: Path) -> None:
     if not stopped:
         click.echo(f"Nothing is running in {directory}")
     _report_left_alone(cluster)
+
+
+def _set_profile_aside(cluster: LocalCluster) -> None:
+    """Make commands that name no nodes reach this cluster, if it has the default ports."""
+    if not _has_default_ports(cluster):
+        return
+    try:
+        if path := profile.prefer_local_cluster(cluster.directory):
+            _say(f"While this cluster runs, commands use it instead of the profile {path}")
+    except OSError as error:
+        terminal.echo_warning(
+            f"commands will use your profile, not this cluster ({error}); "
+            f"run `export {profile.VARIABLE}={profile.NONE}`"
+        )
+
+
+def _has_default_ports(cluster: LocalCluster) -> bool:
+    return cluster.nodes[0].client.endswith(f":{BASE_PORT}")
 
 
 @contextlib.contextmanager
@@ -381,7 +401,8 @@ def _hints(cluster: LocalCluster) -> list[str]:
         "raftkv cli",
         f"redis-cli -c -p {first_port} GET greeting",
     ]
-    if int(first_port) != 7001:
+    is_named = os.environ.get(profile.VARIABLE, "") not in ("", profile.NONE)
+    if is_named or not _has_default_ports(cluster):
         hints.insert(0, f"export RAFTKV_NODES={cluster.clients}")
     return hints
 

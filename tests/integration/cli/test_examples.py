@@ -43,7 +43,8 @@ def environment() -> dict[str, str]:
     """A user's environment, with the package of this tree."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
     nodes = ",".join(f"127.0.0.1:{base_port() + number}" for number in range(3))
-    return kept | node_path() | {"RAFTKV_NODES": nodes, "PYTHONPATH": str(ROOT)}
+    own = {"RAFTKV_NODES": nodes, "RAFTKV_PROFILE": "none", "PYTHONPATH": str(ROOT)}
+    return kept | node_path() | own
 
 
 def run(command: list[str], directory: Path) -> str:

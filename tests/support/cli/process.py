@@ -13,7 +13,7 @@ WAIT_S = 60.0
 
 def raftkv(*arguments: str, nodes: str = "", timeout_s: float = WAIT_S) -> tuple[int, str, str]:
     """Run one command; return its exit code, stdout and stderr."""
-    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), "RAFTKV_PROFILE": "none"}
     if nodes:
         environment["RAFTKV_NODES"] = nodes
     result = subprocess.run(

@@ -439,7 +439,7 @@ def _is_synced(status: dict[str, Any]) -> bool:
 def node_environment() -> dict[str, str]:
     """Return a node's environment: this package, without the caller's raftkv settings."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
-    return kept | {"PYTHONPATH": str(ROOT)}
+    return kept | {"PYTHONPATH": str(ROOT), "RAFTKV_PROFILE": "none"}
 
 
 def run_raftkv(*arguments: str, directory: Path) -> subprocess.CompletedProcess[str]:
