@@ -34,6 +34,7 @@ from raftkv.errors import (
 )
 from raftkv.node_signals import handled_by
 from raftkv.observe.event_log import PEER_OBSERVE, EventLog
+from raftkv.observe.health_watch import CHECK_S, MEMORY_METRICS, HealthWatch
 from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver, configure_logging
 from raftkv.observe.loop_lag import LoopLag
@@ -53,9 +54,10 @@ from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
 from raftkv.server.admin_auth import AdminLogins
 from raftkv.server.clients.client_eviction import clients_memory_possible
 from raftkv.server.clients.fd_limit import clients_possible
+from raftkv.server.diagnostics.memory_limit import MemoryLimits
 from raftkv.server.listener import ClientListener
 from raftkv.server.net.websocket_connection import WebSocketAcceptor
-from raftkv.server.statistics import MEANINGS as CLIENT_METRICS
+from raftkv.server.statistics import CLIENT_ALIASES, CLIENT_METRICS, by_metric_name
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.storage.key_report import keys_in_use
@@ -178,6 +180,8 @@ class Node:
         self._timings = Timings()
         self._loop_lag = LoopLag(self._timings.loop_lag.count)
         self._notifier = Notifier(os.environ, observer)
+        self._health = HealthWatch(observer)
+        self._memory_limits = MemoryLimits()
         self._draining = False
         self._ended = asyncio.Event()
         self._stopped: Stopped | None = None
@@ -327,7 +331,8 @@ class Node:
         )
         clients = self.listener.service.clients
         if clients.memory.bytes_max:
-            clients.memory.bytes_max = min(clients.memory.bytes_max, clients_memory_possible())
+            share = clients_memory_possible(self._memory_limits.smallest_bytes())
+            clients.memory.bytes_max = min(clients.memory.bytes_max, share)
         possible = clients.clients_possible = clients_possible()
         if possible < config.limits.clients_max:
             reason = "the file descriptor limit is too low (LimitNOFILE, ulimit -Hn)"
@@ -364,7 +369,8 @@ class Node:
             events=lambda: observer.counts,
             groups=(
                 MetricGroup("peer", self.mesh.counters, PEER_METRICS),
-                MetricGroup("clients", self.listener.counters, CLIENT_METRICS),
+                MetricGroup("clients", self._client_counters, CLIENT_METRICS, CLIENT_ALIASES),
+                MetricGroup("memory", lambda: self._health.memory_gauges, MEMORY_METRICS),
                 MetricGroup("tls", self._tls_counters, TLS_METRICS),
             ),
             timings=self._timings,
@@ -412,6 +418,9 @@ class Node:
             channels=channels,
             authenticator=authenticator,
         )
+
+    def _client_counters(self) -> Mapping[str, int]:
+        return by_metric_name(self.listener.counters())
 
     def _tls_counters(self) -> Mapping[str, int]:
         counts = self._credentials.counters()
@@ -541,6 +550,7 @@ class Node:
         await _open("listen.admin", listen.admin, self._admin_listener.bind)
         loop.call_soon(self._tick)
         loop.call_soon(self._watch_store_size)
+        loop.call_soon(self._watch_health)
         # Start before the first replica iteration, whose garbage collection would scan everything
         # just loaded.
         self._collector.start()
@@ -568,6 +578,17 @@ class Node:
         if self.replica.stopped is None and not self._draining:
             self._memory_release.check(self.replica.store)
             asyncio.get_running_loop().call_later(SIZE_POLL_S, self._watch_store_size)
+
+    def _watch_health(self) -> None:
+        if self.replica.stopped is not None or self._draining:
+            return
+        asyncio.get_running_loop().call_later(CHECK_S, self._watch_health)
+        unlinked = {
+            node: cause or "no answer yet" for node, cause in self._links().items() if cause != "up"
+        }
+        self._health.check(self.replica.status(), unlinked, self._memory_limits.nearest())
+        self.replica.memory_warning = self._health.memory_warning
+        self.replica.peer_warning = self._health.peer_warning
 
     def _return_memory(self) -> None:
         self._collector.empty_free_lists()

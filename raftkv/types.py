@@ -273,6 +273,16 @@ class PeerStatus:
 
 # A wall clock that differs from log time by more than this triggers a warning.
 CLOCK_ERROR_MS_MAX = 1000
+# Using this share of `maxmemory`, or of the process's memory limit, triggers a warning.
+NEAR_LIMIT_SHARE = 0.9
+
+
+def size_text(size_bytes: int) -> str:
+    """Return a size for a warning, such as `93.1 MiB`."""
+    for unit, shift in (("GiB", 30), ("MiB", 20), ("KiB", 10)):
+        if size_bytes >> shift:
+            return f"{size_bytes / (1 << shift):.1f} {unit}"
+    return f"{size_bytes} bytes"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -318,6 +328,8 @@ class Status:
         address_warning: Set if the config file and the cluster disagree on this node's addresses.
         password_warning: Set if any client that reaches this node has full access.
         certificate_warning: Set if the certificate expires soon, or a new one failed to load.
+        memory_warning: Set if the process is near its memory limit.
+        peer_warning: Set if members have been unreachable for some seconds; names the causes.
         waits_to_be_added: Whether this node is new and found a cluster that has not added it.
         upgrade_waits_for: Members that delay a cluster version upgrade because they are down or
             older than this node.
@@ -365,6 +377,8 @@ class Status:
     address_warning: str = ""
     certificate_warning: str = ""
     password_warning: str = ""
+    memory_warning: str = ""
+    peer_warning: str = ""
     waits_to_be_added: bool = False
     upgrade_waits_for: tuple[NodeId, ...] = ()
     disk_missing_bytes: int = 0
@@ -414,15 +428,54 @@ class Status:
         )
 
     @property
-    def warnings(self) -> tuple[str, ...]:
-        """Problems that need attention but do not make the node unready."""
-        warnings = (
-            self.disk_warning,
-            self.clock_warning,
-            self.certificate_warning,
-            self.password_warning,
+    def dataset_full(self) -> bool:
+        """Whether writes that may add data are refused because of `maxmemory`."""
+        return 0 < self.dataset_bytes_max < self.dataset_bytes
+
+    @property
+    def maxmemory_warning(self) -> str:
+        """A warning with advice if the dataset is near `maxmemory` or over it; otherwise empty."""
+        if not 0 < NEAR_LIMIT_SHARE * self.dataset_bytes_max <= self.dataset_bytes:
+            return ""
+        state = "reached: writes that add data are refused" if self.dataset_full else "is near"
+        return (
+            f"maxmemory {state}; the dataset has {size_text(self.dataset_bytes)} of "
+            f"{size_text(self.dataset_bytes_max)}: delete keys, or raise maxmemory"
         )
-        return tuple(text for text in warnings if text)
+
+    @property
+    def majority_warning(self) -> str:
+        """A warning if this node follows no leader and reaches too few voters; otherwise empty."""
+        if self.leader_id not in (None, self.node_id) or self.waits_to_be_added:
+            return ""
+        reached = {self.node_id, *(peer.id for peer in self.peers if peer.connected)}
+        voters = self.configuration.voters
+        missing = [voter.id for voter in voters if voter.id not in reached]
+        if not missing or len(voters) - len(missing) >= self.quorum:
+            return ""
+        return (
+            f"no majority: this node reaches {len(voters) - len(missing)} of {len(voters)} voters, "
+            f"and writes need {self.quorum}; start or reconnect {', '.join(missing)}"
+        )
+
+    @property
+    def warnings_by_kind(self) -> dict[str, str]:
+        """Each kind of warning with its text, which is empty while all is well."""
+        return {
+            "majority": self.majority_warning,
+            "disk": self.disk_warning,
+            "maxmemory": self.maxmemory_warning,
+            "memory": self.memory_warning,
+            "peer": self.peer_warning,
+            "clock": self.clock_warning,
+            "certificate": self.certificate_warning,
+            "password": self.password_warning,
+        }
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """Problems that need attention but do not by themselves make the node unready."""
+        return tuple(filter(None, self.warnings_by_kind.values()))
 
     @property
     def lag_entries(self) -> int:

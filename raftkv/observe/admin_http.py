@@ -105,6 +105,8 @@ def status_document(status: Status) -> dict[str, object]:
     document["member_role"] = status.member_role
     document["quorum"] = status.quorum
     document["apply_lag_entries"] = status.lag_entries
+    document["dataset_full"] = status.dataset_full
+    document["warnings"] = list(status.warnings)
     return document
 
 

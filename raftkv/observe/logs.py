@@ -32,6 +32,12 @@ BURST_LINES: Final = 20
 REFILL_PERIOD_S: Final = 1.0
 # Seconds between two lines, for events that any client can trigger and whose repeats add nothing.
 _SLOW_REFILL_S: Final[Mapping[str, float]] = {"tls_on_plain_port": 60.0}
+# Events that a failing or flapping peer repeats for hours. Each peer or port has its own burst, and
+# then one line per period.
+_LINK_EVENTS: Final = frozenset(
+    ("peer_handshake_failed", "peer_link_down", "peer_link_up", "tls_handshake_failed")
+)
+LINK_REFILL_PERIOD_S: Final = 60.0
 # Limit: characters per field; an error message may quote an attacker's input.
 FIELD_CHARACTERS_MAX: Final = 1000
 
@@ -67,6 +73,10 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "http_on_client_port": logging.WARNING,
     "identity_refused": logging.CRITICAL,
     "listener_failed": logging.ERROR,
+    "majority_lost": logging.ERROR,
+    "maxmemory_near": logging.WARNING,
+    "maxmemory_reached": logging.ERROR,
+    "memory_near_limit": logging.WARNING,
     "must_be_upgraded": logging.ERROR,
     "no_password": logging.WARNING,
     "notify_failed": logging.WARNING,
@@ -76,6 +86,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "peer_link_refused": logging.WARNING,
     "peer_log_regressed": logging.ERROR,
     "peer_protocol_error": logging.WARNING,
+    "peer_unreachable": logging.WARNING,
     "removed": logging.CRITICAL,
     "script_debug": logging.DEBUG,
     "script_warning": logging.WARNING,
@@ -197,9 +208,12 @@ class LogObserver:
             self.counts[name] = self.counts.get(name, 0) + 1
             if not self._logger.isEnabledFor(level):
                 return
-            budget = self._budgets.get(name)
+            key = name
+            if name in _LINK_EVENTS:
+                key = f"{name} {fields.get('node') or fields.get('port')}"
+            budget = self._budgets.get(key)
             if budget is None:
-                budget = self._budgets[name] = _Budget(name, self._monotonic_s())
+                budget = self._budgets[key] = _Budget(name, self._monotonic_s())
             if not budget.take(self._monotonic_s()) and name not in _NEVER_SUPPRESSED:
                 return
             left_out, budget.left_out = budget.left_out, 0
@@ -218,7 +232,8 @@ class _Budget:
     __slots__ = ("filled_at_s", "left_out", "period_s", "size", "tokens")
 
     def __init__(self, name: str, now_s: float) -> None:
-        self.period_s = _SLOW_REFILL_S.get(name, REFILL_PERIOD_S)
+        usual_s = LINK_REFILL_PERIOD_S if name in _LINK_EVENTS else REFILL_PERIOD_S
+        self.period_s = _SLOW_REFILL_S.get(name, usual_s)
         self.size = 1.0 if name in _SLOW_REFILL_S else float(BURST_LINES)
         self.tokens = self.size
         self.filled_at_s = now_s

@@ -5,12 +5,13 @@ layers to samples. Nothing is counted here: a scrape reads counters that the lay
 metrics cost nothing between scrapes. It is the only module that imports prometheus_client.
 
 Metrics are named `raftkv_<group>_<name>`. A name that ends in `_total` is a counter; the others are
-gauges, except for the histograms.
+gauges, except for the histograms. Released names never go away.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -25,6 +26,7 @@ from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
 from raftkv.observe.latencies import BOUNDS_MS, Timings
+from raftkv.observe.logs import EVENT_LEVELS
 from raftkv.types import MemberRole, Role, Status
 
 # Histogram name -> help text.
@@ -68,6 +70,10 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
     "raftkv_dataset_bytes_max": (
         "Dataset size above which writes that may add data are rejected; 0 for no limit",
         lambda status: status.dataset_bytes_max,
+    ),
+    "raftkv_dataset_full": (
+        "1 while writes that may add data are rejected because of maxmemory",
+        lambda status: status.dataset_full,
     ),
     "raftkv_disk_full": (
         "1 while a full disk prevents appending log entries",
@@ -130,7 +136,10 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
         "0 when there is enough",
         ("path",),
     ),
-    "raftkv_events_total": ("Number of log events, by name", ("event",)),
+    "raftkv_events_total": (
+        "Number of log events, by name; errors are listed from the start, others once they occur",
+        ("event",),
+    ),
     "raftkv_info": ("Always 1; the labels identify the node", ("node", "cluster", "version")),
     "raftkv_member_role": ("1 for this member's role in the cluster, 0 for the others", ("role",)),
     "raftkv_peer_connected": ("1 while a link to the peer is up", ("peer",)),
@@ -141,7 +150,14 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
         ("peer",),
     ),
     "raftkv_role": ("1 for this node's current role, 0 for the others", ("role",)),
+    "raftkv_warning": (
+        "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
+        "peer, clock, certificate or password",
+        ("kind",),
+    ),
 }
+# Exported as 0 before they occur; otherwise `increase()` would miss the first one.
+_ERROR_EVENTS: Final = {name: 0 for name, level in EVENT_LEVELS.items() if level == logging.ERROR}
 
 
 class MetricGroup(NamedTuple):
@@ -151,11 +167,13 @@ class MetricGroup(NamedTuple):
         name: Inserted between `raftkv_` and each metric's name.
         read: Returns the values; called once per scrape on the event loop thread.
         meanings: Help text by metric name; a metric without one is not exported.
+        aliases: Counters that are also exported as gauges, under these names without `_total`.
     """
 
     name: str
     read: Callable[[], Mapping[str, float]]
     meanings: Mapping[str, str]
+    aliases: Collection[str] = ()
 
 
 class NodeMetrics:
@@ -226,6 +244,10 @@ class _NodeCollector(Collector):
         for each in Role:
             role.add_metric([each.value], float(each is status.role))
         yield role
+        warning = _labelled("raftkv_warning")
+        for subject, text in status.warnings_by_kind.items():
+            warning.add_metric([subject], float(bool(text)))
+        yield warning
         yield from _peer_families(status)
         yield self._event_family()
         for group in self._groups:
@@ -235,7 +257,7 @@ class _NodeCollector(Collector):
         meaning, labels = LABELLED_METRICS["raftkv_events_total"]
         family = CounterMetricFamily("raftkv_events", meaning, labels=labels)
         # Copy the dict: a worker thread may add a new kind of event meanwhile.
-        for name, count in sorted(dict(self._events()).items()):
+        for name, count in sorted((_ERROR_EVENTS | dict(self._events())).items()):
             family.add_metric([name], float(count))
         return family
 
@@ -290,6 +312,9 @@ def _group_families(group: MetricGroup) -> Iterator[Metric]:
         full_name = f"raftkv_{group.name}_{name}"
         value = float(numbers[name])
         if name.endswith("_total"):
-            yield CounterMetricFamily(full_name.removesuffix("_total"), meaning, value=value)
+            bare_name = full_name.removesuffix("_total")
+            yield CounterMetricFamily(bare_name, meaning, value=value)
+            if name.removesuffix("_total") in group.aliases:
+                yield GaugeMetricFamily(bare_name, f"Deprecated: use {full_name}", value=value)
         else:
             yield GaugeMetricFamily(full_name, meaning, value=value)

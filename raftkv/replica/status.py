@@ -22,6 +22,8 @@ def build_status(
     address_warning: str = "",
     certificate_warning: str = "",
     password_warning: str = "",
+    memory_warning: str = "",
+    peer_warning: str = "",
     waits_to_be_added: bool = False,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
@@ -70,5 +72,7 @@ def build_status(
         address_warning=address_warning,
         certificate_warning=certificate_warning,
         password_warning=password_warning,
+        memory_warning=memory_warning,
+        peer_warning=peer_warning,
         waits_to_be_added=waits_to_be_added,
     )

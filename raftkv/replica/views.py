@@ -48,8 +48,10 @@ class ReplicaViews:
     _clock: Clock
     store: KvStore
     _last_leader: NodeId | None = None
-    # Set by the node; the replica does not handle certificates.
+    # Set by the node; the replica knows nothing of certificates, the process or sockets.
     certificate_warning: str = ""
+    memory_warning: str = ""
+    peer_warning: str = ""
     # Set by the server, which handles authentication.
     password_warning: str = ""
 
@@ -188,6 +190,8 @@ class ReplicaViews:
             address_warning=self._address_check.warning,
             certificate_warning=self.certificate_warning,
             password_warning=self.password_warning,
+            memory_warning=self.memory_warning,
+            peer_warning=self.peer_warning,
             upgrade_waits_for=self._version_upgrade.held_back_by(
                 self.store.cluster_version, self.configuration
             ),

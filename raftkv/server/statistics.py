@@ -6,6 +6,7 @@ choose the names under which they are reported.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, fields
 
 # Help texts for /metrics, one per key of `ClientListener.counters`.
@@ -44,6 +45,29 @@ MEANINGS = {
     "bytes_received": "Bytes received from clients.",
     "bytes_sent": "Bytes sent to clients.",
 }
+_GAUGES = frozenset(
+    ("connections", "connections_blocked", "connections_held", "held_bytes", "watches")
+)
+# Release 0.2.0 exported these counters as gauges, without `_total`. Those names remain.
+CLIENT_ALIASES = frozenset((
+    "bytes_received", "bytes_sent", "commands", "connections_accepted", "connections_closed_idle",
+    "connections_closed_slow", "connections_evicted", "connections_limited", "connections_refused",
+    "denied_channels", "denied_commands", "denied_keys", "denied_logins", "error_replies",
+    "forwards_received", "forwards_sent", "messages_dropped", "messages_published",
+    "messages_pushed", "messages_received", "protocol_errors", "reads_delayed", "requests_limited",
+))  # fmt: skip
+
+
+def by_metric_name(numbers: Mapping[str, int]) -> dict[str, int]:
+    """Return the values of `ClientListener.counters` under the names in `CLIENT_METRICS`."""
+    return {_metric_name(name): value for name, value in numbers.items()}
+
+
+def _metric_name(name: str) -> str:
+    return name if name in _GAUGES else f"{name}_total"
+
+
+CLIENT_METRICS = {_metric_name(name): text.removesuffix(".") for name, text in MEANINGS.items()}
 
 
 @dataclass(slots=True)

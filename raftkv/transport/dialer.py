@@ -9,6 +9,7 @@ jittered, so that nodes that disconnected together do not reconnect in lockstep.
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import socket
 import ssl
@@ -17,7 +18,7 @@ from typing import Any, Final
 
 from raftkv.config.schema import split_address
 from raftkv.transport.handshake import HandshakeState
-from raftkv.transport.link import PeerLink
+from raftkv.transport.link import HANDSHAKE_TIMED_OUT, PeerLink
 from raftkv.transport.resolver import CachedResolver
 
 _TLS_HANDSHAKE_TIMEOUT_S: Final = 5.0
@@ -93,6 +94,8 @@ class Dialer:
         self._may_be_plain = may_be_plain
         self._ip_address = ip_address
         self._is_plain_next = False
+        self._is_resolving = False
+        self._is_in_tls_handshake = False
         self._resolver: CachedResolver | None = None
         self._link: PeerLink | None = None
         self._up_since_s = 0.0
@@ -109,12 +112,23 @@ class Dialer:
     def link_closed(self, link: PeerLink) -> None:
         """Record that the link closed, which allows the next attempt."""
         if link is self._link:
-            self.failure = link.close_reason
+            self.failure = self._cause(link)
             now_s = asyncio.get_running_loop().time()
             if self._up_since_s and now_s - self._up_since_s >= _GOOD_LINK_S:
                 self._backoff.succeeded()
             self._up_since_s = 0.0
             self._link_ended.set()
+
+    def _cause(self, link: PeerLink) -> str:
+        """Return why a link closed, with the step at which the attempt failed."""
+        if link.close_reason == HANDSHAKE_TIMED_OUT:
+            if self._is_resolving:
+                return "name not resolved: the name server does not answer"
+            return f"connected, but the peer is silent: {link.close_reason}"
+        # In TLS 1.3, a rejected client certificate shows only after the handshake.
+        if self._is_in_tls_handshake and not link.bytes_received:
+            return f"TLS handshake failed: {link.close_reason}"
+        return link.close_reason
 
     def stop(self) -> None:
         """Stop dialing. The caller closes the link, if there is one."""
@@ -136,7 +150,7 @@ class Dialer:
                 await self._connect(link)
             except (TimeoutError, OSError, ValueError) as error:
                 # ValueError: an address that is not host:port.
-                link.close(str(error) or "connection attempt timed out")
+                link.close(_error_text(error))
             except asyncio.CancelledError:
                 link.close("no longer wanted")
                 raise
@@ -156,7 +170,11 @@ class Dialer:
         host, port = split_address(self.address)
         if self._resolver is None:
             self._resolver = CachedResolver(self._ip_address or host, port)
-        endpoints = await self._resolver.addresses()
+        self._is_resolving, self._is_in_tls_handshake = True, False
+        try:
+            endpoints = await self._resolver.addresses()
+        finally:
+            self._is_resolving = False
         options: dict[str, Any] = {}
         is_plain, self._is_plain_next = self._is_plain_next, False
         if self._tls is not None and not is_plain:
@@ -167,6 +185,7 @@ class Dialer:
             }
         loop = asyncio.get_running_loop()
         for position, endpoint in enumerate(endpoints, 1):
+            self._is_in_tls_handshake = False
             try:
                 # Not `wait_for`: in Python 3.11 it swallows a cancellation that arrives together
                 # with the connection.
@@ -176,6 +195,7 @@ class Dialer:
                         return
                     connected = await _connect_socket(endpoint)
                 # The TLS handshake is CPU-bound, so the connect timeout does not apply to it.
+                self._is_in_tls_handshake = True
                 try:
                     await loop.create_connection(lambda: link, sock=connected, **options)
                 except BaseException:
@@ -190,6 +210,19 @@ class Dialer:
     def _speaks_no_tls(self, error: OSError) -> bool:
         """Whether plain TCP is allowed, and the peer closed the connection without a TLS reply."""
         return self._may_be_plain and isinstance(error, ssl.SSLEOFError | ConnectionResetError)
+
+
+def _error_text(error: Exception) -> str:
+    """Describe a failed connection attempt in words that do not depend on the event loop."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not accepted: {error.verify_message}"
+    if isinstance(error, ssl.SSLError):
+        return (error.reason or str(error)).lower().replace("_", " ")
+    if isinstance(error, TimeoutError):
+        return "connection attempt timed out"
+    if isinstance(error, OSError) and error.errno:
+        return os.strerror(error.errno)
+    return str(error) or "closed by the peer"
 
 
 async def _connect_socket(endpoint: tuple[str, int]) -> socket.socket:

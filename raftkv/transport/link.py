@@ -45,6 +45,7 @@ _TOKEN = struct.Struct("<Q")
 _TLS_RECORD = b"\x16\x03"
 _SPEAKS_TLS = "it speaks TLS, but this node's peer port does not (tls.peers)"
 _QUEUE_FULL = "more unsent bytes than limits.peer_queue_bytes_max"
+HANDSHAKE_TIMED_OUT = "handshake took too long"
 
 
 class LinkTimes(Protocol):
@@ -395,7 +396,7 @@ class PeerLink(asyncio.Protocol):
             times = self._times
             limit = times.dial_ticks if self.side is Side.DIALER else times.accept_ticks
             if self._age_ticks >= limit:
-                self.close("handshake took too long")
+                self.close(HANDSHAKE_TIMED_OUT)
         elif self._silent_ticks >= self._times.dead_ticks:
             self.close("nothing heard for too long")
         elif self._age_ticks % _MEASURE_TICKS == 0 and self._pinged_s is None:

@@ -374,6 +374,8 @@ class PeerMesh:
     def failure(self, node: NodeId) -> str:
         """Why the last attempt to dial `node` failed; empty if unknown."""
         dialer = self._dialers.get(node)
+        if dialer is not None and dialer.failure == RefusalReason.WRONG_DIRECTION.text:
+            return "it answers, but has not connected to this node's peer address"
         return "" if dialer is None else dialer.failure
 
     def round_trips(self) -> dict[str, float]:

@@ -39,7 +39,7 @@ class CachedResolver:
         if not self._found:
             await asyncio.shield(self._start_lookup())
         if not self._found:
-            raise OSError(f"{self._host}: {self._failure}")
+            raise OSError(f"name not resolved: {self._host}: {self._failure}")
         return self._found
 
     def refresh(self) -> None:

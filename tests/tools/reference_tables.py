@@ -15,6 +15,7 @@ import enum
 import inspect
 import re
 import sys
+import textwrap
 from collections.abc import Callable, Iterable, Iterator
 from typing import get_args
 
@@ -27,8 +28,10 @@ from raftkv.engine.messages import Message
 from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, registry, transactions
 from raftkv.kv.catalog.table import Opcode
 from raftkv.lab.scenarios import SCENARIOS
+from raftkv.observe.health_watch import MEMORY_METRICS
 from raftkv.observe.prometheus_metrics import HISTOGRAMS, LABELLED_METRICS, STATUS_METRICS
 from raftkv.replica.snapshots.corruption_check import StateReport
+from raftkv.server.statistics import CLIENT_ALIASES, CLIENT_METRICS
 from raftkv.transport.credential_reload import TLS_METRICS
 from raftkv.transport.statistics import PEER_METRICS
 from tests.support.sim.faults.scenarios import SCHEMES
@@ -120,10 +123,22 @@ def metrics() -> str:
     rows = [(name, "", meaning) for name, (meaning, _) in STATUS_METRICS.items()]
     for name, (meaning, labels) in LABELLED_METRICS.items():
         rows.append((name, ", ".join(f"`{label}`" for label in labels), meaning))
-    groups = {"": HISTOGRAMS, "raftkv_peer_": PEER_METRICS, "raftkv_tls_": TLS_METRICS}
+    groups = {
+        "": HISTOGRAMS,
+        "raftkv_clients_": CLIENT_METRICS,
+        "raftkv_memory_": MEMORY_METRICS,
+        "raftkv_peer_": PEER_METRICS,
+        "raftkv_tls_": TLS_METRICS,
+    }
     for prefix, meanings in groups.items():
         rows += [(prefix + name, "", meaning) for name, meaning in meanings.items()]
     return table(("name", "labels", "meaning"), sorted((f"`{row[0]}`", *row[1:]) for row in rows))
+
+
+def metric_aliases() -> str:
+    """List the counters that are also exported under their older names."""
+    names = ", ".join(f"`raftkv_clients_{name}`" for name in sorted(CLIENT_ALIASES))
+    return textwrap.fill(names + ".", 120) + "\n"
 
 
 def _operands(handler: object) -> str:
@@ -233,7 +248,8 @@ def schemes() -> str:
 TABLES: dict[str, Callable[[], str]] = {
     make.__name__: make
     for make in (
-        shared_options, command_line, metrics, opcodes, opcode_constants, raft_messages,
+        shared_options, command_line, metrics, metric_aliases,
+        opcodes, opcode_constants, raft_messages,
         state_report, client_arguments, client_methods, client_errors, lab_scenarios, schemes,
     )
 }  # fmt: skip

@@ -13,7 +13,6 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import Protocol
 
@@ -25,10 +24,6 @@ _TICK_CLIENTS = 256
 _BUSY_SHARE = 4
 # Clients get the process' memory limit divided by this; data, history and log need the rest.
 _PROCESS_SHARE = 4
-_CGROUP_LIMITS = (
-    "/sys/fs/cgroup/memory.max",
-    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-)
 
 
 class BufferedClient(Protocol):
@@ -98,22 +93,6 @@ def _weight(one: tuple[int, BufferedClient]) -> int:
     return size // _BUSY_SHARE if holder.is_busy else size
 
 
-def clients_memory_possible() -> int:
+def clients_memory_possible(process_bytes_max: int) -> int:
     """Return the clients' share of the process' memory limit, in bytes."""
-    if sys.platform == "win32":
-        return 1 << 62
-    import os
-    import resource
-
-    bounds = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
-    for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA):
-        soft, _ = resource.getrlimit(kind)
-        if soft != resource.RLIM_INFINITY:
-            bounds.append(soft)
-    for path in _CGROUP_LIMITS:
-        try:
-            with open(path, encoding="ascii") as file:
-                bounds.append(int(file.read()))
-        except (OSError, ValueError):
-            continue  # No such cgroup file, or it contains "max".
-    return min(bounds) // _PROCESS_SHARE
+    return process_bytes_max // _PROCESS_SHARE

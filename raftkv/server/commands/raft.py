@@ -101,6 +101,11 @@ def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
         "raft_level": status.level,
         "raft_upgrade_waits_for": ",".join(status.upgrade_waits_for),
         "raft_durable_index": status.durable_index,
+        "raft_dataset_full": int(status.dataset_full),
+        "raft_maxmemory_warning": status.maxmemory_warning,
+        "raft_memory_warning": status.memory_warning,
+        "raft_majority_warning": status.majority_warning,
+        "raft_peer_warning": status.peer_warning,
     }
 
 

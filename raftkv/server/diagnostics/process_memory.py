@@ -20,6 +20,16 @@ def resident_bytes() -> int:
         return peak_bytes()
 
 
+def mapped_bytes() -> tuple[int, int]:
+    """Return the size of the address space and of its data; the resident memory if unknown."""
+    try:
+        with open("/proc/self/statm", "rb") as statm:
+            pages = statm.read().split()
+    except OSError:
+        return peak_bytes(), peak_bytes()
+    return int(pages[0]) * _PAGE_BYTES, int(pages[5]) * _PAGE_BYTES
+
+
 def peak_bytes() -> int:
     """Return the peak resident memory."""
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss

@@ -270,3 +270,13 @@ def test_levels_are_levels_of_logging() -> None:
         logging.ERROR,
         logging.CRITICAL,
     }
+
+
+def test_a_flapping_link_neither_floods_the_log_nor_hides_other_peers() -> None:
+    log = Log()
+    for second in range(600):
+        log.now_s = second
+        log.observer.event("peer_link_down", node="n2")
+    assert len(log.lines()) == BURST_LINES + 9
+    log.observer.event("peer_link_down", node="n3")
+    assert log.lines()[-1].endswith("node=n3")

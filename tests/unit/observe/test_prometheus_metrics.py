@@ -7,17 +7,14 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.observe.latencies import Timings
 from raftkv.observe.prometheus_metrics import (
-    HISTOGRAMS,
     LABELLED_METRICS,
     STATUS_METRICS,
     MetricGroup,
     NodeMetrics,
 )
-from raftkv.transport.credential_reload import TLS_METRICS
 from raftkv.transport.statistics import PEER_METRICS
 from raftkv.types import Role
 from tests.support.observe.statuses import LEADER, beside_witness, status
-from tests.support.repo import ROOT
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 
@@ -56,6 +53,7 @@ def test_numbers_of_a_status() -> None:
         "raftkv_first_index": 11,
         "raftkv_dataset_bytes": 700,
         "raftkv_dataset_bytes_max": 900,
+        "raftkv_dataset_full": 0,
         "raftkv_has_leader": 1,
         "raftkv_history_bytes": 4321,
         "raftkv_history_events": 21,
@@ -154,17 +152,29 @@ def test_two_nodes_in_one_process_do_not_share_numbers() -> None:
     assert scrape(second)["raftkv_keys", ()] == 2
 
 
-def test_the_page_lists_every_metric_with_its_meaning() -> None:
-    page = ROOT / "docs" / "reference" / "metrics.md"
-    rows = [line.strip("| ").split(" | ") for line in page.read_text().splitlines()]
-    listed = {row[0].strip("`"): row[-1] for row in rows if row[0].startswith("`raftkv_")}
-    assert listed == {
-        **{name: meaning for name, (meaning, _) in STATUS_METRICS.items()},
-        **{name: meaning for name, (meaning, _) in LABELLED_METRICS.items()},
-        **HISTOGRAMS,
-        **{f"raftkv_peer_{name}": meaning for name, meaning in PEER_METRICS.items()},
-        **{f"raftkv_tls_{name}": meaning for name, meaning in TLS_METRICS.items()},
-    }
+def test_an_alias_is_a_gauge_beside_its_counter() -> None:
+    meanings = {"old_total": "Old", "new_total": "New"}
+    group = MetricGroup("clients", lambda: {"old_total": 3, "new_total": 4}, meanings, {"old"})
+    lines = node_metrics(groups=(group,)).text().decode().splitlines()
+    assert [line for line in lines if "raftkv_clients_" in line and "HELP" not in line] == [
+        "# TYPE raftkv_clients_old_total counter",
+        "raftkv_clients_old_total 3.0",
+        "# TYPE raftkv_clients_old gauge",
+        "raftkv_clients_old 3.0",
+        "# TYPE raftkv_clients_new_total counter",
+        "raftkv_clients_new_total 4.0",
+    ]
+
+
+def test_errors_are_counted_from_zero() -> None:
+    assert scrape(node_metrics())["raftkv_events_total", (("event", "state_differs"),)] == 0
+
+
+def test_each_kind_of_warning_is_a_documented_label() -> None:
+    samples = scrape(node_metrics(status(dataset_bytes=95, dataset_bytes_max=100)))
+    kinds = {key[1][0][1]: value for key, value in samples.items() if key[0] == "raftkv_warning"}
+    assert kinds == dict.fromkeys(LEADER.warnings_by_kind, 0) | {"maxmemory": 1}
+    assert all(kind in LABELLED_METRICS["raftkv_warning"][0] for kind in kinds)
 
 
 @pytest.mark.parametrize(

@@ -143,7 +143,7 @@ def test_a_peer_that_moved_is_found_although_another_service_has_its_old_address
 
 def test_a_name_that_nobody_knows_is_told() -> None:
     async def scenario() -> None:
-        with pytest.raises(OSError, match=r"^no-such-host\.invalid: "):
+        with pytest.raises(OSError, match=r"^name not resolved: no-such-host\.invalid: "):
             await CachedResolver("no-such-host.invalid", 1).addresses()
 
     run(scenario())

@@ -6,7 +6,6 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.server.clients import client_eviction
-from raftkv.server.clients.client_eviction import clients_memory_possible
 from raftkv.server.clients.registry import READ_BYTES_PER_ITERATION
 from raftkv.server.net.connection import LARGE_READ_BYTES
 from tests.support.server.harness import Client, Node, encode
@@ -120,18 +119,6 @@ def test_a_pass_of_the_loop_takes_no_more_than_it_can_carry_out() -> None:
     assert clients[2].transport.reading
     node.wait(50)
     assert clients[1].transport.reading
-
-
-def test_the_process_may_have_less_than_the_setting(monkeypatch: pytest.MonkeyPatch) -> None:
-    import resource
-
-    least = 400 * 1024 * 1024
-
-    def getrlimit(kind: int) -> tuple[int, int]:
-        return (least if kind == resource.RLIMIT_DATA else resource.RLIM_INFINITY, 0)
-
-    monkeypatch.setattr(resource, "getrlimit", getrlimit)
-    assert clients_memory_possible() <= least // 4
 
 
 def test_a_wait_keeps_nothing_but_its_own_request() -> None:

@@ -1,0 +1,120 @@
+"""The limits on this process's memory: the machine's size, resource limits and cgroups.
+
+A cgroup's limit also binds its descendants, so the process's own cgroup and all its ancestors
+count, in cgroup v2 and in the memory hierarchy of v1. Limits are read anew at each call, because
+an operator may change them while the node runs.
+"""
+
+from __future__ import annotations
+
+import re
+import resource
+from collections.abc import Iterator
+from pathlib import Path, PurePosixPath
+from typing import Final, NamedTuple
+
+from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, mapped_bytes, resident_bytes
+
+_V1_LIMIT: Final = "memory.limit_in_bytes"
+_V2_LIMIT: Final = "memory.max"
+
+
+class MemoryLimit(NamedTuple):
+    """One limit.
+
+    Attributes:
+        name: What an operator has to change.
+        limit_bytes: Its size.
+        used_bytes: The memory of this process that counts against it.
+    """
+
+    name: str
+    limit_bytes: int
+    used_bytes: int
+
+
+class MemoryLimits:
+    """Reads the limits of this process."""
+
+    def __init__(self, proc: Path = Path("/proc/self")) -> None:
+        """Find the process's cgroups; `proc` has the files `cgroup` and `mountinfo`."""
+        self._files = list(_limit_files(proc))
+        self._hidden_bytes = _hidden_limit(self._files)
+
+    def _all(self) -> Iterator[MemoryLimit]:
+        resident = resident_bytes()
+        yield MemoryLimit("the machine's memory", SYSTEM_BYTES, resident)
+        for limit in (*map(_read_limit, self._files), self._hidden_bytes):
+            if limit:
+                yield MemoryLimit("the cgroup's memory limit", limit, resident)
+        address_space, data = mapped_bytes()
+        for name, kind, used in (
+            ("ulimit -v", resource.RLIMIT_AS, address_space),
+            ("ulimit -d", resource.RLIMIT_DATA, data),
+        ):
+            soft, _ = resource.getrlimit(kind)
+            if soft != resource.RLIM_INFINITY and soft > 0:
+                yield MemoryLimit(name, soft, used)
+
+    def smallest_bytes(self) -> int:
+        """Return the size of the smallest limit."""
+        return min(limit.limit_bytes for limit in self._all())
+
+    def nearest(self) -> MemoryLimit:
+        """Return the limit of which the process uses the largest share."""
+        return max(self._all(), key=lambda limit: limit.used_bytes / limit.limit_bytes)
+
+
+def _limit_files(proc: Path) -> Iterator[Path]:
+    """Yield the limit file of the process's cgroup, then those of its visible ancestors."""
+    own: dict[str, PurePosixPath] = {}
+    for line in _read(proc / "cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers or "memory" in controllers.split(","):
+            own[_V1_LIMIT if controllers else _V2_LIMIT] = PurePosixPath(path)
+    for name, root, mount_point in _mounts(proc):
+        group = own.get(name)
+        # A container may have only its own part of the hierarchy mounted.
+        if group is not None and group.is_relative_to(root):
+            below = group.relative_to(root)
+            if ".." not in below.parts:
+                yield from (mount_point / level / name for level in (below, *below.parents))
+
+
+def _mounts(proc: Path) -> Iterator[tuple[str, str, Path]]:
+    """Yield the limit file's name, the mounted cgroup and the mount point of each hierarchy."""
+    for line in _read(proc / "mountinfo").splitlines():
+        mount, _, source = line.partition(" - ")
+        kind, *_, options = source.split(" ")
+        if kind == "cgroup2" or (kind == "cgroup" and "memory" in options.split(",")):
+            root, mount_point = map(_unescape, mount.split(" ")[3:5])
+            yield _V2_LIMIT if kind == "cgroup2" else _V1_LIMIT, root, Path(mount_point)
+
+
+def _hidden_limit(files: list[Path]) -> int:
+    """Return a tighter limit of an ancestor outside the mount, which only v1 reveals; or 0."""
+    visible = [file for file in files if file.name == _V1_LIMIT]
+    if not visible:
+        return 0
+    statistics = _read(visible[0].with_name("memory.stat"))
+    found = re.search(r"^hierarchical_memory_limit (\d+)$", statistics, re.MULTILINE)
+    limit = int(found[1]) if found else 0
+    return 0 if limit in map(_read_limit, visible) else limit
+
+
+def _read_limit(file: Path) -> int:
+    """Return the limit in a file; 0 if the file is missing or says "max"."""
+    text = _read(file).strip()
+    return int(text) if text.isdecimal() else 0
+
+
+def _read(file: Path) -> str:
+    try:
+        return file.read_text("utf-8", "surrogateescape")
+    except OSError:
+        return ""
+
+
+def _unescape(field: str) -> str:
+    """Decode the octal escapes with which the kernel writes spaces and backslashes."""
+    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field)

@@ -1,0 +1,105 @@
+"""The memory limit is that of the process's own cgroup, or of its tightest ancestor."""
+
+from __future__ import annotations
+
+import resource
+
+import pytest
+
+from raftkv.server.diagnostics.memory_limit import MemoryLimits
+from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, mapped_bytes
+
+V1_UNLIMITED = 9223372036854771712
+V1 = "cgroup cgroup rw,memory"
+V2 = "cgroup2 cgroup2 rw,nsdelegate"
+
+
+@pytest.fixture(autouse=True)
+def ulimits(monkeypatch):
+    """The soft limits that the process seems to have; none at first."""
+    soft = {}
+    monkeypatch.setattr(
+        resource, "getrlimit", lambda kind: (soft.get(kind, resource.RLIM_INFINITY), 0)
+    )
+    return soft
+
+
+def limits_with(directory, groups, root, source, files):
+    """Return the limits of a process in `groups`, with one hierarchy mounted from `root`."""
+    mount_point = directory / "my cgroups"
+    for name, text in files.items():
+        (mount_point / name).parent.mkdir(parents=True, exist_ok=True)
+        (mount_point / name).write_text(f"{text}\n")
+    escaped = str(mount_point).replace(" ", r"\040")
+    (directory / "cgroup").write_text(f"{groups}\n")
+    (directory / "mountinfo").write_text(
+        "22 1 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n"
+        "23 22 0:20 / /cpu rw - cgroup cgroup rw,cpu,cpuacct\n"
+        f"24 22 0:21 {root} {escaped} rw shared:9 - {source}\n"
+    )
+    return MemoryLimits(directory)
+
+
+@pytest.mark.parametrize(
+    ("groups", "root", "source", "files", "expected"),
+    [
+        pytest.param(
+            "0::/system.slice/raftkv.service", "/", V2,
+            {"system.slice/raftkv.service/memory.max": 5000, "system.slice/memory.max": "max",
+             "system.slice/other.service/memory.max": 10},
+            5000, id="a unit with MemoryMax",
+        ),
+        pytest.param(
+            "0::/a/b:c/d", "/", V2,
+            {"a/b:c/d/memory.max": 9000, "a/b:c/memory.max": 4000, "a/memory.max": 7000},
+            4000, id="a tighter ancestor",
+        ),
+        pytest.param("0::/", "/", V2, {"memory.max": 3000}, 3000, id="a cgroup namespace"),
+        pytest.param("0::/a", "/", V2, {"a/memory.max": "max"}, SYSTEM_BYTES, id="no limit"),
+        pytest.param(
+            "0::/../other", "/", V2, {"memory.max": 3000}, SYSTEM_BYTES,
+            id="outside the namespace",
+        ),
+        pytest.param(
+            "5:cpu,cpuacct:/x\n4:memory:/a/b\n0::/", "/", V1,
+            {"a/b/memory.limit_in_bytes": V1_UNLIMITED, "a/memory.limit_in_bytes": 6000,
+             "x/memory.limit_in_bytes": 10},
+            6000, id="v1",
+        ),
+        pytest.param(
+            "4:memory:/docker/1f", "/docker/1f", V1, {"memory.limit_in_bytes": 2000}, 2000,
+            id="v1 in a container",
+        ),
+        pytest.param(
+            "4:memory:/pods/p/c", "/pods/p/c", V1,
+            {"memory.limit_in_bytes": V1_UNLIMITED,
+             "memory.stat": "rss 1\nhierarchical_memory_limit 8000"},
+            8000, id="v1 with an ancestor outside the container",
+        ),
+    ],
+)  # fmt: skip
+def test_the_tightest_cgroup_counts(tmp_path, groups, root, source, files, expected) -> None:
+    assert limits_with(tmp_path, groups, root, source, files).smallest_bytes() == expected
+
+
+def test_a_changed_limit_is_seen(tmp_path) -> None:
+    files = {"a/memory.limit_in_bytes": 5000, "a/memory.stat": "hierarchical_memory_limit 5000"}
+    limits = limits_with(tmp_path, "4:memory:/a", "/", V1, files)
+    assert limits.nearest()[:2] == ("the cgroup's memory limit", 5000)
+    (tmp_path / "my cgroups/a/memory.limit_in_bytes").write_text("9000\n")
+    assert limits.nearest().limit_bytes == 9000
+
+
+def test_without_cgroups_the_machine_is_the_limit(tmp_path) -> None:
+    assert MemoryLimits(tmp_path).nearest()[:2] == ("the machine's memory", SYSTEM_BYTES)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"), [(resource.RLIMIT_AS, "ulimit -v"), (resource.RLIMIT_DATA, "ulimit -d")]
+)
+def test_a_ulimit_counts_mapped_memory(tmp_path, ulimits, kind, name) -> None:
+    ulimits[kind] = 1 << 20
+    limits = MemoryLimits(tmp_path)
+    assert limits.smallest_bytes() == 1 << 20
+    mapped = mapped_bytes()[kind == resource.RLIMIT_DATA]
+    assert limits.nearest() == (name, 1 << 20, pytest.approx(mapped, rel=0.1))
