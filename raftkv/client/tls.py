@@ -60,6 +60,10 @@ class Tls:
             context = ssl.create_default_context(cafile=self._cacert)
         except OSError as error:
             raise ValueError(f"{self._cacert}: {_reason(error)}") from None
+        # Python 3.13 turned both flags on. As in OpenSSL's tools and in the nodes, a CA need not
+        # have every extension of RFC 5280; and a CA in the file is trusted even if it is no root.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if self._cert:
             try:
                 context.load_cert_chain(self._cert, self._key, password=_no_password)
