@@ -1,7 +1,7 @@
 """The secret-file and certificate checks of `raftkv config check`.
 
 They use the node's own loaders, so the results agree. A file that a node would reject is a problem.
-A missing or unreadable file is only a warning, because a config is often checked on another machine
+A missing or unreadable file is reported apart, because a config is often checked on another machine
 or by another user.
 """
 
@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import NamedTuple
 
 from raftkv.config.schema import Config
 from raftkv.deploy.cluster_files import is_local_cluster
@@ -17,14 +19,26 @@ from raftkv.server.auth.initial_password import initial_password_warnings, read_
 from raftkv.storage.encryption_keys import load_data_keys
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.transport.tls_certificates import missing_file, read_certificates, uses_tls
+from raftkv.transport.tls_chain import expiry_warning
 
-_CANNOT_START = "a node cannot start here: "
+
+class Findings(NamedTuple):
+    """The result of checking the files that a config names.
+
+    Attributes:
+        warnings: A node would start, but something needs attention.
+        unavailable: Files that are missing here, or that this user cannot read.
+        problems: Files that a node would refuse.
+    """
+
+    warnings: list[str]
+    unavailable: list[str]
+    problems: list[str]
 
 
-def check_secret_files(config: Config) -> tuple[list[str], list[str]]:
-    """Check a config's secret files and certificates; return the warnings and the errors."""
-    warnings: list[str] = []
-    problems: list[str] = []
+def check_secret_files(config: Config) -> Findings:
+    """Check a config's secret files and certificates."""
+    warnings, unavailable, problems = findings = Findings([], [], [])
 
     def check(path: str, read: Callable[[str], Sequence[str]]) -> None:
         try:
@@ -33,7 +47,7 @@ def check_secret_files(config: Config) -> tuple[list[str], list[str]]:
             if os.access(path, os.R_OK):
                 problems.extend(error.problems)
             else:
-                warnings.append(_CANNOT_START + error.problems[0])
+                unavailable.append(error.problems[0])
 
     files = config.security
     if os.path.exists(files.peer_secret_file) or not is_local_cluster(config):
@@ -41,13 +55,15 @@ def check_secret_files(config: Config) -> tuple[list[str], list[str]]:
     check(files.password_file, lambda path: initial_password_warnings(read_password_file(path)))
     check(files.data_key_file, _data_key_warnings)
     if missing := missing_file(config):
-        warnings.append(_CANNOT_START + missing)
+        unavailable.append(missing)
     elif uses_tls(config):
         try:
-            read_certificates(config)
+            chain = read_certificates(config).chain
+            if warning := expiry_warning(chain, int(datetime.now(UTC).timestamp())):
+                warnings.append(warning)
         except ConfigError as error:
             problems.extend(error.problems)
-    return warnings, problems
+    return findings
 
 
 def _data_key_warnings(path: str) -> Sequence[str]:

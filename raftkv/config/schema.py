@@ -306,6 +306,14 @@ class TlsConfig:
             "and `required`.",
         ),
     ] = "off"
+    cluster_name: Annotated[
+        str,
+        Name(
+            "With `peers`, the cluster that `cert_file` must name. If empty, a certificate for "
+            "another cluster is loaded at start, and then refused by the peers.",
+            may_be_empty=True,
+        ),
+    ] = ""
     admin: Annotated[
         str,
         Choice(("off", "required"), "Whether `listen.admin` serves HTTPS instead of HTTP."),

@@ -72,7 +72,8 @@ def check_value(kind: SettingKind, value: object) -> str:
             return f"{_short_repr(value)} contains an unknown flag"
         return ""
     if isinstance(kind, Name):
-        return "" if is_node_id(value) else f"{value!r} is not a valid name"
+        is_valid = is_node_id(value) if value else kind.may_be_empty
+        return "" if is_valid else f"{value!r} is not a valid name"
     return _check_path(kind, value)
 
 

@@ -124,10 +124,11 @@ class Address:
 
 @dataclass(frozen=True, slots=True)
 class Name:
-    """A node name."""
+    """The name of a node or a cluster."""
 
     meaning: str
     unit: str = ""
+    may_be_empty: bool = False
 
     @property
     def allowed(self) -> str:

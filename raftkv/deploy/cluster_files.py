@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
@@ -34,11 +34,13 @@ PEER_SECRET_NAME = "peer.secret"
 # The admin port of the last node must still be a valid port.
 BASE_PORT_MAX = 65535 - ADMIN_PORT_STEP - MEMBERS_MAX
 # Paths for a node that runs on its own machine.
+HOST_DIRECTORY = "/etc/raftkv"
 HOST_CONFIG = "/etc/raftkv/node.toml"
 HOST_SECRET = "/etc/raftkv/peer.secret"
 HOST_PASSWORD = "/etc/raftkv/password"
 HOST_DATA = "/var/lib/raftkv"
 PASSWORD_NAME = "password"
+PROFILE_NAME = "profile.toml"
 # The secret is as long as the HMAC-SHA256 digest that it keys.
 SECRET_BYTES = 32
 
@@ -141,6 +143,9 @@ def render_node_config(
         if password_file
         else ""
     )
+    client = f"client_tls = {quoted(listen.client_tls)}"
+    if listen.client:
+        client = f"client = {quoted(listen.client)}"
     relative = "" if data_dir.startswith("/") else "  # relative to the working directory"
     return f"""\
 {FILE_HEADER}
@@ -150,7 +155,7 @@ id = {quoted(node_id)}
 data_dir = {quoted(data_dir)}{relative}
 
 [listen]
-client = {quoted(listen.client)}  # Redis protocol
+{client}  # Redis protocol
 peer = {quoted(listen.peer)}  # the other members
 admin = {quoted(listen.admin)}  # HTTP: /livez /readyz /metrics
 
@@ -230,7 +235,7 @@ def write_cluster(
     for path, text in texts.items():
         check(path, text)
     secret_path = Path(working_directory) / secret_file
-    _write(texts, secret_path, overwrite=overwrite)
+    write_files(texts, secret_path, overwrite=overwrite)
     data_dirs = [Path(working_directory) / data_path / member.id for member in members]
     return ClusterFiles(
         configs=tuple(texts),
@@ -249,7 +254,7 @@ def write_for_hosts(
     routing: str = "redirect",
     overwrite: bool = False,
 ) -> ClusterFiles:
-    """Write the config files, peer secret and password for a cluster with one node per host.
+    """Write the configs, secrets and profile for a cluster with one node per host.
 
     Args:
         directory: Output directory, from which the operator copies the files.
@@ -261,6 +266,31 @@ def write_for_hosts(
 
     Raises:
         ConfigError: A host is invalid, or a file exists or cannot be written.
+    """
+    members = host_members(hosts, roles=roles, base_port=base_port)
+    texts = {
+        Path(directory) / f"node{number}.toml": render_host_config(member, members, routing=routing)
+        for number, member in enumerate(members, start=1)
+    }
+    texts[Path(directory) / PROFILE_NAME] = render_profile(members)
+    secret_path, password_path = (
+        Path(directory) / name for name in (PEER_SECRET_NAME, PASSWORD_NAME)
+    )
+    write_files(texts, secret_path, password_path, overwrite=overwrite)
+    return ClusterFiles(
+        configs=tuple(texts)[: len(members)],
+        peer_secret=secret_path,
+        members=members,
+        used_data_directories=(),
+        password=password_path,
+    )
+
+
+def host_members(hosts: Sequence[str], *, roles: RoleCounts, base_port: int) -> tuple[Member, ...]:
+    """Return the members n1, n2, ... of a cluster with one node per host.
+
+    Raises:
+        ConfigError: A host is invalid, or an argument is out of range.
     """
     members = tuple(
         replace(
@@ -281,53 +311,66 @@ def write_for_hosts(
     problems += [f"{host}: is listed twice" for host in sorted(set(hosts)) if hosts.count(host) > 1]
     if problems:
         raise ConfigError(problems)
-    texts = {}
-    for number, (host, member) in enumerate(zip(hosts, members, strict=True), start=1):
-        any_address = "[::]" if ":" in host else "0.0.0.0"
-        texts[Path(directory) / f"node{number}.toml"] = render_node_config(
-            node_id=member.id,
-            data_dir=HOST_DATA,
-            listen=ListenConfig(
-                client=f"{any_address}:{base_port}",
-                peer=f"{any_address}:{base_port + PEER_PORT_STEP}",
-                admin=f"{LOCAL_HOST}:{base_port + ADMIN_PORT_STEP}",
-            ),
-            members=members,
-            peer_secret_file=HOST_SECRET,
-            password_file=HOST_PASSWORD,
-            routing=routing,
-        )
-    secret_path, password_path = (
-        Path(directory) / name for name in (PEER_SECRET_NAME, PASSWORD_NAME)
-    )
-    _write(texts, secret_path, password_path, overwrite=overwrite)
-    return ClusterFiles(
-        configs=tuple(texts),
-        peer_secret=secret_path,
+    return members
+
+
+def render_host_config(
+    member: Member, members: tuple[Member, ...], *, routing: str, tls: bool = False
+) -> str:
+    """Render the config of a node on its own machine; with `tls`, it has no plain client port."""
+    host, port = split_address(member.client)
+    any_address = "[::]" if ":" in host else "0.0.0.0"
+    return render_node_config(
+        node_id=member.id,
+        data_dir=HOST_DATA,
+        listen=ListenConfig(
+            client="" if tls else f"{any_address}:{port}",
+            client_tls=f"{any_address}:{port}" if tls else "",
+            peer=f"{any_address}:{port + PEER_PORT_STEP}",
+            admin=f"{LOCAL_HOST}:{port + ADMIN_PORT_STEP}",
+        ),
         members=members,
-        used_data_directories=(),
-        password=password_path,
+        peer_secret_file=HOST_SECRET,
+        password_file=HOST_PASSWORD,
+        routing=routing,
     )
+
+
+def render_profile(members: Sequence[Member], *, cacert: str = "") -> str:
+    """Render the profile of the command line. It is valid in any directory with its files."""
+    return (
+        "# Tells `raftkv` commands where the cluster is. Paths are relative to this file.\n"
+        f"nodes = [{', '.join(quoted(member.client) for member in members)}]\n"
+        f"password_file = {quoted(PASSWORD_NAME)}\n"
+    ) + (f"cacert = {quoted(cacert)}\n" if cacert else "")
 
 
 def _on_host(host: str, port: int) -> str:
     return f"[{host.strip('[]')}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _write(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
+def check_absent(paths: Iterable[Path]) -> None:
+    """Raise `ConfigError` if one of these files exists."""
+    if existing := [path for path in paths if path.exists()]:
+        raise ConfigError([f"{path}: exists; nothing was written" for path in existing])
+
+
+def write_files(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> None:
     """Write a cluster's files, keeping existing secrets.
 
     Raises:
         ConfigError: A config file exists (nothing is written), or a write failed.
     """
-    existing = [path for path in texts if path.exists()]
-    if existing and not overwrite:
-        raise ConfigError([f"{path}: exists; nothing was written" for path in existing])
+    if not overwrite:
+        check_absent(texts)
     directory = next(iter(texts)).parent
     try:
         directory.mkdir(parents=True, exist_ok=True)
         for path, text in texts.items():
             path.write_text(text, encoding="utf-8")
+            if path.name == PROFILE_NAME:
+                # Whatever the umask: commands refuse a profile that others may write.
+                path.chmod(0o644)
         for path in secrets:
             ensure_peer_secret(path)
     except OSError as error:

@@ -87,9 +87,10 @@ def files_to_provide(config: Config) -> list[str]:
         if tls.ca_file:
             steps.append(f"copy {tls.ca_file} from another member")
     if tls.cert_file:
+        host = split_address(tls.client_address or config.own_member.client)[0]
         steps.append(
             f"put a certificate for {node} at {tls.cert_file} and its key at {tls.key_file} "
-            "(see `raftkv certs`)"
+            f"(`raftkv certs --member {node}={host}` issues one)"
         )
     return steps
 

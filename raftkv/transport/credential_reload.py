@@ -23,17 +23,20 @@ from raftkv.errors import ConfigError
 from raftkv.seams import Observer
 from raftkv.transport.mesh import PeerMesh, TlsContexts
 from raftkv.transport.peer_secret import load_secrets
-from raftkv.transport.tls_certificates import Certificates, read_certificates, uses_tls
+from raftkv.transport.tls_certificates import (
+    Certificates,
+    check_successor,
+    read_certificates,
+    uses_tls,
+)
+from raftkv.transport.tls_chain import expiry_warning
 
 RELOAD_POLL_S: Final = 5.0
-_DAY_S: Final = 86_400
-# Warn when a certificate has less than this and less than a third of its lifetime left. The second
-# condition is for short-lived certificates.
-_EXPIRY_WARNING_S: Final = 14 * _DAY_S
-_WARNING_INTERVAL_S: Final = _DAY_S
+_WARNING_INTERVAL_S: Final = 86_400
 
 TLS_METRICS: Final[Mapping[str, str]] = {
     "certificate_ends_seconds": "Expiry time of this node's certificate, as Unix time",
+    "chain_ends_seconds": "Earliest expiry of this node's certificate and its CAs, as Unix time",
     "files_refused": "1 while a changed certificate, CA or peer secret is invalid and not in use",
     "handshakes_failed_total": "Client connections whose TLS handshake failed",
 }
@@ -101,26 +104,19 @@ class CredentialReloader:
 
     @property
     def warning(self) -> str:
-        """A warning about rejected files or an expiring certificate; otherwise empty."""
+        """A warning about rejected files or an expiring certificate or CA; otherwise empty."""
         if self.refusal:
             return f"changed files are not in use: {self.refusal}"
         if self.certificates is None:
             return ""
-        validity = self.certificates.validity
-        left_s = validity.ends_s - self._wall_ms() // 1000
-        if left_s >= min(_EXPIRY_WARNING_S, (validity.ends_s - validity.begins_s) // 3):
-            return ""
-        path = self._config.tls.cert_file
-        if left_s <= 0:
-            return f"the certificate {path} has expired: replace the file"
-        left = f"{left_s // _DAY_S} days" if left_s >= 2 * _DAY_S else f"{left_s // 3600} hours"
-        return f"the certificate {path} expires in {left}: replace the file"
+        return expiry_warning(self.certificates.chain, self._wall_ms() // 1000)
 
     def counters(self) -> dict[str, int]:
         """Return the values of the `TLS_METRICS` that this object tracks."""
         counts = {"files_refused": int(bool(self.refusal))}
         if self.certificates is not None:
-            counts["certificate_ends_seconds"] = self.certificates.validity.ends_s
+            counts["certificate_ends_seconds"] = self.certificates.chain[0].ends_s
+            counts["chain_ends_seconds"] = min(self.certificates.chain).ends_s
         return counts
 
     # ------------------------------------------------------------ changes
@@ -167,6 +163,8 @@ class CredentialReloader:
         config = self._config
         secrets = load_secrets(config.security.peer_secret_file)
         certificates = read_certificates(config) if uses_tls(config) else None
+        if self.certificates is not None and certificates is not None:
+            check_successor(config, self.certificates, certificates)
         self._seen, self.refusal = seen, ""
         contexts = self._contexts(certificates)
         if self.peers is not None and contexts is not None:

@@ -13,15 +13,18 @@ import os
 import ssl
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from raftkv.config.schema import Config, TlsConfig, split_address
 from raftkv.errors import ConfigError
 from raftkv.secret_files import read_node_file
+from raftkv.transport.tls_chain import Expiry, issuer_expiries, own_expiry
 
 # Scheme of the URI that identifies a node to its peers: `raftkv://CLUSTER/NODE`.
 NODE_URI: Final = "raftkv://"
 _FILE_BYTES_MAX: Final = 4 * 1024 * 1024
+# X509_V_FLAG_NO_CHECK_TIME of OpenSSL, for which Python has no name.
+_IGNORE_DATES: Final = 0x200000
 _VERIFY_MODES: Final = {
     "off": ssl.CERT_NONE,
     "optional": ssl.CERT_OPTIONAL,
@@ -29,19 +32,12 @@ _VERIFY_MODES: Final = {
 }
 
 
-class Validity(NamedTuple):
-    """A certificate's validity period, in Unix seconds."""
-
-    begins_s: int
-    ends_s: int
-
-
 @dataclass(frozen=True, slots=True)
 class Certificates:
     """The TLS contexts built from the certificate files; each is None if its port has no TLS.
 
     Attributes:
-        validity: Validity period of this node's certificate.
+        chain: Expiry of this node's certificate, then of each CA above it.
         clusters: Names of the clusters in which the certificate identifies this node.
         clients: Context for `listen.client_tls`.
         admin: Context for the admin port.
@@ -49,7 +45,7 @@ class Certificates:
         dialing: Context for outgoing peer connections.
     """
 
-    validity: Validity
+    chain: tuple[Expiry, ...]
     clusters: frozenset[str]
     clients: ssl.SSLContext | None
     admin: ssl.SSLContext | None
@@ -97,8 +93,9 @@ def read_certificates(config: Config) -> Certificates:
         ConfigError: A file is invalid. The message has the setting, the path and the reason.
     """
     files = config.tls
-    for key, path, is_secret in _files(files):
-        _check_file(key, path, is_secret=is_secret)
+    content = {
+        path: _read_file(key, path, is_secret=is_secret) for key, path, is_secret in _files(files)
+    }
     admin = _server_context(files)
     certificate = _own_certificate(admin, files)
     clients = accepting = dialing = None
@@ -113,22 +110,49 @@ def read_certificates(config: Config) -> Certificates:
         cluster for cluster, node in _node_names(certificate) if node == config.node.id
     )
     if files.peers != "off":
-        if not clusters:
-            name = f"URI:{NODE_URI}CLUSTER/{config.node.id}"
-            why = f"lacks the subject alternative name {name}, which identifies it to peers"
-            raise _file_error("tls.cert_file", files.cert_file, why)
+        _check_identity(certificate, clusters, config)
         accepting, dialing = _peer_contexts(files)
+    dates = (ssl.cert_time_to_seconds(certificate[name]) for name in ("notBefore", "notAfter"))
+    public = [(path, content[path]) for path in (files.cert_file, files.ca_file) if path]
     return Certificates(
-        validity=Validity(
-            ssl.cert_time_to_seconds(certificate["notBefore"]),
-            ssl.cert_time_to_seconds(certificate["notAfter"]),
-        ),
+        chain=(own_expiry(files.cert_file, *dates), *issuer_expiries(public)),
         clusters=clusters,
         clients=clients,
         admin=admin if files.admin != "off" else None,
         accepting=accepting,
         dialing=dialing,
     )
+
+
+def check_successor(config: Config, old: Certificates, new: Certificates) -> None:
+    """Check that the peers that accept a node's old certificate know the new one's cluster.
+
+    Links that are up would outlast the mistake, which would show only at a peer's next restart.
+
+    Raises:
+        ConfigError: The two certificates have no cluster name in common.
+    """
+    if config.tls.peers != "off" and not old.clusters & new.clusters:
+        why = (
+            f"is for the cluster {min(new.clusters)}, but the peers expect {min(old.clusters)}; "
+            f"issue it with `--cluster {min(old.clusters)}`, or restart all nodes to rename them"
+        )
+        raise _file_error("tls.cert_file", config.tls.cert_file, why)
+
+
+def why_untrusted(path: str, ca_file: str) -> str:
+    """Return why clients of a CA would refuse the certificate and key in a file, dates aside."""
+    accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = False
+    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _IGNORE_DATES
+    try:
+        accepting.load_cert_chain(path)
+        client.load_verify_locations(ca_file)
+        _handshake_in_memory(accepting, client, None)
+    except ssl.SSLError as error:
+        return _reason(error)
+    return ""
 
 
 def common_name(certificate: dict[str, Any] | None) -> str:
@@ -162,13 +186,14 @@ def _file_error(key: str, path: str, why: str) -> ConfigError:
     return ConfigError([f"{key}: {path} {why}"])
 
 
-def _check_file(key: str, path: str, *, is_secret: bool) -> None:
-    """Check a file's mode and format, to give clearer errors than OpenSSL does."""
+def _read_file(key: str, path: str, *, is_secret: bool) -> bytes:
+    """Read a file, checking its mode and format to give clearer errors than OpenSSL does."""
     data = read_node_file(key, path, is_secret=is_secret, bytes_max=_FILE_BYTES_MAX).raw
     wanted = b" PRIVATE KEY-----" if is_secret else b"-----BEGIN CERTIFICATE-----"
     if wanted not in data:
         kind = "private key" if is_secret else "certificate"
         raise _file_error(key, path, f"contains no {kind} in PEM format")
+    return data
 
 
 def _server_context(files: TlsConfig) -> ssl.SSLContext:
@@ -205,6 +230,8 @@ def _trust(context: ssl.SSLContext, path: str) -> None:
 
 
 def _reason(error: OSError) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return error.verify_message
     reason = getattr(error, "reason", None)
     return reason.replace("_", " ").lower() if reason else str(error)
 
@@ -242,6 +269,22 @@ def _check_host(accepting: ssl.SSLContext, files: TlsConfig, host: str) -> None:
         raise _file_error("tls.cert_file", files.cert_file, why) from error
 
 
+def _check_identity(certificate: dict[str, Any], clusters: frozenset[str], config: Config) -> None:
+    """Reject a certificate that does not identify this node to its peers."""
+    files, node_id = config.tls, config.node.id
+    if files.cluster_name in clusters or (clusters and not files.cluster_name):
+        return
+    wanted = f"URI:{NODE_URI}{files.cluster_name or 'CLUSTER'}/{node_id}"
+    named = [f"{node} of the cluster {cluster}" for cluster, node in _node_names(certificate)]
+    cluster_option = f" --cluster {files.cluster_name}" if files.cluster_name else ""
+    why = (
+        f"lacks the subject alternative name {wanted}, which identifies it to peers"
+        + (f"; it is for {', '.join(named)}" if named else "")
+        + f". Issue one with `raftkv certs --member {node_id}=HOST{cluster_option}`"
+    )
+    raise _file_error("tls.cert_file", files.cert_file, why)
+
+
 def _peer_contexts(files: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Return the server and client contexts for peers, tested against each other."""
     accepting, dialing = _server_context(files), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -253,8 +296,8 @@ def _peer_contexts(files: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         _trust(context, files.ca_file)
     try:
         _handshake_in_memory(accepting, dialing, None)
-    except ssl.SSLCertVerificationError as error:
-        why = f"is refused by nodes that trust {files.ca_file}: {error.verify_message}"
+    except ssl.SSLError as error:
+        why = f"is refused by nodes that trust {files.ca_file}: {_reason(error)}"
         raise _file_error("tls.cert_file", files.cert_file, why) from error
     return accepting, dialing
 

@@ -16,6 +16,7 @@ from raftkv.errors import ConfigError, StorageError
 
 if TYPE_CHECKING:
     from raftkv.config.loader import LoadedConfig
+    from raftkv.deploy.cluster_files import ClusterFiles
 
 OVERRIDES = click.option(
     "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
@@ -30,6 +31,16 @@ OBSERVERS = click.option(
 WITNESSES = click.option(
     "--witnesses", type=click.IntRange(0, 7), metavar="N",
     help="How many of the nodes are witnesses, which vote but hold no data.",
+)  # fmt: skip
+
+CLUSTER = click.option(
+    "--cluster", metavar="NAME",
+    help="Cluster name in the certificates; nodes reject peers of other clusters. "
+         "[default: that of the existing certificates, or raftkv]",
+)  # fmt: skip
+EXTRA_HOSTS = click.option(
+    "--extra-host", "extra_hosts", multiple=True, metavar="HOST",
+    help="Also name HOST, such as a gateway, in each node's certificate; may be repeated.",
 )  # fmt: skip
 
 
@@ -168,6 +179,9 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @OBSERVERS
 @WITNESSES
 @click.option("--hosts", metavar="HOST,...", help="Configure one node on each of these machines.")
+@click.option("--tls", is_flag=True, help="With --hosts: TLS on all ports; a directory per node.")
+@CLUSTER
+@EXTRA_HOSTS
 @click.option("--dir", "directory", type=click.Path(file_okay=False, path_type=Path),
               default=Path("cluster-configs"), show_default=True, metavar="DIR",
               help="Directory for the files.")  # fmt: skip
@@ -177,26 +191,31 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @click.option("--force", is_flag=True, help="Replace existing config files, but never the secret.")
 def init(
     nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
-    base_port: int, routing: str, force: bool,
+    base_port: int, routing: str, force: bool, tls: bool, cluster: str | None,
+    extra_hosts: tuple[str, ...],
 ) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
 
     The files are for a cluster on this machine or, with --hosts, on several machines. Voters come
     first, then observers, then witnesses.
     """
-    from raftkv.deploy.cluster_files import (
-        HOST_CONFIG,
-        HOST_PASSWORD,
-        HOST_SECRET,
-        RoleCounts,
-        write_cluster,
-        write_for_hosts,
-    )
+    from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
 
+    if tls and hosts is None:
+        raise click.UsageError("--tls needs --hosts; for a local cluster, see `raftkv certs`.")
+    if not tls and (cluster is not None or extra_hosts):
+        raise click.UsageError("--cluster and --extra-host need --tls.")
     names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
     roles = RoleCounts(observers or 0, witnesses or 0)
     try:
-        if hosts is not None:
+        if tls:
+            from raftkv.deploy.tls_cluster import write_with_tls
+
+            files = write_with_tls(
+                directory, names, cluster=cluster, extra_hosts=extra_hosts, roles=roles,
+                base_port=base_port, routing=routing, overwrite=force,
+            )  # fmt: skip
+        elif hosts is not None:
             files = write_for_hosts(
                 directory, names, roles=roles, base_port=base_port, routing=routing, overwrite=force
             )
@@ -213,14 +232,7 @@ def init(
         refuse(error)
     notes = ["" if one.role == "voter" else f" ({one.role})" for one in files.members]
     if hosts is not None:
-        for host, path, note in zip(names, files.configs, notes, strict=True):
-            click.echo(f"{path} is {HOST_CONFIG} on {host}{note}")
-        click.echo(f"{files.peer_secret} is {HOST_SECRET} on all of them: keep it private")
-        click.echo(f"{files.password} is {HOST_PASSWORD} on all of them: keep it private")
-        click.echo(
-            "\nThat is the password of the user `default`, which clients need:\n"
-            f"  raftkv status --nodes {files.members[0].client} --password-file {files.password}"
-        )
+        _say_where_files_belong(files, names, notes, tls=tls)
         return
     for path, note in zip(files.configs, notes, strict=True):
         click.echo(f"wrote {path}{note}")
@@ -234,6 +246,34 @@ def init(
     click.echo(f"  raftkv start --config {files.configs[0]}")
 
 
+def _say_where_files_belong(
+    files: ClusterFiles, hosts: list[str], notes: list[str], *, tls: bool
+) -> None:
+    from raftkv.deploy import cluster_files as names
+
+    directory = files.peer_secret.parent
+    profile = directory / names.PROFILE_NAME
+    places = zip(hosts, files.configs, notes, strict=True)
+    if tls:
+        for host, path, note in places:
+            click.echo(f"{path.parent} is {names.HOST_DIRECTORY} on {host}{note}: keep it private")
+        click.echo(f"{directory / 'ca-key.pem'} is the CA's private key: copy it to no node")
+        click.echo(
+            f"\nClients need {directory / 'ca.pem'}, and {files.password} for the user `default`:"
+        )
+        click.echo(f"  raftkv status --profile {profile}")
+        return
+    for host, path, note in places:
+        click.echo(f"{path} is {names.HOST_CONFIG} on {host}{note}")
+    click.echo(f"{profile} is {names.HOST_DIRECTORY}/{profile.name} on all of them")
+    click.echo(f"{files.peer_secret} is {names.HOST_SECRET} on all of them: keep it private")
+    click.echo(f"{files.password} is {names.HOST_PASSWORD} on all of them: keep it private")
+    click.echo(
+        "\nThat is the password of the user `default`, which clients need:\n"
+        f"  raftkv status --nodes {files.members[0].client} --password-file {files.password}"
+    )
+
+
 @click.group()
 def config() -> None:
     """Check or show the settings of a node."""
@@ -242,7 +282,8 @@ def config() -> None:
 @config.command(short_help="List every problem in config FILES.")
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
 @OVERRIDES
-def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
+@click.option("--strict", is_flag=True, help="Also fail if a secret or certificate is unavailable.")
+def check(files: tuple[str, ...], overrides: tuple[str, ...], strict: bool) -> None:
     """Check config FILES and list every problem; the exit code is 2 if there is one."""
     from raftkv.cli.secret_checks import check_secret_files
     from raftkv.config.loader import load_config
@@ -258,13 +299,19 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...]) -> None:
                 for problem in error.problems
             ]
             continue
-        warnings, broken = check_secret_files(loaded.config)
+        warnings, unavailable, broken = check_secret_files(loaded.config)
+        if strict:
+            broken += unavailable
+        else:
+            warnings += [f"a node cannot start here: {reason}" for reason in unavailable]
         for warning in (*loaded.warnings, *warnings):
             click.echo(f"{click.style('warning:', fg='yellow')} {path}: {warning}", err=True)
         if broken:
             problems += [f"{path}: {problem}" for problem in broken]
-            continue
-        click.echo(f"{path}: {click.style('ok', fg='green')}")
+        elif unavailable:
+            click.echo(f"{path}: the settings are valid, but files that they name are unavailable")
+        else:
+            click.echo(f"{path}: {click.style('ok', fg='green')}")
     if problems:
         refuse(ConfigError(problems))
 

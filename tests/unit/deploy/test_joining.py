@@ -63,7 +63,7 @@ def test_a_node_with_tls_needs_its_own_certificate(on_hosts, plain, bound):
     assert files_to_provide(config)[-2:] == [
         "copy /c/ca.pem from another member",
         "put a certificate for n4 at /c/node4.pem and its key at /c/node4-key.pem "
-        "(see `raftkv certs`)",
+        "(`raftkv certs --member n4=h4` issues one)",
     ]
 
 

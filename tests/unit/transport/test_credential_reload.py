@@ -110,6 +110,29 @@ def test_a_certificate_that_ends_soon_is_an_alarm_once_a_day(tmp_path: Path) -> 
     assert len(files.observer.named("certificate_expires")) == 2
 
 
+def test_a_ca_that_ends_before_the_certificate_is_the_alarm(tmp_path: Path) -> None:
+    write_certificates(tmp_path, [], cluster="x", days=1, now=NOW - timedelta(days=3647))
+    files = Files(tmp_path)
+    files.renewal.poll()
+    (event,) = files.observer.named("certificate_expires")
+    assert str(event["reason"]).endswith("ca.pem expires in 3 days: renew or replace the CA")
+    counters, now_s = files.renewal.counters(), int(NOW.timestamp())
+    assert counters["chain_ends_seconds"] == now_s + 3 * 86_400
+    assert counters["certificate_ends_seconds"] == now_s + 365 * 86_400
+
+
+def test_a_renewal_for_another_cluster_is_refused(tmp_path: Path) -> None:
+    files = Files(tmp_path)
+    before = files.renewal.certificates
+    write_certificates(tmp_path, ["127.0.0.1"], cluster="raftkv", days=5, now=NOW)
+    files.renewal.poll(at_once=True)
+    assert "is for the cluster raftkv, but the peers expect x" in files.renewal.warning
+    assert files.renewal.certificates is before
+    files.renew()
+    files.renewal.poll()
+    assert files.renewal.warning == ""
+
+
 def test_one_that_lives_for_days_only_is_no_alarm_at_once(tmp_path: Path) -> None:
     files = Files(tmp_path, days=3)
     assert files.renewal.warning == ""

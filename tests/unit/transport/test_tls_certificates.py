@@ -45,7 +45,7 @@ def config_of(
 def test_good_files_are_ready_for_use(home: Path) -> None:
     read = read_certificates(config_of(home))
     assert read.clients is not None
-    assert read.validity.ends_s == int((NOW + timedelta(days=10)).timestamp())
+    assert read.chain[0].ends_s == int((NOW + timedelta(days=10)).timestamp())
 
 
 def _expired(home: Path) -> None:

@@ -167,6 +167,10 @@ def test_files_for_several_machines_say_where_they_belong(run: Run) -> None:
     checked = run("config", "check", "new/node1.toml")
     assert checked.exit_code == 0
     assert "a node cannot start here: security.peer_secret_file: /etc/raftkv" in checked.stderr
+    assert "ok" not in checked.stdout
+    strict = run("config", "check", "--strict", "new/node1.toml")
+    assert (strict.exit_code, strict.stdout) == (2, "")
+    assert "peer.secret cannot be read" in strict.stderr
 
 
 def test_check_reads_the_certificates_that_are_here(run: Run) -> None:
@@ -178,6 +182,7 @@ def test_check_reads_the_certificates_that_are_here(run: Run) -> None:
     absent = run(*words, "tls.key_file=none.pem")
     assert absent.exit_code == 0
     assert "a node cannot start here: tls.key_file: none.pem is missing" in absent.stderr
+    assert "ok" not in absent.stdout
     other = run(*words, "tls.key_file=certs/node2-key.pem")
     assert other.exit_code == 2
     assert "certs/node2-key.pem is not the key of the certificate in" in other.stderr
