@@ -96,13 +96,14 @@ class ClientServices:
         """Return the connection's CLIENT LIST line."""
         return describe(
             connection,
-            command or self._last_command(connection),
+            command or self.last_command(connection),
             seconds=self.clients.seconds,
             is_monitor=connection in self.monitors,
             tracked=self.tracking.of(connection),
         )
 
-    def _last_command(self, connection: ManagedConnection) -> bytes:
+    def last_command(self, connection: ManagedConnection) -> bytes:
+        """Return the name of its latest command. An unknown name may be a mistyped password."""
         name = connection.last_command.lower()
         return name if name in self.table.by_command else b"NULL"
 
@@ -144,6 +145,10 @@ class ClientHandle:
     @property
     def age_seconds(self) -> int:
         return self._services.clients.seconds - self._connection.opened_second
+
+    @property
+    def last_command(self) -> bytes:
+        return self._services.last_command(self._connection)
 
     def describe(self, command: bytes = b"") -> bytes:
         """Return the CLIENT LIST line; `command` overrides its `cmd` field."""

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from raftkv.config.schema import Config
 from raftkv.seams import (
     PEER_CLIENTS,
+    PEER_COMMAND,
     PEER_FORWARD,
     PEER_FORWARD_REPLIES,
     PEER_FORWARD_REPLY,
@@ -202,6 +203,8 @@ class ClientListener:
             self.service.remote_subscriptions.received(node, body)
         elif kind == PEER_CLIENTS:
             self.service.remote_clients.received(node, body)
+        elif kind == PEER_COMMAND:
+            self.service.remote_calls.received(node, body)
 
     def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
         """Record a new peer link and the TLS client address that the peer advertised."""

@@ -46,6 +46,7 @@ from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters, ParameterOwners
 from raftkv.server.commands.context import CommandContext, NodeContext
 from raftkv.server.commands.script_host import NodeScriptHost
+from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.node_info import ClientGauges, NodeInfo
 from raftkv.server.diagnostics.remote_clients import RemoteClients, Row
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
@@ -58,6 +59,8 @@ from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.leader_wait import LeaderWait
 from raftkv.server.pipeline.relay import Relay
+from raftkv.server.pipeline.remote_calls import RemoteCalls
+from raftkv.server.pipeline.remote_execution import RemoteCaller, RemoteExecution
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
@@ -94,6 +97,7 @@ class Service(Generic[C]):
         publications: Relays published messages between nodes.
         remote_subscriptions: The subscriber counts of the other nodes.
         remote_clients: Asks the other nodes for their named clients.
+        remote_calls: Carries the commands of RAFT ON.
         forwarder: Sends requests to the leader.
         relay: Executes the requests that other nodes forward.
         accounts: Maps sessions to users and permissions.
@@ -104,6 +108,7 @@ class Service(Generic[C]):
         saves: Snapshots requested by SAVE and BGSAVE.
         slow_requests: Feeds SLOWLOG and LATENCY.
         monitors: MONITOR clients.
+        activity: Measures clients and keys while somebody asks for RAFT TOP.
         tracking: CLIENT TRACKING clients.
         pauses: CLIENT PAUSE state.
         statistics: Counters since startup or CONFIG RESETSTAT.
@@ -173,6 +178,7 @@ class Service(Generic[C]):
         self._confirmation: LoginConfirmation[C] = LoginConfirmation(
             self.accounts, self.logins, clients=self.clients.all, reject=close_after_replies
         )
+        self.activity = Activity(clock, self.clients.all)
         self._build_push()
         self._build_pipelines(network)
         self._build_commands()
@@ -228,6 +234,8 @@ class Service(Generic[C]):
         self.remote_subscriptions = RemoteSubscriptions(self._context, self.subscriptions, network)
         self.subscriptions.elsewhere = self.remote_subscriptions
         self.remote_clients = RemoteClients(self._context, network, self._named_clients)
+        execution = RemoteExecution(self._context, self.open_pipeline)
+        self.remote_calls = RemoteCalls(self._context, network, execution)
         self.forwarder = Forwarder(self._context, network)
         self.relay = Relay(self._context, network, self.open_pipeline)
         self.blocked = BlockedClients(
@@ -283,10 +291,14 @@ class Service(Generic[C]):
             denials=self.denials,
             resets=self.resets,
             remote_clients=self.remote_clients,
+            remote_calls=self.remote_calls,
+            activity=self.activity,
             shared_settings=self._shared_settings,
         )
 
     def _command_context(self, client: ReplySink) -> CommandContext:
+        if isinstance(client, RemoteCaller):
+            return CommandContext(cast(ClientHandle, client), self._node_context)
         # The router rejects local commands in forwarded requests, so this is a connection.
         handle = ClientHandle(cast(ManagedConnection, client), self.client_services)
         return CommandContext(handle, self._node_context)
@@ -298,7 +310,7 @@ class Service(Generic[C]):
         return RequestPipeline(self._context, self._dispatcher, client, session, transaction)
 
     def connected(self, client: C) -> None:
-        """Assign a new client its user, and include it in an active pause or MONITOR."""
+        """Assign a new client its user, and include it in a pause, MONITOR or RAFT TOP."""
         self.client_services.assign_initial_user(client)
         own = self.replica.configuration.member(self.replica.node_id)
         if own is not None and own.role is MemberRole.OBSERVER:
@@ -307,11 +319,15 @@ class Service(Generic[C]):
             self.pauses.include(client)
         if self.monitors:
             self.monitors.listen_to(client)
+        if self.activity:
+            self.activity.include(client)
 
     def disconnected(self, client: C) -> None:
-        """Remove a closed connection from pauses, monitors and tracking."""
+        """Remove a closed connection from all that have installed a request hook."""
         self.pauses.forget(client)
-        self.monitors.remove(client, [*self.clients.all()])
+        if client in self.monitors:
+            self.monitors.remove(client, [*self.clients.all()])
+        self.activity.forget(client)
         self.tracking.end(client)
 
     def _warn_if_open(self) -> None:
@@ -523,6 +539,7 @@ class Service(Generic[C]):
         self.turn_ended()
         self.remote_subscriptions.peer_down(node)
         self.remote_clients.peer_down(node)
+        self.remote_calls.peer_down(node)
 
     def drain(self) -> None:
         """Accept no new requests, and close each connection after its last reply."""
@@ -554,6 +571,8 @@ class Service(Generic[C]):
         self.tracking.tick()
         self.remote_subscriptions.flush()
         self.remote_clients.tick(now_ms)
+        self.remote_calls.tick(now_ms)
+        self.activity.tick(now_ms)
         self._keyspace_events.tick()
         self.watches.tick(now_ms - self._ticked_ms)
         self._ticked_ms = now_ms

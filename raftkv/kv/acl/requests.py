@@ -1,7 +1,8 @@
 """Breaks a request down into the commands and key ranges that the ACL must allow.
 
-Some requests wrap others: transactions, KV ONCE, and commands for another database. Permissions
-apply to the wrapped commands, so that no command is allowed in one form and denied in another.
+Some requests wrap others: transactions, KV ONCE, and commands for another database or node.
+Permissions apply to the wrapped commands, so that no command is allowed in one form and denied in
+another.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.algorithms.prefixes import prefix_end
 from raftkv.kv.catalog.databases import client_name, prefix_in
 from raftkv.kv.catalog.key_specs import CONDITION_ARGS, ONCE_ARGS, name_of, transaction_parts
+from raftkv.kv.catalog.remote_commands import ON_ARGS, is_remote_command
 from raftkv.kv.catalog.table import ROWS
 
 # A request and its command name in upper case.
@@ -81,6 +83,14 @@ def _of_once(args: Sequence[bytes], depth: int) -> Iterator[Named]:
     yield from _named(args[ONCE_ARGS:], depth)
 
 
+def _of_remote(args: Sequence[bytes], _depth: int) -> Iterator[Named]:
+    """Yield RAFT ON itself, then its command, unless the handler rejects that anyway."""
+    yield b"RAFT|ON", args[:ON_ARGS]
+    inner = args[ON_ARGS:]
+    if is_remote_command(inner):
+        yield name_of(inner), inner
+
+
 def _of_transaction(args: Sequence[bytes], depth: int) -> Iterator[Named]:
     """Yield the commands inside a KV TXN or KV EXEC (the server's form of MULTI/EXEC)."""
     name = name_of(args)
@@ -109,6 +119,7 @@ _WRAPPERS: Final[dict[bytes, Callable[[Sequence[bytes], int], Iterator[Named]]]]
     b"KV|ONCE": _of_once,
     b"KV|EXEC": _of_transaction,
     b"KV|TXN": _of_transaction,
+    b"RAFT|ON": _of_remote,
 }
 
 

@@ -1117,7 +1117,7 @@ CLIENT|INFO
     connection 6.2.0 O(1); noscript loading stale
 CLIENT|KILL address|option [value] [option value ...]
     Close connections of this node
-    connection 2.4.0 O(N); admin noscript loading stale
+    connection 2.4.0 O(N); admin noscript loading stale; own audited
 CLIENT|UNBLOCK id [TIMEOUT | ERROR]
     Wake a client that is waiting in a blocking command
     connection 5.0.0 O(log N); admin noscript loading stale
@@ -1452,6 +1452,12 @@ RAFT|MEMBER ADD|PROMOTE|DEMOTE|REMOVE|MOVE|CONFIG node [client-address peer-addr
 RAFT|TRANSFER [node]
     Transfer leadership to another voter
     raft 0.1.0 O(1); admin loading stale; own audited
+RAFT|TOP [count]
+    Return this node's busiest clients and hottest keys of the last seconds
+    raft 0.3.0 O(N); admin noscript loading stale; own harmless
+RAFT|ON node command [argument ...]
+    Run an administrative command on another member, on the leader or on all members
+    raft 0.3.0 O(N); admin noscript loading stale
 RAFT|HELP
     List the subcommands
     raft 0.1.0 O(1); loading stale

@@ -8,6 +8,7 @@ from raftkv.kv.acl.requests import MALFORMED, requests_in
 from raftkv.kv.acl.selectors import RuleError
 from raftkv.kv.acl.users import User, shown_rule
 from raftkv.kv.catalog.key_specs import name_of
+from raftkv.kv.catalog.remote_commands import ON_ARGS, is_remote_command
 
 HIDDEN: Final = b"(redacted)"
 _WITH_SECRETS: Final = (b"AUTH", b"HELLO", b"ACL|SETUSER", b"CONFIG|SET", MALFORMED)
@@ -41,6 +42,8 @@ def without_secrets(args: list[bytes]) -> list[bytes]:
         return _hidden_from(_RULES_AT, args)
     if name.startswith(b"CONFIG|"):
         return _config_without_secrets(args)
+    if name == b"RAFT|ON" and not is_remote_command(args[ON_ARGS:]):
+        return _hidden_from(2, args)
     if name == b"HELLO":
         return _hello_without_secrets(args)
     if name.startswith(b"KV|") and any(

@@ -1,8 +1,8 @@
 """Hooks that see a client's requests between parsing and execution.
 
 A connection normally has no hooks and uses its parser directly, at no cost. CLIENT PAUSE, MONITOR,
-SELECT and CLIENT TRACKING each install a hook. A `HookedParser` then wraps the parser and passes
-its output through the hooks, in the order of `HookOrder`.
+RAFT TOP, SELECT and CLIENT TRACKING each install a hook. A `HookedParser` then wraps the parser and
+passes its output through the hooks, in the order of `HookOrder`.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ class HookOrder(enum.IntEnum):
 
     PAUSE = 0
     MONITOR = 1
-    DATABASE = 2
-    TRACKING = 3
+    ACTIVITY = 2
+    DATABASE = 3
+    TRACKING = 4
 
 
 class HookedParser:

@@ -48,6 +48,7 @@ class ClientSession:
         selected: Translates key names; None until a request may need it.
         is_tracking: CLIENT TRACKING is on.
         is_relayed: The requests were forwarded by another node.
+        is_remote: The request is the command of a RAFT ON, which concerns only this node.
         user: The user's name.
         user_number: Distinguishes the user from a later one with the same name.
         is_logged_in: The client has authenticated as `user`; otherwise it acts as `default`.
@@ -67,6 +68,7 @@ class ClientSession:
         "is_on_observer",
         "is_page",
         "is_relayed",
+        "is_remote",
         "is_subscribed",
         "is_tls",
         "is_tracking",
@@ -89,7 +91,7 @@ class ClientSession:
         self._config = config
         self.library_name = self.library_version = b""
         self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
-        self.is_tracking = self.is_on_observer = False
+        self.is_tracking = self.is_on_observer = self.is_remote = False
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()

@@ -1,4 +1,4 @@
-"""Decides which requests of other clients a user may see in MONITOR and SLOWLOG.
+"""Decides which requests of other clients a user may see in MONITOR, SLOWLOG and RAFT TOP.
 
 A request reveals keys and values, so the viewer must be allowed both to send it and to read every
 key in it. A script may write its arguments to any key.
@@ -39,3 +39,10 @@ def may_see(
         for position in key_positions(args)
         if position < len(args)
     )
+
+
+def may_see_key(acl_checker: AclChecker | None, key: bytes, *, is_whole: bool) -> bool:
+    """Whether a user may see the name of a key; `is_whole` is False for a truncated name."""
+    if acl_checker is None or acl_checker.may_read_all_keys:
+        return True
+    return is_whole and acl_checker.may_read(key)

@@ -159,7 +159,8 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
             raise CommandError("ERR syntax error")
     own = b"".join(one.describe(b"client|list" * (one.id == context.client.id)) for one in clients)
     remote = context.node.remote_clients
-    if not remote.is_available or (len(arguments) > 2 and arguments[2].lower() == b"id"):
+    is_by_id = len(arguments) > 2 and arguments[2].lower() == b"id"
+    if is_by_id or context.client.session.is_remote or not remote.is_available:
         return Verbatim(own)
     kind = arguments[3].lower() if len(arguments) > 2 else None
 

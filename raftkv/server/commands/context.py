@@ -19,10 +19,12 @@ from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.cluster.topology import ShardNode, shard_nodes
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters
+from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.remote_clients import RemoteClients
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.pipeline.acl_reset import PasswordResets
+from raftkv.server.pipeline.remote_calls import RemoteCalls
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.pubsub import Subscriptions
@@ -39,6 +41,8 @@ class NodeContext:
         leader_tracker: The current leader and the members' client addresses.
         clients: Lists and pauses this node's clients.
         remote_clients: For CLIENT LIST.
+        remote_calls: For RAFT ON.
+        activity: For RAFT TOP.
         parameters: For CONFIG GET and CONFIG SET.
         info: Counters and gauges for INFO, MEMORY and LATENCY.
         subscriptions: For PUBSUB.
@@ -57,6 +61,8 @@ class NodeContext:
     leader_tracker: LeaderTracker
     clients: ClientControl
     remote_clients: RemoteClients
+    remote_calls: RemoteCalls
+    activity: Activity
     parameters: ConfigParameters
     info: NodeInfo
     subscriptions: Subscriptions

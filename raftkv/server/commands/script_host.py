@@ -47,13 +47,16 @@ class NodeScriptHost:
         self._observer.event(_EVENTS[level], message=text.decode("utf-8", "backslashreplace"))
 
     def listener_for(self, script: Command) -> CallListener | None:
-        """Return a callback that reports a script's calls to MONITOR and tracking, if in use."""
+        """Return a callback that reports a script's calls to those who follow them, if any."""
         track = self._tracking.listener_for(script)
-        if not self._monitors:
+        monitors, activity = self._monitors, self._context.node.activity
+        if not monitors and not activity:
             return track
 
         def listen(database: int, args: list[bytes]) -> None:
-            self._monitors.report_call(database, args)
+            if monitors:
+                monitors.report_call(database, args)
+            activity.note_call(database, args)
             if track is not None:
                 track(database, args)
 

@@ -6,12 +6,14 @@ from tests.support.fuzz import (
     backup_targets,
     core_target,
     file_targets,
+    remote_targets,
     store_targets,
     wire_targets,
 )
 
 TARGETS = {
     **wire_targets.TARGETS,
+    **remote_targets.TARGETS,
     **core_target.TARGETS,
     **file_targets.TARGETS,
     **backup_targets.TARGETS,

@@ -49,3 +49,8 @@ def ask_slowly(client: Client, data: bytes | str, taken_ms: int) -> Any:
     client.node.clock.ms += taken_ms
     client.node.replica.turn()
     return client.replies()
+
+
+def as_map(reply: list[Any]) -> dict[str, Any]:
+    """Convert a map in RESP2, a flat array, and decode its keys."""
+    return {name.decode(): value for name, value in zip(reply[::2], reply[1::2], strict=True)}

@@ -136,6 +136,7 @@ WRITTEN = {
     # No such member and no such address: the cluster keeps its members and its leader.
     "RAFT|MEMBER": ["REMOVE n9", "PROMOTE n9", "DEMOTE n9", "ADD n9 : :", "MOVE n9 : :"],
     "RAFT|TRANSFER": ["n9"],
+    "RAFT|ON": ["n1 SLOWLOG LEN", "@leader RAFT STATUS", "* CLIENT LIST"],
     "KV|TXN": [
         "1 k:1 VALUE = 10 1 3 SET k:2 m 1 2 GET k:1", "1 k:1 VERSION > 9 0 1 2 DEL k:1",
     ],

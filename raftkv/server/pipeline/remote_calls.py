@@ -1,0 +1,188 @@
+"""Sends the commands of RAFT ON over the peer links, and waits for their replies.
+
+Invariants:
+* A command is sent at most once, and its caller gets exactly one reply.
+* If no reply comes, a change is reported as UNKNOWN. NOTAPPLIED means that nothing has changed.
+* No frame is sent before cluster version 4, nor a large one over a link that the log needs.
+
+Runs only on the event loop thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from raftkv.kv.catalog.cluster_version import VERSION_4
+from raftkv.kv.catalog.key_specs import name_of
+from raftkv.kv.catalog.remote_commands import changes_nothing
+from raftkv.resp.encoder import encode_error
+from raftkv.seams import PEER_COMMAND
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.forward_frames import ANONYMOUS
+from raftkv.server.pipeline.remote_execution import RemoteExecution
+from raftkv.server.pipeline.remote_frames import (
+    PENDING_MAX,
+    QUEUE_SHARE,
+    REPLY_BYTES_MAX,
+    RemoteCommand,
+    RemoteReply,
+    decode_remote,
+    encode_remote,
+)
+from raftkv.server.ports import PeerLinks
+from raftkv.types import NodeId
+
+# The wait for a read. A change gets this much more than the target's own timeout.
+TIMEOUT_MS: Final = 2000
+SNAPSHOT_TIMEOUT_MS: Final = 60_000
+# A reply of up to this size is sent even over a busy link: it may be the outcome of a change.
+_SMALL_REPLY_BYTES: Final = 1024
+_NAME_BYTES_MAX: Final = 128
+
+OnReply = Callable[[bytes], None]
+
+
+class Caller(NamedTuple):
+    """The client that sent RAFT ON.
+
+    Attributes:
+        id: Its CLIENT ID.
+        quit: Closes its connection after the reply.
+    """
+
+    session: ClientSession
+    address: str
+    id: int
+    quit: Callable[[], None]
+
+
+class _Pending(NamedTuple):
+    node: NodeId
+    is_read: bool
+    sent_ms: int
+    timeout_ms: int
+    on_reply: OnReply
+
+
+class RemoteCalls:
+    """Both ends of RAFT ON on the peer links."""
+
+    def __init__(
+        self, context: PipelineContext, network: PeerLinks, execution: RemoteExecution
+    ) -> None:
+        self._context = context
+        self._network = network
+        self._execution = execution
+        self._pending: dict[int, _Pending] = {}
+        # Differs after a restart, so that a reply to an earlier process is ignored.
+        self._number: int | None = None
+
+    def call(self, node: NodeId, args: list[bytes], caller: Caller, on_reply: OnReply) -> None:
+        """Run a command on a member, which may be this node; `on_reply` gets the encoded reply."""
+        context, session = self._context, caller.session
+        if self._number is None:
+            self._number = context.clock.wall_ms() << 16
+        self._number += 1
+        command = RemoteCommand(
+            self._number,
+            session.protocol,
+            session.user_number if session.is_logged_in else ANONYMOUS,
+            caller.address,
+            session.name[:_NAME_BYTES_MAX],
+            session.is_tls,
+            args,
+        )
+        on_reply = partial(self._deliver, on_reply)
+        if node == context.replica.node_id:
+            self._execution.run(command, caller.address, on_reply, (caller.id, caller.quit))
+        elif refusal := self._refusal(node):
+            on_reply(encode_error(refusal))
+        else:
+            self._pending[command.number] = _Pending(
+                node,
+                changes_nothing(args),
+                context.clock.now_ms(),
+                self._timeout_ms(args),
+                on_reply,
+            )
+            self._send(node, command)
+
+    def _deliver(self, on_reply: OnReply, reply: bytes) -> None:
+        on_reply(reply)
+        self._context.flush_queue.flush_soon()
+
+    def _refusal(self, node: NodeId) -> str:
+        """Return the error if no command can be sent to a peer now; otherwise empty."""
+        context = self._context
+        own = context.replica.node_id
+        if node not in context.leader_tracker.linked:
+            return f"NOTAPPLIED {node} is not connected to {own}"
+        if context.replica.store.cluster_version < VERSION_4:
+            return f"ERR {own} cannot send commands to {node} until all members are upgraded"
+        if len(self._pending) >= PENDING_MAX:
+            return f"NOTAPPLIED {own} is already waiting for {PENDING_MAX} commands of RAFT ON"
+        if self._room(node) <= 0:
+            return f"NOTAPPLIED the link from {own} to {node} is busy"
+        return ""
+
+    def _timeout_ms(self, args: list[bytes]) -> int:
+        if changes_nothing(args):
+            return TIMEOUT_MS
+        if name_of(args) == b"RAFT|SNAPSHOT":
+            return SNAPSHOT_TIMEOUT_MS
+        return self._context.config.timing.request_timeout_ms + TIMEOUT_MS
+
+    def _room(self, node: NodeId) -> int:
+        """Return how many bytes may be queued for a peer without delaying log replication."""
+        share = self._context.config.limits.peer_queue_bytes_max // QUEUE_SHARE
+        return share - self._network.queued_bytes(node)
+
+    def _send(self, node: NodeId, message: RemoteCommand | RemoteReply) -> None:
+        self._network.send(node, PEER_COMMAND, encode_remote(message))
+        self._network.flush()
+
+    def received(self, node: NodeId, body: bytes | memoryview) -> None:
+        """Run a peer's command, or pass on its reply; log a malformed frame."""
+        try:
+            message = decode_remote(body)
+        except ValueError as error:
+            self._context.observer.event("peer_protocol_error", peer=node, reason=str(error))
+            return
+        if isinstance(message, RemoteCommand):
+            answer = partial(self._answer, node, message.number)
+            self._execution.run(message, f"{message.address} via {node}", answer)
+        elif (pending := self._pending.get(message.number)) is not None and pending.node == node:
+            del self._pending[message.number]
+            pending.on_reply(message.data)
+
+    def _answer(self, node: NodeId, number: int, reply: bytes) -> None:
+        """Send a reply back. Only reads have large replies, so an error may take its place."""
+        own, size = self._context.replica.node_id, len(reply)
+        size_max = min(REPLY_BYTES_MAX, self._context.config.limits.peer_frame_bytes_max // 2)
+        if size > size_max:
+            reply = encode_error(
+                f"ERR a reply from another node must have at most {size_max} bytes, got {size}; "
+                f"ask for less, or connect to {own}"
+            )
+        elif size > _SMALL_REPLY_BYTES and self._room(node) < size:
+            reply = encode_error(f"NOTAPPLIED the link from {own} to {node} is busy")
+        self._send(node, RemoteReply(number, reply))
+
+    def peer_down(self, node: NodeId) -> None:
+        for number, pending in list(self._pending.items()):
+            if pending.node == node:
+                self._give_up(number, f"the link to {node} broke before it answered")
+
+    def tick(self, now_ms: int) -> None:
+        for number, pending in list(self._pending.items()):
+            if now_ms >= pending.sent_ms + pending.timeout_ms:
+                seconds = pending.timeout_ms / 1000
+                self._give_up(number, f"{pending.node} did not answer within {seconds:g} s")
+
+    def _give_up(self, number: int, reason: str) -> None:
+        pending = self._pending.pop(number)
+        code = "NOTAPPLIED" if pending.is_read else "UNKNOWN"
+        pending.on_reply(encode_error(f"{code} {reason}"))

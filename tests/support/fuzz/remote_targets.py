@@ -1,0 +1,36 @@
+"""Fuzz target for the frames of RAFT ON."""
+
+from __future__ import annotations
+
+from raftkv.seams import PEER_COMMAND
+from raftkv.server.pipeline.forward_frames import ANONYMOUS
+from raftkv.server.pipeline.remote_frames import (
+    RemoteCommand,
+    RemoteReply,
+    decode_remote,
+    encode_remote,
+)
+from raftkv.types import NodeId
+from tests.support.fuzz.target import Target
+from tests.support.server.harness import Cluster
+
+
+def run_remote_commands(data: bytes) -> None:
+    """An arbitrary frame must be dropped, or get at most one reply; it never reaches the store."""
+    node = Cluster()["n1"]
+    node.network.is_holding = True
+    node.listener.received(NodeId("n2"), PEER_COMMAND, data)
+    assert not node.replica.proposed
+    node.replica.turn()
+    assert "connection_failed" not in dict(node.observer.events)
+    sent = [decode_remote(body) for _, kind, body in node.network.frames if kind == PEER_COMMAND]
+    assert [type(message) for message in sent] in ([], [RemoteReply])
+
+
+def remote_command_seeds() -> list[bytes]:
+    lines = (b"CLIENT LIST", b"CLIENT KILL ID 1", b"RAFT TOP 5", b"RAFT SNAPSHOT", b"SET a 1")
+    commands = [RemoteCommand(1, 3, ANONYMOUS, "h:1", b"n", False, one.split()) for one in lines]
+    return [*map(encode_remote, commands), encode_remote(RemoteReply(1, b"+OK\r\n"))]
+
+
+TARGETS = {"remote-commands": Target(run_remote_commands, remote_command_seeds)}
