@@ -134,8 +134,10 @@ def test_the_backup_service_keeps_the_newest_good_backups(tmp_path):
 
     with Cluster(tmp_path, size=1) as cluster:
         cluster.start()
-        cluster.wait_for_leader()
-        (etc / "profile.toml").write_text(f"nodes = {json.dumps(cluster.addresses)}\n")
+        cluster.wait_for_leader().call("ACL", "SETUSER", "default", "resetpass", ">a-password")
+        (etc / "password").write_text("a-password\n")
+        profile = f'nodes = {json.dumps(cluster.addresses)}\npassword_file = "password"\n'
+        (etc / "profile.toml").write_text(profile)
         assert not run_service(), "the key file is missing"
         assert names() == ["before-upgrade.backup", *old]
         run_raftkv("data-key", "add", str(etc / "backup.keys"), directory=tmp_path)

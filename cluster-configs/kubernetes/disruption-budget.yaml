@@ -1,0 +1,10 @@
+# Draining a machine evicts a pod only while all the others are ready.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: raftkv
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: raftkv

@@ -1,0 +1,14 @@
+# kubectl apply -k cluster-configs/kubernetes. Guide: docs/howto/containers.md.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources:
+  - config.yaml
+  - services.yaml
+  - statefulset.yaml
+  - disruption-budget.yaml
+  - backup.yaml
+# Where you pushed the image.
+images:
+  - name: raftkv
+    newName: raftkv
+    newTag: local
