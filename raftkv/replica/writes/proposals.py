@@ -175,6 +175,7 @@ class Batches:
         self._stopwatch = stopwatch
         self._timeout_ms = request_timeout_ms
         self.queued: list[Run] = []
+        self._measured = 0  # the first so many queued runs are known to need no chunks
         self._held_back_ms: int | None = None
         self.pending: deque[Batch] = deque()
         self.errors: list[str] = []
@@ -359,11 +360,13 @@ class Batches:
             The payload and its batch. The remaining runs stay queued.
         """
         now_ms = self._waiting_since(now_ms)
-        ends_ms = clock_ms() + SCRIPTS_MS
         limits = self._limits
         if self.chunking_enabled:
-            self.queued = self._set_aside(self.queued, now_ms)
+            # Under overload, most of the queue is left over from the last call.
+            measured = self._measured
+            self.queued[measured:] = self._set_aside(self.queued[measured:], now_ms)
         left = _count_to_last_script(self.queued)
+        ends_ms = clock_ms() + SCRIPTS_MS
         waiting, self.queued = deque(self.queued), []
         group: list[Run] = []
         entry: list[Command] = []
@@ -408,6 +411,8 @@ class Batches:
             group.append(waiting.popleft())
             entry += commands
         self.queued = [*waiting]
+        # Without scripts, `take` empties the queue next.
+        self._measured = len(waiting) if self.chunking_enabled and self.has_scripts else 0
         payload = encode(entry)
         batch = self._begin(group, entry, len(payload), now_ms)
         batch.answers = answers
@@ -443,6 +448,7 @@ class Batches:
         """Fail the requests that have not been proposed yet."""
         self._held_back_ms = None
         self.has_scripts = False
+        self._measured = 0
         runs, self.queued = self.queued, []
         for completion, _ in runs:
             completion.fail(failure)

@@ -11,6 +11,7 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.forward_markers import NOT_KEPT
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode, ScriptKind
 from raftkv.kv.store import KvStore
+from raftkv.replica.writes import proposals
 from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
 from tests.support.kv.driver import scripting
 from tests.support.replica.fakes import TestSlot
@@ -171,6 +172,29 @@ def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> Non
     dry_run.close()
     assert len(batch.answers) == 2
     assert tick.has_scripts
+
+
+def test_a_long_queue_of_scripts_is_measured_once_and_not_for_each_entry(monkeypatch) -> None:
+    measured = []
+    monkeypatch.setattr(proposals, "has_script", lambda one: measured.append(one) or True)
+    stop = Stop(batch_commands_max=2)
+    stop.batches.chunking_enabled = True
+    completions = [stop.add(script(INCR, b"k")) for _ in range(100)]
+    while stop.batches.has_scripts:
+        stop.take()
+    assert [completion.answer for completion in completions] == [[n] for n in range(1, 101)]
+    assert len(measured) < 3 * len(completions)
+
+
+def test_a_large_write_behind_a_queue_of_scripts_is_still_chunked() -> None:
+    stop = Stop(batch_commands_max=1, batch_bytes_max=4096)
+    stop.batches.chunking_enabled = True
+    for _ in range(3):
+        stop.add(script(INCR, b"k"))
+    stop.take()
+    stop.add((int(Opcode.SET), b"k", bytes(5000)))
+    stop.take()
+    assert (len(stop.batches.queued), len(stop.batches.chunked)) == (1, 1)
 
 
 def ask(cluster: Cluster, *commands: tuple[Any, ...], node: Any = None) -> list[Any]:
