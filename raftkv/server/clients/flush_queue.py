@@ -43,6 +43,7 @@ class FlushQueue:
         call_soon: Schedules a callback for the next loop iteration and returns a handle. Before the
             listener starts it returns None, and the next tick does the work.
         call_later: Schedules a callback after a delay in seconds, once the listener has started.
+        after_flush: Called once, when the queued pipelines have next been flushed.
     """
 
     def __init__(self, end_turn: Callable[[], None]) -> None:
@@ -50,6 +51,7 @@ class FlushQueue:
         self.call_soon: Callable[[Callable[[], None]], object] = _leave_to_the_tick
         self.call_later: Callable[[float, Callable[[], None]], object] = _leave_to_the_tick
         self.end_turn = end_turn
+        self.after_flush: Callable[[], None] | None = None
         self._is_scheduled = False
 
     def flush_soon(self) -> None:
@@ -66,6 +68,9 @@ class FlushQueue:
         dirty, self.dirty = self.dirty, []
         for pipeline in dirty:
             pipeline.flush()
+        if self.after_flush is not None:
+            callback, self.after_flush = self.after_flush, None
+            callback()
 
 
 def _leave_to_the_tick(*_: object) -> None:

@@ -1,8 +1,7 @@
 """Registry of a node's client connections: admission, idle timeouts and fairness.
 
-Bursts are spread over event loop iterations: disconnected clients are closed a few at a time, and a
-client that sends megabytes is paused until the others have been read. `client_eviction` bounds the
-total memory of all clients.
+Disconnected clients are closed a few per event loop iteration. `throttle` bounds the work that all
+clients have in flight, and `client_eviction` their total memory.
 
 Connections are accessed only through `OpenClient`. Runs only on the event loop thread.
 """
@@ -17,33 +16,29 @@ from raftkv.config.schema import Limits
 from raftkv.seams import Observer
 from raftkv.server.clients.client_eviction import BufferedClient, ClientMemory
 from raftkv.server.clients.flush_queue import FlushQueue
+from raftkv.server.clients.throttle import Throttle, ThrottledClient
 from raftkv.server.statistics import Statistics
 
 # Redis' default; CONFIG SET tcp-keepalive changes it.
 _KEEPALIVE_SECONDS = 300
 _CLIENTS_POSSIBLE = 1 << 30
 _LOG_INTERVAL_SECONDS = 60
-# Limit: bytes from large reads per loop iteration, beyond one read per client. Without it, the loop
-# would read megabytes from every client before executing anything.
-READ_BYTES_PER_ITERATION = 1024 * 1024
 # Limit: connections closed per loop iteration; this takes about 1 ms.
 CLOSES_PER_ITERATION = 32
 # Limit: disconnected but still open sockets that do not count towards `clients_max`.
 LEFT_MAX = 1024
 
 
-class OpenClient(BufferedClient, Protocol):
+class OpenClient(BufferedClient, ThrottledClient, Protocol):
     """The connection interface that the registry needs.
 
     Attributes:
         number: CLIENT ID.
         active_second: Clock second of the last input.
-        resting: Reading is paused until the next loop iteration.
     """
 
     number: int
     active_second: int
-    resting: bool
 
     @property
     def is_unused(self) -> bool:
@@ -75,6 +70,7 @@ class ClientRegistry(Generic[C]):
         by_number: Open connections by CLIENT ID.
         stalled: Clients that are not reading their replies.
         memory: Accounts for incomplete requests and unread replies.
+        throttle: Delays input while too much is in flight.
         clients_max: Configured connection limit.
         idle_seconds_max: Idle time after which a client is closed; 0 for never.
         keepalive_seconds: Idle time before TCP keepalive probes start.
@@ -95,6 +91,7 @@ class ClientRegistry(Generic[C]):
         self.by_number: dict[int, C] = {}
         self.stalled: set[C] = set()
         self.memory = ClientMemory(limits.maxmemory_clients, self._evicted)
+        self.throttle = Throttle(flush_queue)
         self.clients_max = limits.clients_max
         self.idle_seconds_max = limits.idle_seconds_max
         self.keepalive_seconds = _KEEPALIVE_SECONDS
@@ -111,8 +108,6 @@ class ClientRegistry(Generic[C]):
         self._left: set[int] = set()
         self._leaving: deque[C] = deque()
         self._close_scheduled = False
-        self._pass_bytes = 0
-        self._resting: list[C] = []
 
     # ------------------------------------------------- connecting and closing
 
@@ -160,9 +155,10 @@ class ClientRegistry(Generic[C]):
             self.emptied.set()
 
     def let_go(self, client: C) -> None:
-        """Stop tracking a client's buffers and stalled output."""
+        """Stop tracking a client's buffers, stalled output and waiting input."""
         self.memory.holders.discard(client)
         self.stalled.discard(client)
+        self.throttle.forget(client)
 
     def close_soon(self, client: C) -> None:
         """Queue a disconnected client for closing; a few are closed per loop iteration."""
@@ -178,24 +174,7 @@ class ClientRegistry(Generic[C]):
         if self._leaving:
             self._close_scheduled = self._flush_queue.call_soon(self._close_some) is not None
 
-    # ------------------------------------------------------------------- input and memory
-
-    def note_large_read(self, client: C, size: int) -> None:
-        """Count a large read; pause the client if this loop iteration's read budget is used up."""
-        if not self._pass_bytes:
-            self._flush_queue.call_soon(self._end_pass)
-        self._pass_bytes += size
-        if self._pass_bytes > READ_BYTES_PER_ITERATION and not client.resting:
-            client.resting = True
-            self._resting.append(client)
-            client.update_reading()
-
-    def _end_pass(self) -> None:
-        self._pass_bytes = 0
-        resting, self._resting = self._resting, []
-        for client in resting:
-            client.resting = False
-            client.update_reading()
+    # ------------------------------------------------------------------- memory
 
     @property
     def clients_memory_max(self) -> int:
@@ -219,8 +198,7 @@ class ClientRegistry(Generic[C]):
     def tick(self) -> None:
         """Check client memory, and do any deferred work that the event loop has not run."""
         self.memory.tick()
-        if self._resting:
-            self._end_pass()
+        self.throttle.tick()
         if self._leaving and not self._close_scheduled:
             self._close_some()
 

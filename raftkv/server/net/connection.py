@@ -3,8 +3,9 @@
 `ClientConnection` is an asyncio protocol, and the only part of a connection that touches the
 socket. It parses everything that a read returns, and writes the replies of one replica iteration
 with one call. Reading pauses while requests are waiting, while the client is not reading its
-replies, and while the replica is overloaded. Large replies are written incrementally as the client
-reads them; a client that reads nothing while its output exceeds the limit is disconnected.
+replies, and while the node is overloaded (`clients.throttle`). Large replies are written
+incrementally as the client reads them; a client that reads nothing while its output exceeds the
+limit is disconnected.
 
 A half-closed connection (`printf ... | nc`) gets its replies before it is closed, but requests
 waiting for a leader are dropped.
@@ -26,6 +27,7 @@ from raftkv.server.clients.multi import Transaction
 from raftkv.server.clients.request_hooks import HookedParser, HookOrder, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.throttle import THROTTLED_BYTES_MIN
 from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
@@ -40,8 +42,8 @@ _EVICTED = "ERR client evicted: client buffers exceed {}; the incomplete request
 _HELD_BYTES_MAX = 256 * 1024
 # Bytes of the last command name kept for CLIENT LIST.
 _SHOWN_BYTES = 64
-# Reads of this size or more count toward the input budget of one event loop pass.
-LARGE_READ_BYTES = 16 * 1024
+# Assumed size of a client's requests until it has sent some.
+_REQUEST_BYTES_MIN = 24
 # Once an incomplete request reaches this size, the replica is warned of it.
 _LARGE_REQUEST_BYTES = 512 * 1024
 # Reading pauses when a client has this many unread reply bytes.
@@ -95,7 +97,6 @@ class ClientConnection(asyncio.Protocol):
         last_command: Command name of the latest request.
         bytes_received: Total for this connection, like `bytes_sent` and `request_count`.
         writable: The client is reading its replies.
-        resting: Reading is paused until the next pass of the event loop.
         is_paused: Reading is paused by CLIENT PAUSE.
         quotas: The user and address quotas that it is charged to, if any.
         trace: The RAFT TRACE in progress or last completed, if any.
@@ -113,8 +114,10 @@ class ClientConnection(asyncio.Protocol):
         "_reading",
         "_stalled_bytes",
         "_stalled_checks",
+        "_throttled_from",
         "_transport",
         "_unchecked_max",
+        "_waiting_input",
         "active_second",
         "bytes_received",
         "bytes_sent",
@@ -127,7 +130,6 @@ class ClientConnection(asyncio.Protocol):
         "opened_second",
         "quotas",
         "request_count",
-        "resting",
         "service",
         "session",
         "stream",
@@ -156,7 +158,10 @@ class ClientConnection(asyncio.Protocol):
         self._previous_tail = b""  # end of the previous input, for a prefix split across reads
         self._reading = True
         self.writable = True
-        self.resting = self.is_paused = self._is_delayed = False
+        self._waiting_input = bytearray()  # read but not parsed, because of the throttle
+        # Input of this size or more goes through the throttle; all of it while some waits.
+        self._throttled_from = THROTTLED_BYTES_MIN
+        self.is_paused = self._is_delayed = False
         self.quotas: tuple[Quota, ...] = ()
         self._stalled_checks = 0
         self._stalled_bytes = 0
@@ -208,21 +213,22 @@ class ClientConnection(asyncio.Protocol):
         self.service.clients.forget(self)
         self.stream.part()
 
-    def data_received(self, data: bytes) -> None:
-        """Execute every request that is now complete."""
-        clients = self.service.clients
+    def data_received(self, data: bytes, is_admitted: bool = False) -> None:
+        """Execute every request that is now complete, unless the throttle makes the input wait."""
+        service = self.service
         stream = self.stream
+        size = len(data)
+        if size >= self._throttled_from or stream.replies.queue:
+            if not is_admitted and not self._admit(data):
+                return
+            if self._parser.carried and self._parser.held_bytes >= _LARGE_REQUEST_BYTES:
+                service.replica.expect_large()
         trace = self.trace
         if trace is not None:
             trace.received()
-        size = len(data)
-        self.service.statistics.bytes_received += size
+        service.statistics.bytes_received += size
         self.bytes_received += size
-        if size >= LARGE_READ_BYTES:
-            clients.note_large_read(self, size)
-            if self._parser.held_bytes >= _LARGE_REQUEST_BYTES:
-                self.service.replica.expect_large()
-        self.active_second = clients.seconds
+        self.active_second = service.clients.seconds
         if stream.is_stopped and stream.waits_long:
             self._held_bytes += size
         try:
@@ -242,10 +248,50 @@ class ClientConnection(asyncio.Protocol):
             stream.break_off(error)
             return
         if stream.is_stopped and stream.waits_long:
-            clients.memory.holders.add(self)
+            service.clients.memory.holders.add(self)
             self.update_reading()
         if self._parser.carried:
             self._handle_incomplete()
+
+    def _admit(self, data: bytes) -> bool:
+        """Return whether input may be executed now; if not, keep it for this client's turn."""
+        clients = self.service.clients
+        if not self._waiting_input and clients.throttle.admits(self, len(data)):
+            return True
+        self._waiting_input += data
+        self._throttled_from = 0
+        clients.memory.holders.add(self)
+        self.update_reading()
+        return False
+
+    def take_waiting_input(self, bytes_max: int) -> int:
+        """Execute some of the input that the throttle delayed; return the number of bytes."""
+        if self.stream.is_held or not self._wants_input():
+            return 0  # `update_reading` asks for another turn when that changes.
+        size = self._execute_waiting_input(bytes_max)
+        self.update_reading()
+        return size
+
+    def _execute_waiting_input(self, bytes_max: int) -> int:
+        data = bytes(self._waiting_input[:bytes_max])
+        del self._waiting_input[:bytes_max]
+        self.data_received(data, is_admitted=True)
+        if not self._waiting_input:
+            self._throttled_from = THROTTLED_BYTES_MIN
+        return len(data)
+
+    @property
+    def request_bytes(self) -> int:
+        """Average size of the requests so far."""
+        return max(_REQUEST_BYTES_MIN, self.bytes_received // (self.request_count or 1))
+
+    @property
+    def requests_in_flight(self) -> int:
+        """Number of unanswered requests, unless they wait for a leader, a key or the client."""
+        stream = self.stream
+        if stream.waits_long or not self.writable or self._transport is None:
+            return 0
+        return stream.replies.unanswered + len(stream.backlog)
 
     def _look_for_prefix(self, data: bytes) -> None:
         """Start checking key names once the input may contain the reserved database prefix."""
@@ -289,6 +335,9 @@ class ClientConnection(asyncio.Protocol):
         Requests waiting for a leader or key are dropped.
         """
         stream = self.stream
+        if self._waiting_input and not stream.ending:
+            # TLS may report the end although reading is paused.
+            self._execute_waiting_input(len(self._waiting_input))
         stream.ending = True
         if stream.waits_long:
             stream.quit()
@@ -340,21 +389,30 @@ class ClientConnection(asyncio.Protocol):
 
     # ---------------------------------------------------- flow control
 
-    def update_reading(self) -> None:
-        """Pause or resume reading from the socket, depending on whether more input is wanted."""
+    def _wants_input(self) -> bool:
         stream = self.stream
-        waits_long = stream.waits_long
-        wanted = (
+        return (
             self.writable
-            and not self.resting
             and not self.is_paused
             and not self._is_delayed
             and not stream.ending
             and self.service.replica.accepting
-            and (not stream.is_stopped or (waits_long and self._held_bytes <= _HELD_BYTES_MAX))
+            and (
+                not stream.is_stopped or (stream.waits_long and self._held_bytes <= _HELD_BYTES_MAX)
+            )
         )
-        if not waits_long:
+
+    def update_reading(self) -> None:
+        """Pause or resume reading from the socket, depending on whether more input is wanted."""
+        stream = self.stream
+        wanted = self._wants_input()
+        if not stream.waits_long:
             self._held_bytes = 0
+        if self._waiting_input:
+            # While there is no leader, parsing more would only use memory.
+            if wanted and not stream.is_held:
+                self.service.clients.throttle.enqueue(self)
+            wanted = False
         transport = self._transport
         if wanted != self._reading and transport is not None and not transport.is_closing():
             self._reading = wanted
@@ -395,7 +453,7 @@ class ClientConnection(asyncio.Protocol):
     @property
     def is_unused(self) -> bool:
         """Whether the client has no pending requests and expects no push messages."""
-        return self.stream.is_idle and not self._receives_pushes
+        return self.stream.is_idle and not self._waiting_input and not self._receives_pushes
 
     def close_if_redirected(self) -> None:
         """Close the connection after its last reply if its requests would get MOVED here.
@@ -477,7 +535,7 @@ class ClientConnection(asyncio.Protocol):
         unsent = 0 if transport is None else transport.get_write_buffer_size()
         return Buffers(
             -1 if opened is None else opened.fileno(),
-            self._parser.held_bytes,
+            self._parser.held_bytes + len(self._waiting_input),
             self.stream.replies.waiting_bytes,
             unsent,
             is_read=self._reading,
@@ -495,6 +553,7 @@ class ClientConnection(asyncio.Protocol):
             return 0
         session, stream = self.session, self.stream
         held = self._parser.held_bytes + self._held_bytes + stream.replies.waiting_bytes
+        held += len(self._waiting_input)
         held += len(session.name) + len(session.library_name) + len(session.library_version)
         if stream.blocked is not None:
             held += stream.blocked.size
@@ -513,7 +572,7 @@ class ClientConnection(asyncio.Protocol):
             transport.write(encode_error(_EVICTED.format(limit)))
             self.stream.ending = True
             self.update_reading()
-            self._parser.forget()
+            self._forget_input()
             transport.close()
         else:
             self.abort()
@@ -543,9 +602,13 @@ class ClientConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
+    def _forget_input(self) -> None:
+        self._parser.forget()
+        self._waiting_input.clear()
+
     def _release(self) -> None:
         """Release everything that only a connected client needs."""
-        self._parser.forget()
+        self._forget_input()
         if self.trace is not None:
             self.trace.end()
         self.service.clients.let_go(self)

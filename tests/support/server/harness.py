@@ -125,6 +125,8 @@ class Client:
     def send(self, data: bytes | str) -> None:
         """Send bytes as one chunk, or a line of text as one request."""
         raw = encode(*data.split()) if isinstance(data, str) else data
+        # Each chunk arrives in a new pass of the event loop.
+        self.node.service.clients.throttle.give_turns()
         self.connection.data_received(raw)
 
     def replies(self) -> list[Any]:

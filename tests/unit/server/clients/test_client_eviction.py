@@ -6,8 +6,6 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.server.clients import client_eviction
-from raftkv.server.clients.registry import READ_BYTES_PER_ITERATION
-from raftkv.server.net.connection import LARGE_READ_BYTES
 from tests.support.server.harness import Client, Node, encode
 
 BOUND = 1_000_000
@@ -106,19 +104,6 @@ def test_a_client_that_leaves_holds_nothing() -> None:
     client.lose()
     assert client.connection.held_bytes() == 0
     assert not node.service.clients.memory.holders
-
-
-def test_a_pass_of_the_loop_takes_no_more_than_it_can_carry_out() -> None:
-    node = Node()
-    clients = [node.client() for _ in range(3)]
-    unfinished(clients[0], READ_BYTES_PER_ITERATION - 1000)
-    unfinished(clients[1], LARGE_READ_BYTES)
-    assert [client.transport.reading for client in clients] == [True, False, True]
-    # Small requests never rest.
-    clients[2].send("PING")
-    assert clients[2].transport.reading
-    node.wait(50)
-    assert clients[1].transport.reading
 
 
 def test_a_wait_keeps_nothing_but_its_own_request() -> None:

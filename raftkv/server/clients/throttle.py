@@ -1,0 +1,136 @@
+"""Admission control: bounds the work that all clients together have in flight on this node.
+
+Without it, a node that is offered more than it can do would parse everything that its sockets hold.
+Memory, latency and the length of a pass of the event loop would grow with the number of clients.
+
+Above the limits, a client's input waits unparsed, and its socket is not read, so TCP slows it down.
+Waiting clients take turns. Nothing is rejected. A short request from a client that awaits no reply
+never comes here, so that operators, probes and light clients are served during an overload.
+
+Work is measured in *units*: one for each request, and one for each `UNIT_BYTES` of input.
+
+Runs only on the event loop thread. Design: docs/adr/0069-overload-and-hanging-disks.md.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final, Protocol
+
+from raftkv.server.clients.flush_queue import FlushQueue
+
+UNIT_BYTES: Final = 256
+# Shorter input is executed at once, unless its client awaits replies.
+THROTTLED_BYTES_MIN: Final = 512
+# Limit: units admitted per pass of the event loop. One full batch, by either measure.
+PASS_UNITS_MAX: Final = 4096
+# Limit: units that await their replies. Enough to keep every stage of replication busy.
+IN_FLIGHT_UNITS_MAX: Final = 4 * PASS_UNITS_MAX
+# No client counts for more, so that a few slow ones cannot hold up the others.
+CLIENT_UNITS_MAX: Final = IN_FLIGHT_UNITS_MAX // 8
+# Nor does it count for longer: by then it waits for something other than this node's capacity.
+COUNTED_TICKS_MAX: Final = 100
+# The waiting clients share this many units in one round of turns, within the bounds below.
+_ROUND_UNITS: Final = 65_536
+_TURN_UNITS_MIN: Final = 64
+_TURN_UNITS_MAX: Final = 1024
+
+
+class ThrottledClient(Protocol):
+    """The connection interface that the throttle needs."""
+
+    @property
+    def request_bytes(self) -> int:
+        """Average size of the client's requests; positive."""
+        ...
+
+    @property
+    def requests_in_flight(self) -> int:
+        """Number of its parsed requests that wait for this node's or the leader's work."""
+        ...
+
+    def take_waiting_input(self, bytes_max: int) -> int:
+        """Execute some of its waiting input, if it can; return the number of bytes."""
+        ...
+
+
+class Throttle:
+    """Decides whose input is executed now, and gives the other clients their turns.
+
+    Attributes:
+        waiting: The clients whose input waits for a turn, in order.
+    """
+
+    def __init__(self, flush_queue: FlushQueue) -> None:
+        self.waiting: OrderedDict[ThrottledClient, None] = OrderedDict()
+        self._flush_queue = flush_queue
+        # Clients that may have requests in flight, with the tick of their last input.
+        self._active: dict[ThrottledClient, int] = {}
+        self._ticks = 0
+        self._room = PASS_UNITS_MAX
+        self._is_scheduled = False
+
+    def admits(self, client: ThrottledClient, size: int) -> bool:
+        """Return whether `size` bytes from a client may be executed now, and count them if so."""
+        if self.waiting or self._room <= 0:
+            return False
+        self._count(client, size)
+        # A light load is far from the limits, and need not pay for a callback in each pass.
+        if self._room < PASS_UNITS_MAX // 2:
+            self._schedule()
+        return True
+
+    def enqueue(self, client: ThrottledClient) -> None:
+        """Give a client a turn after those that already wait."""
+        self.waiting[client] = None
+        self._schedule()
+
+    def forget(self, client: ThrottledClient) -> None:
+        """Drop a closed connection."""
+        self.waiting.pop(client, None)
+        self._active.pop(client, None)
+
+    def _schedule(self) -> None:
+        """Schedule `give_turns` for the next pass of the event loop."""
+        if not self._is_scheduled:
+            self._is_scheduled = self._flush_queue.call_soon(self.give_turns) is not None
+
+    def tick(self) -> None:
+        """Count a tick of the server's timer, and do what the event loop has not done."""
+        self._ticks += 1
+        if not self._is_scheduled:
+            self.give_turns()
+
+    def give_turns(self) -> None:
+        """Begin a new pass: execute waiting input as far as the limits allow."""
+        self._is_scheduled = False
+        waiting = self.waiting
+        self._room = min(PASS_UNITS_MAX, IN_FLIGHT_UNITS_MAX - self._count_in_flight())
+        while waiting and self._room > 0:
+            units = max(_TURN_UNITS_MIN, min(_TURN_UNITS_MAX, _ROUND_UNITS // len(waiting)))
+            client, _ = waiting.popitem(last=False)
+            average = client.request_bytes
+            size = client.take_waiting_input(units * UNIT_BYTES * average // (UNIT_BYTES + average))
+            if size:
+                self._count(client, size)
+                self._schedule()
+        if waiting:
+            # Replies make room.
+            self._flush_queue.after_flush = self._schedule
+
+    def _count(self, client: ThrottledClient, size: int) -> None:
+        self._room -= 1 + size // client.request_bytes + size // UNIT_BYTES
+        self._active[client] = self._ticks
+
+    def _count_in_flight(self) -> int:
+        """Return the units in flight, and forget the clients that have none."""
+        total = 0
+        oldest = self._ticks - COUNTED_TICKS_MAX
+        for client, tick in list(self._active.items()):
+            requests = client.requests_in_flight
+            if requests and tick >= oldest:
+                units = requests + requests * client.request_bytes // UNIT_BYTES
+                total += min(units, CLIENT_UNITS_MAX)
+            else:
+                del self._active[client]
+        return total
