@@ -326,6 +326,7 @@ class Node:
             write_times=timings.write,
             tls=credentials.context_for("clients"),
         )
+        self.listener.service.log_level.on_change = observer.set_level
         self.listener.service.leader_tracker.addresses.learn(
             config.node.id, self._client_tls, is_plain=bool(config.listen.client)
         )

@@ -18,8 +18,6 @@ from raftkv.kv.apply.chunked_commands import keep
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.apply.state_hash import STATE_HASH_BYTES
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.commands.settings import Source, configure
 from raftkv.kv.snapshot_history import HistoryLoader
 from raftkv.kv.snapshot_writer import (
     CONTINUED,
@@ -51,6 +49,7 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.leases import Lease, fits_snapshot
 from raftkv.kv.state.script_cache import digest_of, unpack_library
 from raftkv.kv.state.sessions import OnceSession, unpack_result
+from raftkv.kv.state.settings import checked_setting, with_setting
 from raftkv.kv.store import KvStore
 
 _VERSION_4: Final = cluster_version.VERSION_4
@@ -354,9 +353,9 @@ class SnapshotLoader:
         self._keyspace.system.users = users
 
     def _take_settings(self, rows: list[tuple[bytes, bytes, bytes | None]]) -> None:
-        for name, configured, override in rows:
-            configure(self._keyspace, (Opcode.CONFIGURE, Source.FILE, name, configured))
-            configure(self._keyspace, (Opcode.CONFIGURE, Source.RUN_TIME, name, override))
+        system = self._keyspace.system
+        for row in rows:
+            system.settings = with_setting(system.settings, row[0], checked_setting(*row))
 
     def _take_command_chunk(self, ends_ms: int, part: tuple[Any, ...]) -> None:
         """Load the next chunk of an incomplete large command."""

@@ -193,20 +193,32 @@ class LogObserver:
         """
         self.counts: dict[str, int] = {}
         self._logger = logger
+        self._audit_logger = logger.getChild("audit")
+        self._audit_logger.setLevel(logging.NOTSET)
+        self._configured_level = logger.getEffectiveLevel()
         self._monotonic_s = monotonic_s
         self._journal = journal
         self._budgets: dict[str, _Budget] = {}
         # Workers report events, too.
         self._lock = threading.Lock()
 
+    def set_level(self, level: str) -> None:
+        """Change the lowest severity that is written.
+
+        Audit lines that the configured level shows remain, or a client could hide what it does.
+        """
+        self._logger.setLevel(level.upper())
+        self._audit_logger.setLevel(min(self._logger.level, self._configured_level))
+
     def event(self, name: str, /, **fields: object) -> None:
         """Count an event, and write its line if the rate limit allows."""
         level = EVENT_LEVELS.get(name, logging.INFO)
+        logger = self._audit_logger if name == "audit" else self._logger
         if self._journal is not None:
             self._journal.note(name, fields)
         with self._lock:
             self.counts[name] = self.counts.get(name, 0) + 1
-            if not self._logger.isEnabledFor(level):
+            if not logger.isEnabledFor(level):
                 return
             key = name
             if name in _LINK_EVENTS:
@@ -219,7 +231,7 @@ class LogObserver:
             left_out, budget.left_out = budget.left_out, 0
         if left_out:
             fields["left_out"] = left_out
-        self._logger.log(level, "%s", name, extra={_FIELDS: fields})
+        logger.log(level, "%s", name, extra={_FIELDS: fields})
 
 
 # Audit lines are never suppressed: an attacker could otherwise hide one in a flood.

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
+from raftkv.config.limits import Limits
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
@@ -138,6 +139,15 @@ class ReplicaRequests(ReplicaViews):
             return
         self._snapshots.snapshotter.request(completion)
         self._wake()
+
+    @property
+    def snapshot_limits(self) -> Limits:
+        """The limits that decide when a snapshot is due; they may be replaced at any time."""
+        return self._snapshots.snapshotter.limits
+
+    @snapshot_limits.setter
+    def snapshot_limits(self, limits: Limits) -> None:
+        self._snapshots.snapshotter.limits = limits
 
     def transfer_leadership(self, target: NodeId | None, completion: Completion) -> None:
         """Transfer leadership to another voter; `completion` receives the new leader's id.

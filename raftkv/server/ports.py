@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Protocol
 
+from raftkv.config.limits import Limits
 from raftkv.kv.acl.checker import Refusal
 from raftkv.kv.acl.users import Users
 from raftkv.kv.lua.host import ScriptHost
@@ -200,6 +201,7 @@ class Replica(ReplicaControl, Protocol):
 
     listener: ReplicaListener | None
     password_warning: str
+    snapshot_limits: Limits
 
     @property
     def term(self) -> Term:

@@ -47,6 +47,7 @@ from raftkv.server.commands.config_parameters import ConfigParameters, Parameter
 from raftkv.server.commands.context import CommandContext, NodeContext
 from raftkv.server.commands.script_host import NodeScriptHost
 from raftkv.server.diagnostics.activity import Activity
+from raftkv.server.diagnostics.log_level import LogLevel
 from raftkv.server.diagnostics.node_info import ClientGauges, NodeInfo
 from raftkv.server.diagnostics.remote_clients import RemoteClients, Row
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
@@ -111,6 +112,7 @@ class Service(Generic[C]):
         activity: Measures clients and keys while somebody asks for RAFT TOP.
         tracking: CLIENT TRACKING clients.
         pauses: CLIENT PAUSE state.
+        log_level: The level of the node's log.
         statistics: Counters since startup or CONFIG RESETSTAT.
         info: Identity, rates and gauges for INFO.
         client_services: The components behind `ClientHandle`.
@@ -138,6 +140,7 @@ class Service(Generic[C]):
         self.slow_requests = SlowlogSampler(clock)
         self.monitors = Monitors(table, clock)
         self.pauses = ClientPause(table)
+        self.log_level = LogLevel(config.log.level)
         self.statistics = Statistics()
         self.info = NodeInfo(
             run_id=run_id,
@@ -274,6 +277,8 @@ class Service(Generic[C]):
             slow_requests=self.slow_requests,
             info=self.info,
             keyspace_events=self._keyspace_events,
+            senders=self.senders,
+            log_level=self.log_level,
         )
         self._node_context = NodeContext(
             config=self.config,

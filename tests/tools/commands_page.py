@@ -376,11 +376,9 @@ show `KV ONCE` as the write inside it. The leader counts the calls and failures 
   `CLIENT KILL` and `CLIENT LIST ID` do not find.
 * To keep requests cheap, `CLIENT LIST` shows only the caller's subcommand. There and in
   `MEMORY STATS`, sizes that are not measured are 0 and ratios 1.
-* `CONFIG SET` changes `maxclients`, `maxmemory-clients`, `timeout`, `tcp-keepalive`,
-  `slowlog-log-slower-than`, `slowlog-max-len`, `latency-monitor-threshold` and
-  [user and address limits](../security.md#limits-of-users-and-addresses) until the node stops. It
-  ignores irrelevant settings such as `hz`, and refuses to change those that clients may rely on,
-  such as `appendfsync`. `CONFIG GET` shows the values in force.
+* `CONFIG SET` changes [some settings](config.md#change-a-setting-at-run-time), for one node or for
+  the cluster. It ignores irrelevant ones such as `hz`, and refuses to change those that clients may
+  rely on, such as `appendfsync`. `CONFIG GET` shows the values in force.
 * `SAVE`, `BGSAVE`, `LASTSAVE` and the `rdb_` fields of `INFO` refer to this node's snapshots;
   writes are safe without them. Replication offsets count log entries. Hits and misses are per node.
 * `SENTINEL` names the leader as master `raftkv`. Every node publishes `+switch-master`, `+slave`,

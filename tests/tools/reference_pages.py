@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from raftkv.config.loader import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
+from raftkv.config.run_time import CHANGEABLE, Scope
 from raftkv.config.schema import SettingKind
 from raftkv.config.validation import MEMBERS
 from tests.support.repo import ROOT
@@ -57,6 +58,35 @@ within a section is an error, except those that Kubernetes creates for a Service
   `tls.ca_file`.
 
 Write IPv6 addresses as `[::1]:7001`. Relative paths start at the working directory.
+
+## Change a setting at run time
+
+The column "at run time" gives a setting's name for `CONFIG SET`, and where a change holds. All
+other settings need a restart.
+
+| scope | holds for | survives a restart | to undo it |
+|---|---|---|---|
+| node | the node that gets the command | no | set the configured value again |
+| cluster | all nodes, whatever their files say | yes; also in backups | `RAFT CONFIG RESET name` |
+
+```
+CONFIG SET maxmemory 2gb loglevel debug
+RAFT SETTINGS maxmemory
+RAFT CONFIG RESET maxmemory
+```
+
+* Any node accepts `CONFIG SET`. It needs the `@admin` permission, is
+  [audited](../security.md#users), and changes all of its values or none. Units, ranges and the
+  rules above apply as in the file, which is never rewritten.
+* A change for the cluster needs a leader, and works while the store is full. A limit of the cluster
+  cannot change until all members run 0.3.0.
+* `RAFT SETTINGS` shows each `value`, its `scope`, its `source` (`run time`, `config` or `default`),
+  and the `configured` value that it overrides.
+* `loglevel` also takes Redis' `verbose`, `notice` and `nothing`. It never hides audit lines that
+  the configured level shows.
+* `client-output-buffer-limit` takes `"pubsub 32mb 0 0"`; the other classes cannot change.
+* `latency-monitor-threshold`, `slowlog-log-slower-than`, `slowlog-max-len` and `tcp-keepalive` work
+  as in Redis. Their scope is the node, and the file has no setting for them.
 """
 
 MEMBERS_HEAD = """
@@ -99,6 +129,19 @@ def allowed(kind: SettingKind) -> str:
     return cell(text.removesuffix(f" {kind.unit}") if kind.unit else text)
 
 
+def at_run_time(key: str) -> str:
+    """Say whether CONFIG SET changes a setting, under which name, where and for how long."""
+    for name, one in CHANGEABLE.items():
+        if one.key == key:
+            holds = (
+                "cluster, survives restarts"
+                if one.scope is Scope.CLUSTER
+                else "node, until restart"
+            )
+            return f"`{name}`: {holds}"
+    return "no"
+
+
 def config_page() -> str:
     """Return docs/reference/config.md."""
     parts = [CONFIG_HEAD]
@@ -106,13 +149,15 @@ def config_page() -> str:
         first_line = (inspect.getdoc(values_type) or "").splitlines()[0]
         meaning = first_line.partition(": ")[2]
         parts.append(f"\n## [{section}]\n\n{meaning[0].upper()}{meaning[1:]}\n\n")
-        parts.append("| key | default | allowed | unit | meaning |\n|---|---|---|---|---|\n")
+        parts.append("| key | default | allowed | unit | at run time | meaning |\n")
+        parts.append("|---|---|---|---|---|---|\n")
         for setting in SETTINGS.values():
             if setting.key.startswith(f"{section}."):
                 name = setting.key.partition(".")[2]
                 parts.append(
                     f"| `{name}` | {shown(setting.default)} | {allowed(setting.kind)} "
-                    f"| {setting.kind.unit} | {cell(setting.kind.meaning)} |\n"
+                    f"| {setting.kind.unit} | {at_run_time(setting.key)} "
+                    f"| {cell(setting.kind.meaning)} |\n"
                 )
         if section == "listen":
             parts.append(MEMBERS_HEAD)

@@ -112,7 +112,7 @@ class Opcode(enum.IntEnum):
     CHECKPOINT = 106  # proposed by the leader: compare the nodes' snapshots at this entry
     LIMIT_DATASET = 107  # proposed by the leader: its `limits.maxmemory`
     SET_LEVEL = 108  # proposed by the leader: raise the cluster version
-    CONFIGURE = 109  # change a setting of the whole cluster
+    CONFIGURE = 109  # change settings of the whole cluster
     EXEC_TIME = 115  # this and the next two: only inside EXEC and TXN
     EXEC_KEYS = 116
     EXEC_SCAN = 117
@@ -1440,9 +1440,12 @@ RAFT|SNAPSHOT
 RAFT|BACKUP (BEGIN [KEEPLOG] | READ index offset | LOG index)
     Fetch this node's snapshot and committed log; used by `raftkv backup`
     raft 0.3.0 O(N); admin noscript loading stale
-RAFT|CONFIG SET|RESET name [value]
-    Override a setting of the whole cluster, or return to the leader's config file
-    raft 0.3.0 O(1); admin noscript loading stale; log CONFIGURE; own audited outside
+RAFT|CONFIG SET|RESET name [argument ...]
+    Override settings of the whole cluster (name value ...), or return to the leader's config file
+    raft 0.3.0 O(N); admin noscript loading stale; log CONFIGURE; own audited outside
+RAFT|SETTINGS [pattern ...]
+    Return the settings that can change at run time, with the scope and source of each value
+    raft 0.3.0 O(N); admin noscript loading stale
 RAFT|RESETUSER [username record proof]
     Reset a user's password with proof of the peer secret; used by `raftkv acl reset`
     raft 0.2.0 O(1); no_auth noscript loading stale

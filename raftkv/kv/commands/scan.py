@@ -342,15 +342,6 @@ def checkpoint(keyspace: Keyspace, command: Command) -> object:
     return OK
 
 
-def limit_dataset(keyspace: Keyspace, command: Command) -> object:
-    """Set the dataset's size limit. Operands: `maxmemory` in bytes, 0 for no limit."""
-    bytes_max = command[1]
-    if bytes_max.__class__ is not int or bytes_max < 0:
-        raise TypeError("the logged maxmemory is not a non-negative integer")
-    keyspace.limit_dataset(bytes_max)
-    return OK
-
-
 def set_cluster_version(keyspace: Keyspace, command: Command) -> object:
     """Raise the cluster version. Operands: new cluster version.
 
@@ -370,7 +361,6 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.DBSIZE: dbsize,
     Opcode.FLUSH: flush,
     Opcode.CHECKPOINT: checkpoint,
-    Opcode.LIMIT_DATASET: limit_dataset,
     Opcode.SET_LEVEL: set_cluster_version,
 }
 SLICED_HANDLERS: Final[dict[Opcode, SlicedHandler]] = {

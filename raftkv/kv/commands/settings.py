@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Sequence
 from typing import Final
 
 from raftkv.config.event_flags import normalize_event_flags
+from raftkv.config.run_time import CLUSTER_WIDE, parse_limit
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.settings import KEYSPACE_EVENTS, UNSET, with_setting
+from raftkv.kv.state.settings import (
+    KEYSPACE_EVENTS,
+    MAXMEMORY,
+    UNSET,
+    Setting,
+    checked_value,
+    with_setting,
+)
 
 _SHOWN_BYTES_MAX: Final = 128
 
@@ -24,38 +33,87 @@ class Source(enum.IntEnum):
 
 
 def configure(keyspace: Keyspace, command: Command) -> object:
-    """Set or reset a cluster-wide setting.
+    """Set or reset cluster-wide settings, all or none.
 
-    Operands: Source, name, value or nil to reset a value that was set at run time.
+    Operands: Source, then one or more of: name, value or nil to reset a run-time value.
     """
-    _, source, name, value = command
-    if name != KEYSPACE_EVENTS or not (value is None or type(value) is bytes):
-        raise TypeError("unknown setting, or a value of a wrong type")
-    text = None if value is None else normalize_event_flags(value.decode()).encode()
-    before = keyspace.system.settings.get(name, UNSET)
-    if Source(source) is Source.FILE:
-        setting = before._replace(configured=text or b"")
-    else:
-        setting = before._replace(override=text)
-    keyspace.system.settings = with_setting(keyspace.system.settings, name, setting)
+    source, names = Source(command[1]), command[2::2]
+    if not names or (source is Source.FILE and names != (KEYSPACE_EVENTS,)):
+        raise TypeError("no setting, or one whose file value is logged by another command")
+    values = [checked_value(*pair) for pair in zip(names, command[3::2], strict=True)]
+    for name, value in zip(names, values, strict=True):
+        before = keyspace.system.settings.get(name, UNSET)
+        if source is Source.FILE:
+            setting = before._replace(configured=value or b"")
+        elif name == MAXMEMORY:
+            configured = before.configured or b"%d" % keyspace.dataset_bytes_max
+            keyspace.limit_dataset(int(configured if value is None else value))
+            setting = UNSET if value is None else Setting(configured, value)
+        else:
+            setting = before._replace(override=value)
+        keyspace.system.settings = with_setting(keyspace.system.settings, name, setting)
     return OK
 
 
-def parse_raft_config(arguments: list[bytes], _limits: Limits) -> Command:
-    """RAFT CONFIG SET name value | RESET name"""
-    action, name, *values = arguments[2:]
-    if (action.upper(), len(values)) not in ((b"SET", 1), (b"RESET", 0)):
+def limit_dataset(keyspace: Keyspace, command: Command) -> object:
+    """Set the dataset's size limit. Operands: `maxmemory` in bytes, 0 for no limit.
+
+    While a run-time value overrides it, the limit is only recorded, for a later reset.
+    """
+    bytes_max = command[1]
+    if bytes_max.__class__ is not int or bytes_max < 0:
+        raise TypeError("the logged maxmemory is not a non-negative integer")
+    system = keyspace.system
+    overridden = system.settings.get(MAXMEMORY)
+    if overridden is None:
+        keyspace.limit_dataset(bytes_max)
+    else:
+        setting = overridden._replace(configured=b"%d" % bytes_max)
+        system.settings = with_setting(system.settings, MAXMEMORY, setting)
+    return OK
+
+
+def logged_value(name: str, text: str, limits: Limits) -> bytes:
+    """Validate a new value of a cluster-wide setting, and return it as the log holds it.
+
+    Raises:
+        ValueError: The value is rejected; the message gives the reason.
+    """
+    if name == KEYSPACE_EVENTS.decode():
+        return normalize_event_flags(text).encode()
+    return b"%d" % parse_limit(name, text, limits)
+
+
+def parse_raft_config(arguments: list[bytes], limits: Limits) -> Command:
+    """RAFT CONFIG SET name value [name value ...] | RESET name [name ...]"""
+    action, rest = arguments[2].upper(), arguments[3:]
+    pairs: Sequence[tuple[bytes, bytes | None]]
+    if action == b"SET" and len(rest) % 2 == 0:
+        pairs = [*zip(rest[::2], rest[1::2], strict=True)]
+    elif action == b"RESET":
+        pairs = [(name, None) for name in rest]
+    else:
         raise CommandError("ERR syntax error")
-    if name.lower() != KEYSPACE_EVENTS:
-        shown = name[:_SHOWN_BYTES_MAX].decode("utf-8", "backslashreplace")
-        raise CommandError(
-            f"ERR only {KEYSPACE_EVENTS.decode()} can be set for the whole cluster, got '{shown}'"
-        )
-    try:
-        value = normalize_event_flags(values[0].decode("latin-1")).encode() if values else None
-    except ValueError as error:
-        raise CommandError(f"ERR {error}") from None
-    return (int(Opcode.CONFIGURE), int(Source.RUN_TIME), KEYSPACE_EVENTS, value)
+    values: dict[bytes, bytes | None] = {}
+    for given, value in pairs:
+        name = given[:_SHOWN_BYTES_MAX].decode("utf-8", "backslashreplace").lower()
+        if name not in CLUSTER_WIDE:
+            raise CommandError(
+                f"ERR the settings of the whole cluster are {', '.join(CLUSTER_WIDE)}; got '{name}'"
+            )
+        try:
+            if name.encode() in values:
+                raise ValueError("duplicate parameter")
+            values[name.encode()] = (
+                None if value is None else logged_value(name, value.decode("latin-1"), limits)
+            )
+        except ValueError as error:
+            raise CommandError(f"ERR invalid value for '{name}': {error}") from None
+    operands = (one for pair in values.items() for one in pair)
+    return (int(Opcode.CONFIGURE), int(Source.RUN_TIME), *operands)
 
 
-HANDLERS: Final[dict[Opcode, Handler]] = {Opcode.CONFIGURE: configure}
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.CONFIGURE: configure,
+    Opcode.LIMIT_DATASET: limit_dataset,
+}

@@ -2,6 +2,10 @@
 
 The leader logs the value in its config file. A value that was set at run time overrides it until it
 is reset. A setting that has neither is absent, and its value is empty.
+
+The file values of the limits are logged by LIMIT_DATASET and COMPACT, which older versions have
+too. A limit therefore appears here only while it is overridden. What this module accepts is part of
+the log format.
 """
 
 from __future__ import annotations
@@ -9,14 +13,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple, TypeAlias
 
+from raftkv.config.event_flags import normalize_event_flags
+
 KEYSPACE_EVENTS: Final = b"notify-keyspace-events"
+MAXMEMORY: Final = b"maxmemory"
+HISTORY_REVISIONS: Final = b"history-revisions"
+HISTORY_BYTES: Final = b"history-bytes-max"
+_LIMITS: Final = (MAXMEMORY, HISTORY_REVISIONS, HISTORY_BYTES)
+_DIGITS_MAX: Final = 18
 
 
 class Setting(NamedTuple):
     """The values of one setting.
 
     Attributes:
-        configured: The value in the leader's config file.
+        configured: The value in the leader's config file; empty for the history's limits.
         override: The value that was set at run time, if any.
     """
 
@@ -28,6 +39,39 @@ UNSET: Final = Setting()
 
 # By name; never modified.
 Settings: TypeAlias = Mapping[bytes, Setting]
+
+
+def checked_value(name: object, value: object) -> bytes | None:
+    """Return a logged value in its normal form; a limit is a decimal number.
+
+    Raises:
+        TypeError, ValueError: The setting is unknown, or the value is invalid.
+    """
+    if name not in (KEYSPACE_EVENTS, *_LIMITS) or not (value is None or type(value) is bytes):
+        raise TypeError("unknown setting, or a value of a wrong type")
+    if value is None:
+        return None
+    if name == KEYSPACE_EVENTS:
+        return normalize_event_flags(value.decode()).encode()
+    if not value.isdigit() or len(value) > _DIGITS_MAX:
+        raise ValueError("a limit is not a non-negative integer")
+    return b"%d" % int(value)
+
+
+def checked_setting(name: bytes, configured: bytes, override: bytes | None) -> Setting:
+    """Return a setting that was read from a snapshot; raises like `checked_value`."""
+    if name in _LIMITS and override is None:
+        raise ValueError("a limit is stored without a run-time value")
+    is_kept = name in (KEYSPACE_EVENTS, MAXMEMORY)
+    return Setting(
+        checked_value(name, configured if is_kept else None) or b"", checked_value(name, override)
+    )
+
+
+def limit_in_force(settings: Settings, name: bytes, configured: int) -> int:
+    """Return the run-time value of a limit, or `configured` if it has none."""
+    override = settings.get(name, UNSET).override
+    return configured if override is None else int(override)
 
 
 def with_setting(settings: Settings, name: bytes, setting: Setting) -> Settings:

@@ -139,6 +139,7 @@ class Snapshotter:
     """Decides when to take a snapshot, takes it, and compacts the log.
 
     Attributes:
+        limits: Decide when a snapshot is due; CONFIG SET replaces them.
         took_pieces: Whether the last call to `turn` encoded snapshot data.
         wants_checkpoint: Whether a snapshot needs a checkpoint, to start at or to be confirmed by.
         snapshot_index: Index of the newest snapshot; 0 if there is none.
@@ -169,7 +170,7 @@ class Snapshotter:
         self._snapshots = snapshots
         self._background = background
         self._observer = observer
-        self._limits = limits
+        self.limits = limits
         self._pinned = pinned
         self._deliver = deliver
         self._fail = fail
@@ -266,7 +267,7 @@ class Snapshotter:
             revisions=store.revision - self._saved_revision,
         )
         self._interval_bytes = interval_bytes(
-            self._limits, store_bytes(store), log, self._snapshots.free_bytes
+            self.limits, store_bytes(store), log, self._snapshots.free_bytes
         )
 
     def _frees_log_space(self, store: KvStore, now_ms: int) -> bool:
@@ -282,7 +283,7 @@ class Snapshotter:
 
     def _keep_reserve(self, store: KvStore, now_ms: int) -> None:
         """Have the worker resize the disk reserve, which a snapshot uses when the disk is full."""
-        if not self._limits.disk_reserve_bytes_max or self._space.missing_bytes:
+        if not self.limits.disk_reserve_bytes_max or self._space.missing_bytes:
             return
         if self._reserve_size.due(now_ms):
             wanted = self._reserve_size.wanted_bytes(store, now_ms)
@@ -483,7 +484,7 @@ class Snapshotter:
             self._deliver(SnapshotTaken(taken, self._keep_from(taken.index)))
         self._observer.event("snapshot_taken", index=taken.index, keys=taken.keys)
         self._prune()
-        self._owes_reserve = self._limits.disk_reserve_bytes_max > 0
+        self._owes_reserve = self.limits.disk_reserve_bytes_max > 0
         for completion in waiting:
             completion.resolve([int(taken.index)])
 
@@ -515,7 +516,7 @@ class Snapshotter:
         log = self._core.log
         # Old encryption keys can be removed only once the segments that need them are gone.
         is_wanted = not self._wal.has_outdated_segments
-        first = log.first_within(index, self._limits.snapshot_keep_log_bytes if is_wanted else 0)
+        first = log.first_within(index, self.limits.snapshot_keep_log_bytes if is_wanted else 0)
         needed = [
             at for at in (self._pinned(), self._core.lowest_follower_match()) if at is not None
         ]

@@ -2,13 +2,15 @@
 
 The leader compares its store's history with its own limits. If the history exceeds them by a
 quarter, it proposes COMPACT up to the revision that satisfies them. It also proposes once at the
-start of its term if the limits recorded in the store differ from its settings.
+start of its term if the limits recorded in the store differ from its settings. Limits that were set
+at run time override those of its config file.
 """
 
 from __future__ import annotations
 
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.settings import HISTORY_BYTES, HISTORY_REVISIONS, limit_in_force
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration
@@ -32,6 +34,9 @@ class HistoryCompaction(LeaderProposal):
     ) -> Command | None:
         history = store.history
         revisions, size = self._limits.history_revisions, self._limits.history_bytes_max
+        if settings := store.settings:
+            revisions = limit_in_force(settings, HISTORY_REVISIONS, revisions)
+            size = limit_in_force(settings, HISTORY_BYTES, size)
         outgrown = (
             history.revision - history.compacted > revisions + revisions // 4 + SLACK_REVISIONS
             or history.byte_count > size + size // 4

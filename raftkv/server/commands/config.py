@@ -1,15 +1,16 @@
-"""CONFIG: get and set parameters by their Redis names, which `config_parameters` defines.
+"""CONFIG and RAFT SETTINGS: parameters by their Redis names, which `config_parameters` defines.
 
-CONFIG SET applies either all values of a request or none.
+CONFIG SET applies either all values of a request or none. Those of the whole cluster form one log
+entry, and the others are applied once it has succeeded.
 """
 
 from __future__ import annotations
 
 from typing import cast
 
+from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import compile_pattern
-from raftkv.kv.state.settings import KEYSPACE_EVENTS
 from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.commands.config_parameters import SETTINGS, Change
 from raftkv.server.commands.context import CommandContext
@@ -18,22 +19,44 @@ HELP = """CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 GET <pattern> [<pattern> ...]
     Return parameters matching the glob-like <pattern> and their values.
 SET <directive> <value> [<directive> <value> ...]
-    Set the configuration <directive> to <value> until the node stops.
-    notify-keyspace-events holds for the whole cluster, until RAFT CONFIG RESET.
+    Set the configuration <directive> to <value> until the node stops. Some, such as
+    maxmemory, hold for the whole cluster until RAFT CONFIG RESET; see RAFT SETTINGS.
 RESETSTAT
     Reset statistics reported by the INFO command.
 HELP
     Print this help."""
 
 
+def _matching(names: list[str], patterns: list[bytes]) -> list[str]:
+    matchers = [compile_pattern(pattern.lower()) for pattern in patterns]
+    return [name for name in names if any(matches(name.encode()) for matches in matchers)]
+
+
 def handle_get(context: CommandContext, arguments: list[bytes]) -> object:
     """CONFIG GET pattern [pattern ...]"""
-    matchers = [compile_pattern(pattern.lower()) for pattern in arguments[2:]]
     return {
         name.encode(): context.node.parameters.get(name).encode()
-        for name in SETTINGS
-        if any(matches(name.encode()) for matches in matchers)
+        for name in _matching([*SETTINGS], arguments[2:])
     }
+
+
+def handle_settings(context: CommandContext, arguments: list[bytes]) -> object:
+    """RAFT SETTINGS [pattern ...]"""
+    parameters = context.node.parameters
+    return [
+        {
+            b"name": name.encode(),
+            b"value": parameters.get(name).encode(),
+            b"scope": CHANGEABLE[name].scope.value.encode(),
+            b"source": parameters.source(name).encode(),
+            b"configured": parameters.configured(name).encode(),
+        }
+        for name in _matching([*CHANGEABLE], arguments[2:] or [b"*"])
+    ]
+
+
+def _failed(name: str, error: ValueError) -> CommandError:
+    return CommandError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}")
 
 
 def handle_set(context: CommandContext, arguments: list[bytes]) -> object:
@@ -41,6 +64,8 @@ def handle_set(context: CommandContext, arguments: list[bytes]) -> object:
     if len(arguments) % 2:
         raise CommandError("ERR wrong number of arguments for 'config|set' command")
     changes: dict[str, Change] = {}
+    texts: dict[str, str] = {}
+    parameters = context.node.parameters
     for position in range(2, len(arguments), 2):
         shown = arguments[position].decode("utf-8", "surrogateescape")
         name, value = shown.lower(), arguments[position + 1].decode("utf-8", "surrogateescape")
@@ -51,26 +76,29 @@ def handle_set(context: CommandContext, arguments: list[bytes]) -> object:
         try:
             if name in changes:
                 raise ValueError("duplicate parameter")
-            changes[name] = context.node.parameters.prepare(name, value)
+            changes[name], texts[name] = parameters.prepare(name, value), value
         except ValueError as error:
-            raise CommandError(
-                f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}"
-            ) from None
+            raise _failed(name, error) from None
+    shared = {name: text for name, text in texts.items() if name in CLUSTER_WIDE}
 
-    def apply(is_logged: bool) -> None:
+    def apply(is_logged: bool) -> object:
+        for name, text in () if is_logged else shared.items():
+            try:
+                parameters.check_unlogged(name, text)
+            except ValueError as error:
+                return _failed(name, error)
         for name, change in changes.items():
-            if not is_logged or name != KEYSPACE_EVENTS.decode():
+            if not is_logged or name not in shared:
                 change()
-
-    shared, origin = context.node.shared_settings, context.client.address
-    values = dict(zip(map(bytes.lower, arguments[2::2]), arguments[3::2], strict=True))
-    flags = values.get(KEYSPACE_EVENTS)
-    if flags is None or not shared.is_available:
-        apply(is_logged=False)
         return "OK"
-    return DeferredResult(
-        lambda run: shared.change(KEYSPACE_EVENTS, flags, origin, cast(Run, run), apply)
-    )
+
+    settings, origin = context.node.shared_settings, context.client.address
+    if shared and settings.is_available:
+        return DeferredResult(lambda run: settings.change(shared, origin, cast(Run, run), apply))
+    result = apply(is_logged=False)
+    if isinstance(result, CommandError):
+        raise result
+    return result
 
 
 def handle_resetstat(context: CommandContext, arguments: list[bytes]) -> object:
@@ -91,4 +119,5 @@ HANDLERS = {
     "config|set": handle_set,
     "config|resetstat": handle_resetstat,
     "config|help": handle_help,
+    "raft|settings": handle_settings,
 }

@@ -3,33 +3,44 @@
 A parameter is listed only if raftkv has an equivalent, and it reports the real value. There are
 four kinds:
 
-* mutable: changes last until the node stops, because no file is rewritten, except that
-  `notify-keyspace-events` goes through the log (`pipeline.shared_settings`);
+* mutable (`config.run_time`): changes last until the node stops, because no file is rewritten,
+  except that those for the whole cluster go through the log (`pipeline.shared_settings`);
 * ignored: clients cannot observe them, so any value valid in Redis is accepted and has no effect;
 * derived: clients may rely on them, so only the current value is accepted, and the error names what
   controls it;
 * immutable, as in Redis.
-
-Redis has no per-user or per-address limits. They use raftkv's setting names, with `-` for `_`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raftkv.config.event_flags import normalize_event_flags
 from raftkv.config.limits import QuotaLimits, parse_user_overrides
+from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE, parse_limit, parse_number
 from raftkv.config.schema import Config
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.state.collection import LISTPACK_BYTES_MAX, LISTPACK_ENTRIES_MAX
+from raftkv.kv.state.settings import (
+    HISTORY_BYTES,
+    HISTORY_REVISIONS,
+    KEYSPACE_EVENTS,
+    MAXMEMORY,
+    UNSET,
+    limit_in_force,
+)
 from raftkv.server.auth.quotas import Quotas
 from raftkv.server.clients.registry import ClientRegistry
+from raftkv.server.diagnostics.log_level import LEVELS, LogLevel
 from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
-from raftkv.server.ports import ReplicaControl
+from raftkv.server.ports import Replica
 from raftkv.server.push.keyspace_events import KeyspaceEvents
+from raftkv.server.push.mailbox import PushSources
 
 # Applies a validated value.
 Change = Callable[[], None]
@@ -42,12 +53,14 @@ class ParameterOwners:
     """The components that hold the parameters' values."""
 
     config: Config
-    replica: ReplicaControl
+    replica: Replica
     clients: ClientRegistry[Any]
     quotas: Quotas
     slow_requests: SlowlogSampler
     info: NodeInfo
     keyspace_events: KeyspaceEvents
+    senders: PushSources
+    log_level: LogLevel
 
 
 class ConfigParameters:
@@ -55,9 +68,42 @@ class ConfigParameters:
 
     def __init__(self, owners: ParameterOwners) -> None:
         self._owners = owners
+        self._at_start = {name: self.get(name) for name in CHANGEABLE if name not in CLUSTER_WIDE}
+        self._changed: set[str] = set()
 
     def get(self, name: str) -> str:
         return SETTINGS[name].value(self._owners)
+
+    def configured(self, name: str) -> str:
+        """Return the value that a mutable parameter would have without CONFIG SET."""
+        return _LEADERS_VALUES[name](self._owners) if name in CLUSTER_WIDE else self._at_start[name]
+
+    def source(self, name: str) -> str:
+        """Return where a mutable parameter's value comes from: `run time`, `config`, `default`."""
+        shared = self._owners.replica.store.settings.get(name.encode(), UNSET)
+        if shared.override is not None or (
+            name in self._changed and self.get(name) != self.configured(name)
+        ):
+            return "run time"
+        return "config" if CHANGEABLE[name].key else "default"
+
+    def check_unlogged(self, name: str, value: str) -> None:
+        """Check a valid value of a cluster-wide parameter, while the log cannot hold it.
+
+        Keyspace notifications then change on this node only, and a limit cannot change.
+
+        Raises:
+            ValueError: The value needs a log entry.
+        """
+        limits = self._owners.config.limits
+        if name.encode() != KEYSPACE_EVENTS and parse_limit(name, value, limits) != int(
+            self.get(name)
+        ):
+            raise ValueError(
+                "it cannot change at run time until all cluster members are upgraded: see "
+                f"raft_upgrade_waits_for in RAFT STATUS, or set {CHANGEABLE[name].key} in the "
+                "config files"
+            )
 
     def prepare(self, name: str, value: str) -> Change:
         """Validate a new value and return the function that applies it.
@@ -65,7 +111,13 @@ class ConfigParameters:
         Raises:
             ValueError: The value is rejected; the message gives the reason.
         """
-        return SETTINGS[name].prepare(self._owners, value)
+        change = SETTINGS[name].prepare(self._owners, value)
+
+        def apply() -> None:
+            change()
+            self._changed.add(name)
+
+        return apply
 
 
 class Setting(NamedTuple):
@@ -81,20 +133,8 @@ class Setting(NamedTuple):
     prepare: Callable[[ParameterOwners, str], Change]
 
 
-# Python refuses to convert integers with thousands of digits.
-_DIGITS_MAX: Final = 100
-
-
 def _no_change() -> None:
     """Change nothing."""
-
-
-def _parse_number(text: str, low: int, high: int) -> int:
-    if not text.removeprefix("-").isdecimal() or not text.isascii() or len(text) > _DIGITS_MAX:
-        raise ValueError("argument couldn't be parsed into an integer")
-    if not low <= int(text) <= high:
-        raise ValueError(f"argument must be between {low} and {high} inclusive")
-    return int(text)
 
 
 def _number(
@@ -103,7 +143,7 @@ def _number(
     """Return a mutable integer parameter that is stored in an attribute of its owner."""
 
     def prepare(owners: ParameterOwners, text: str) -> Change:
-        number = _parse_number(text, low, high)
+        number = parse_number(text, low, high)
         return lambda: setattr(owner(owners), attribute, number)
 
     return Setting(lambda owners: str(getattr(owner(owners), attribute)), prepare)
@@ -113,7 +153,7 @@ def _ignored_number(value: int, low: int = 0, high: int = _LONG_MAX) -> Setting:
     """Return an integer parameter that is validated and then ignored."""
 
     def prepare(_: ParameterOwners, text: str) -> Change:
-        _parse_number(text, low, high)
+        parse_number(text, low, high)
         return _no_change
 
     return Setting(lambda _: str(value), prepare)
@@ -159,16 +199,121 @@ def _sync(owners: ParameterOwners) -> str:
     return names[owners.config.durability.sync]
 
 
-def _buffer_limits(owners: ParameterOwners) -> str:
-    limits = owners.config.limits
-    return (
-        f"normal {limits.output_buffer_bytes_max} 0 0 slave 0 0 0 "
-        f"pubsub {limits.push_buffer_bytes_max} 0 0"
+def _limit(
+    name: str,
+    value: Callable[[ParameterOwners], int],
+    change: Callable[[ParameterOwners, int], None],
+) -> Setting:
+    """Return a mutable parameter whose range, unit and relations are those of its file setting."""
+
+    def prepare(owners: ParameterOwners, text: str) -> Change:
+        return partial(change, owners, parse_limit(name, text, owners.config.limits))
+
+    return Setting(lambda owners: str(value(owners)), prepare)
+
+
+def _client_limit(name: str, attribute: str) -> Setting:
+    """Return a limit that is stored in an attribute of the client registry."""
+    return _limit(
+        name,
+        lambda owners: getattr(owners.clients, attribute),
+        lambda owners, number: setattr(owners.clients, attribute, number),
     )
 
 
+def _snapshot_limit(name: str) -> Setting:
+    """Return a limit that decides when this node takes a snapshot."""
+    field = name.replace("-", "_")
+
+    def change(owners: ParameterOwners, number: int) -> None:
+        changes: dict[str, Any] = {field: number}
+        owners.replica.snapshot_limits = replace(owners.replica.snapshot_limits, **changes)
+
+    return _limit(name, lambda owners: getattr(owners.replica.snapshot_limits, field), change)
+
+
+def _cluster_limit(name: str) -> Setting:
+    """Return a limit of the whole cluster, which only a log entry changes."""
+
+    def value(owners: ParameterOwners) -> int:
+        configured = int(_LEADERS_VALUES[name](owners))
+        return limit_in_force(owners.replica.store.settings, name.encode(), configured)
+
+    return _limit(name, value, lambda _owners, _number: None)
+
+
+def _leaders_maxmemory(owners: ParameterOwners) -> str:
+    overridden = owners.replica.store.settings.get(MAXMEMORY)
+    if overridden is not None:
+        return overridden.configured.decode()
+    return str(owners.replica.status().dataset_bytes_max)
+
+
+def _leaders_history_limit(name: bytes, field: str, logged: str, owners: ParameterOwners) -> str:
+    """Return the logged limit; this node's own if the log has a run-time value, or on a witness."""
+    if name in owners.replica.store.settings or owners.config.own_member.is_witness:
+        return str(getattr(owners.config.limits, field))
+    return str(getattr(owners.replica.history, logged))
+
+
+def _leaders_events(owners: ParameterOwners) -> str:
+    store = owners.replica.store
+    if store.cluster_version < cluster_version.VERSION_4:
+        return owners.keyspace_events.queue.configured
+    return store.settings.get(KEYSPACE_EVENTS, UNSET).configured.decode()
+
+
+# The value that each cluster-wide parameter has without a run-time value.
+_LEADERS_VALUES: Final[dict[str, Callable[[ParameterOwners], str]]] = {
+    "maxmemory": _leaders_maxmemory,
+    "history-revisions": partial(
+        _leaders_history_limit, HISTORY_REVISIONS, "history_revisions", "revisions_kept"
+    ),
+    "history-bytes-max": partial(
+        _leaders_history_limit, HISTORY_BYTES, "history_bytes_max", "bytes_kept"
+    ),
+    "notify-keyspace-events": _leaders_events,
+}
+
+
+def _buffer_limits(owners: ParameterOwners) -> str:
+    return (
+        f"normal {owners.config.limits.output_buffer_bytes_max} 0 0 slave 0 0 0 "
+        f"pubsub {owners.senders.buffer_bytes_max} 0 0"
+    )
+
+
+def _change_buffer_limits(owners: ParameterOwners, text: str) -> Change:
+    """Accept `class hard soft seconds ...`, in which only the hard limit of `pubsub` is new."""
+    args, limits = text.lower().split(), owners.config.limits
+    if not args or len(args) % 4:
+        raise ValueError("Wrong number of arguments in buffer limit configuration.")
+    fixed = {"normal": limits.output_buffer_bytes_max, "slave": 0, "replica": 0}
+    size = owners.senders.buffer_bytes_max
+    for kind, hard, *soft in (args[at : at + 4] for at in range(0, len(args), 4)):
+        if kind != "pubsub" and kind not in fixed:
+            raise ValueError("Invalid client class specified in buffer limit configuration.")
+        if soft != ["0", "0"]:
+            raise ValueError("soft limits are not supported: they must be 0 0")
+        if kind == "pubsub":
+            size = parse_limit("client-output-buffer-limit", hard, limits)
+        elif parse_number(hard, 0, _LONG_MAX, "bytes") != fixed[kind]:
+            raise ValueError(
+                "only the class pubsub can change; for normal clients, set "
+                "limits.output_buffer_bytes_max in the config file"
+            )
+    return lambda: setattr(owners.senders, "buffer_bytes_max", size)
+
+
+def _change_log_level(owners: ParameterOwners, text: str) -> Change:
+    name = text.lower()
+    if name not in LEVELS:
+        raise ValueError(f"argument(s) must be one of the following: {', '.join(LEVELS)}")
+    return lambda: owners.log_level.change(name)
+
+
 def _change_clients_max(owners: ParameterOwners, text: str) -> Change:
-    number = _parse_number(text, 1, 1_000_000)
+    number = parse_limit("maxclients", text, owners.config.limits)
     possible = owners.clients.clients_possible
     if number > possible:
         raise ValueError(
@@ -182,7 +327,6 @@ def _change_events(owners: ParameterOwners, text: str) -> Change:
     return lambda: owners.keyspace_events.queue.set_override(flags)
 
 
-_MAXMEMORY_REASON: Final = "set limits.maxmemory in the config file; the leader's value applies"
 _LOG_REASON: Final = (
     "every write is logged before its reply and synced according to durability.sync"
 )
@@ -195,13 +339,11 @@ def _change_exceptions(owners: ParameterOwners, text: str) -> Change:
 
 def _cap(owner: str, name: str) -> Setting:
     """Return the CONFIG parameter for a per-user or per-address limit."""
-    high = 1_000_000 if name == "clients_max" else 1 << 50
-
-    def prepare(owners: ParameterOwners, text: str) -> Change:
-        number = _parse_number(text, 0, high)
-        return lambda: owners.quotas.change(owner, name, number, owners.clients.all())
-
-    return Setting(lambda owners: str(getattr(owners.quotas.of_all[owner], name)), prepare)
+    return _limit(
+        f"{owner}_{name}".replace("_", "-"),
+        lambda owners: getattr(owners.quotas.of_all[owner], name),
+        lambda owners, number: owners.quotas.change(owner, name, number, owners.clients.all()),
+    )
 
 
 SETTINGS: Final[dict[str, Setting]] = {
@@ -216,10 +358,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     "bind": _immutable(_listen_host),
     # No command can block the node indefinitely, so there is no BUSY state.
     "busy-reply-threshold": _ignored_number(0),
-    "client-output-buffer-limit": _derived(
-        _buffer_limits,
-        "set limits.output_buffer_bytes_max and limits.push_buffer_bytes_max in the config file",
-    ),
+    "client-output-buffer-limit": Setting(_buffer_limits, _change_buffer_limits),
     "cluster-allow-reads-when-down": _immutable(lambda _: "no"),
     "cluster-enabled": _immutable(lambda _: "yes"),
     "cluster-node-timeout": _immutable(
@@ -233,6 +372,8 @@ SETTINGS: Final[dict[str, Setting]] = {
     "hash-max-listpack-value": _ignored_number(LISTPACK_BYTES_MAX),
     "hash-max-ziplist-entries": _ignored_number(LISTPACK_ENTRIES_MAX),
     "hash-max-ziplist-value": _ignored_number(LISTPACK_BYTES_MAX),
+    "history-bytes-max": _cluster_limit("history-bytes-max"),
+    "history-revisions": _cluster_limit("history-revisions"),
     "hll-sparse-max-bytes": _ignored_number(0),
     # The server's timer fires 20 times per second.
     "hz": _ignored_number(20, 1, 2**31 - 1),
@@ -251,13 +392,11 @@ SETTINGS: Final[dict[str, Setting]] = {
     "list-compress-depth": _ignored_number(0),
     "list-max-listpack-size": _ignored_number(LISTPACK_ENTRIES_MAX, -(2**31)),
     "list-max-ziplist-size": _ignored_number(LISTPACK_ENTRIES_MAX, -(2**31)),
+    "loglevel": Setting(lambda owners: owners.log_level.name, _change_log_level),
     "lua-time-limit": _ignored_number(0),
     "maxclients": Setting(lambda owners: str(owners.clients.places), _change_clients_max),
-    # The effective limit, set through the log; another leader may be configured differently.
-    "maxmemory": _derived(
-        lambda owners: str(owners.replica.status().dataset_bytes_max), _MAXMEMORY_REASON
-    ),
-    "maxmemory-clients": _number(lambda owners: owners.clients, "clients_memory_max", 0, 1 << 50),
+    "maxmemory": _cluster_limit("maxmemory"),
+    "maxmemory-clients": _client_limit("maxmemory-clients", "clients_memory_max"),
     "maxmemory-policy": _derived(
         lambda _: "noeviction",
         "eviction is not supported: writes are rejected above limits.maxmemory",
@@ -285,11 +424,13 @@ SETTINGS: Final[dict[str, Setting]] = {
     "slowlog-max-len": _number(
         lambda owners: owners.slow_requests.log, "length_max", 0, _SLOW_LOG_MAX
     ),
+    "snapshot-log-bytes": _snapshot_limit("snapshot-log-bytes"),
+    "snapshot-log-percent": _snapshot_limit("snapshot-log-percent"),
     "stream-node-max-bytes": _ignored_number(0),
     "stream-node-max-entries": _ignored_number(0),
     # Linux accepts at most 32,767 seconds.
     "tcp-keepalive": _number(lambda owners: owners.clients, "keepalive_seconds", 0, 32_767),
-    "timeout": _number(lambda owners: owners.clients, "idle_seconds_max", 0, 31_536_000),
+    "timeout": _client_limit("timeout", "idle_seconds_max"),
     "zset-max-listpack-entries": _ignored_number(LISTPACK_ENTRIES_MAX),
     "zset-max-listpack-value": _ignored_number(LISTPACK_BYTES_MAX),
     "zset-max-ziplist-entries": _ignored_number(LISTPACK_ENTRIES_MAX),

@@ -40,10 +40,12 @@ AFTER <token>
     Wait until this node has caught up with <token>. Later reads never return older data.
 TRACE NEXT|LAST
     Trace this connection's next request, or return the timed steps of the last trace.
-CONFIG SET <name> <value>
-    Override a setting of the whole cluster, as CONFIG SET notify-keyspace-events does.
-CONFIG RESET <name>
-    Return to the value in the leader's config file.
+CONFIG SET <name> <value> [<name> <value> ...]
+    Override settings of the whole cluster, as CONFIG SET maxmemory does.
+CONFIG RESET <name> [<name> ...]
+    Return to the values in the leader's config file.
+SETTINGS [<pattern> ...]
+    Return the settings that CONFIG SET can change, with the scope and source of each value.
 MEMBER ADD <id> <client address> <peer address> [LEARNER|OBSERVER|WITNESS]
     Add a node, by default as a learner, which receives the log but does not vote.
 MEMBER CONFIG <id> [<client address> <peer address> [LEARNER|OBSERVER|WITNESS]]

@@ -1,15 +1,15 @@
-"""CONFIG SET of a cluster-wide parameter.
+"""CONFIG SET of cluster-wide parameters.
 
 Clients send CONFIG SET to any node and expect no redirect, so the node submits RAFT CONFIG SET
 itself. It replies once it has applied the entry, so that CONFIG GET there shows the new value.
-Before cluster version 4, the log cannot store settings, and the value applies to this node only.
+Before cluster version 4, the log cannot store settings.
 
 Runs only on the event loop thread.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.resp.encoder import OK_BYTES
@@ -36,16 +36,16 @@ class SharedSettings:
         return self._replica.store.cluster_version < cluster_version.VERSION_4
 
     def change(
-        self, name: bytes, value: bytes, origin: str, run: Run, then: Callable[[bool], None]
+        self, values: Mapping[str, str], origin: str, run: Run, then: Callable[[bool], object]
     ) -> None:
-        """Replicate an already validated value, and reply to the client.
+        """Replicate already validated values in one entry, and reply to the client.
 
         Args:
-            name: The parameter.
-            value: Its new value.
+            values: The new value of each parameter.
             origin: The client's address, for the audit log.
             run: Receives the reply.
-            then: Called before a reply of OK, with whether the value is in the log.
+            then: Called with whether the values are in the log, unless the request has failed. If
+                they are not, it returns the reply.
         """
 
         def on_reply(parts: list[bytes]) -> None:
@@ -55,12 +55,12 @@ class SharedSettings:
                 self._replica.take_token(_Applied(run), ask=not self._replica.is_leader)
             elif reply.startswith(b"-ERR") and self._is_old:
                 # A member of an earlier release has appeared meanwhile.
-                then(False)
-                run.resolve(["OK"])
+                run.resolve([then(False)])
             else:
                 run.relay(parts)
 
-        request = [b"RAFT", b"CONFIG", b"SET", name, value]
+        pairs = (text.encode() for pair in values.items() for text in pair)
+        request = [b"RAFT", b"CONFIG", b"SET", *pairs]
         self._requests.submit(request, run.asker.session.user, origin, on_reply)
 
 

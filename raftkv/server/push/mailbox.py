@@ -15,7 +15,7 @@ list in order.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.config.schema import Limits
@@ -37,7 +37,7 @@ _ROOM_BYTES: Final = 64 * 1024
 TOO_SLOW: Final = "ERR client too slow: messages exceed limits.push_buffer_bytes_max"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class PushSources:
     """The message sources and limits that all mailboxes of a node share.
 
@@ -48,6 +48,7 @@ class PushSources:
         limits: The configured limits.
         statistics: The server's counters.
         observer: Receives the log event for a slow subscriber.
+        buffer_bytes_max: `limits.push_buffer_bytes_max`, which CONFIG SET can change.
     """
 
     subscriptions: Subscriptions
@@ -56,6 +57,10 @@ class PushSources:
     limits: Limits
     statistics: Statistics
     observer: Observer
+    buffer_bytes_max: int = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.buffer_bytes_max = self.limits.push_buffer_bytes_max
 
 
 class Mailbox:
@@ -231,7 +236,7 @@ class Mailbox:
             return
         data = message.encoded(self.protocol)
         size = self._message_bytes + len(data)
-        if self._message_bytes and size > self._senders.limits.push_buffer_bytes_max:
+        if self._message_bytes and size > self._senders.buffer_bytes_max:
             self._end_too_slow()
             return
         self._message_bytes = size

@@ -81,3 +81,34 @@ def test_every_node_has_the_limit_of_the_leader(cluster: Cluster) -> None:
         assert client.set("big", b"x" * LIMIT)
     cluster.wait_until_converged()
     cluster.check_hashes()
+
+
+def test_a_limit_set_at_run_time_outlasts_restarts_and_files(cluster: Cluster) -> None:
+    cluster.wait_until_upgraded()
+    wait_for_limit(cluster, LIMIT)
+    fill(cluster)
+    follower = cluster.followers()[0]
+    assert follower.call("CONFIG", "SET", "maxmemory", "1mb", "loglevel", "nothing") == b"OK"
+    assert follower.info("memory")["maxmemory"] == str(1 << 20)
+    assert cluster.wait_for_leader().call("SET", "more", "x" * LIMIT) == b"OK"
+    cluster.wait_until(lambda: "loglevel nothing" in follower.log_since_start(), "the audit line")
+    assert isinstance(follower.call("RAFT", "SNAPSHOT"), int)
+    assert follower.call("CONFIG", "SET", "loglevel", "notice") == b"OK"
+    cluster.wait_until(lambda: "loglevel notice" in follower.log_since_start(), "the audit line")
+    assert "snapshot_taken" not in follower.log_since_start()
+
+    for node in cluster.nodes:
+        node.kill()
+    cluster.overrides = (*STEADY, "limits.maxmemory=30000")
+    cluster.start()
+    shown = [b"maxmemory", b"1048576", b"cluster", b"run time", b"30000"]
+    cluster.wait_until(
+        lambda: all(
+            node.call("RAFT", "SETTINGS", "maxmemory")[0][1::2] == shown for node in cluster.nodes
+        ),
+        "the new leader's file value",
+    )
+    assert cluster.wait_for_leader().call("RAFT", "CONFIG", "RESET", "maxmemory") == b"OK"
+    wait_for_limit(cluster, 30_000)
+    cluster.wait_until_converged()
+    cluster.check_hashes()

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from raftkv.config.schema import Config, ListenConfig, NodeConfig
+from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
@@ -193,6 +193,7 @@ class FakeReplica:
         self.stale_ms: int | None = 0
         self.executed: int = 0
         self.password_warning = ""
+        self.snapshot_limits = Limits()
 
     # --------------------------------------------------------- called by the server
 

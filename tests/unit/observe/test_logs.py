@@ -280,3 +280,15 @@ def test_a_flapping_link_neither_floods_the_log_nor_hides_other_peers() -> None:
     assert len(log.lines()) == BURST_LINES + 9
     log.observer.event("peer_link_down", node="n3")
     assert log.lines()[-1].endswith("node=n3")
+
+
+@pytest.mark.parametrize(("configured", "audited"), [("info", 1), ("warning", 0)])
+def test_a_level_set_at_run_time_hides_no_audit_line(configured: str, audited: int) -> None:
+    log = Log(configured)
+    log.observer.set_level("critical")
+    log.observer.event("disk_full")
+    log.observer.event("audit", action="FLUSHALL")
+    assert [line.split()[2] for line in log.lines()] == ["audit"] * audited
+    log.observer.set_level("debug")
+    log.observer.event("script_debug")
+    assert log.lines()[-1].split()[2] == "script_debug"

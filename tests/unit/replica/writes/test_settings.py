@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import pytest
+
+from raftkv.config.limits import Limits
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
-from raftkv.kv.state.settings import KEYSPACE_EVENTS
+from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.state.settings import HISTORY_BYTES, HISTORY_REVISIONS, KEYSPACE_EVENTS, MAXMEMORY
 from raftkv.kv.store import KvStore
+from raftkv.replica.writes.history_compaction import HistoryCompaction
+from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.replica.writes.settings import SettingsProposal
+from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.types import Configuration
 from tests.support.kv.driver import apply, reload, snapshot_bytes
 from tests.support.repo import GOLDEN
@@ -62,3 +69,81 @@ def test_the_snapshot_is_that_of_the_golden_file():
     override(store, b"KEA")
     assert snapshot_bytes(store) == (GOLDEN / "kv" / "image-4-settings.bin").read_bytes()
     assert reload(store).settings == {KEYSPACE_EVENTS: (b"xE", b"AKE")}
+
+
+def propose(store, proposal):
+    command = proposal.take(store, Configuration("c" * 32, ()), 0)
+    return command and apply(store, [command])
+
+
+def set_limits(store, *pairs):
+    return apply(store, [(int(Opcode.CONFIGURE), 1, *pairs)])
+
+
+def loaded(name):
+    loader = SnapshotLoader()
+    loader.feed((GOLDEN / "kv" / name).read_bytes())
+    return loader.finish()
+
+
+@pytest.mark.parametrize("restarted", [reload, lambda store: reload(WitnessStore.of(store))])
+def test_maxmemory_outlasts_the_file_of_a_new_leader_until_it_is_reset(restarted):
+    store = upgraded()
+    propose(store, MaxmemoryProposal(100))
+    set_limits(store, MAXMEMORY, b"0")
+    assert propose(store, MaxmemoryProposal(100)) is None
+    assert propose(store, MaxmemoryProposal(200)) == ["OK"]
+    store = restarted(store)
+    assert (store.dataset_bytes_max, propose(store, MaxmemoryProposal(200))) == (0, None)
+    set_limits(store, MAXMEMORY, b"5000")
+    set_limits(store, MAXMEMORY, None)
+    assert (store.dataset_bytes_max, store.settings) == (200, {})
+
+
+def test_the_limits_of_the_history_override_the_file_until_they_are_reset():
+    store, limits = upgraded(), Limits(history_revisions=50)
+    set_limits(store, HISTORY_REVISIONS, b"7", HISTORY_BYTES, b"70000")
+    propose(store, HistoryCompaction(limits))
+    assert (store.history.revisions_kept, store.history.bytes_kept) == (7, 70_000)
+    set_limits(store, HISTORY_REVISIONS, None)
+    propose(store, HistoryCompaction(limits))
+    assert (store.history.revisions_kept, store.history.bytes_kept) == (50, 70_000)
+
+
+@pytest.mark.parametrize(
+    "rest", [(b"other", b"1"), (HISTORY_BYTES, b"-1"), (HISTORY_BYTES, 1), (HISTORY_BYTES,)]
+)
+def test_an_entry_with_one_invalid_setting_changes_none(rest):
+    store = upgraded()
+    assert set_limits(store, MAXMEMORY, b"9", *rest) == [INTERNAL_ERROR]
+    assert (store.dataset_bytes_max, store.settings) == (0, {})
+
+
+def with_limits():
+    store = upgraded()
+    propose(store, MaxmemoryProposal(100))
+    set_limits(store, MAXMEMORY, b"2000", HISTORY_REVISIONS, b"7", HISTORY_BYTES, b"70000")
+    return store
+
+
+def test_limits_are_stored_as_in_the_golden_file():
+    assert snapshot_bytes(with_limits()) == (GOLDEN / "kv" / "image-4-limits.bin").read_bytes()
+    store = loaded("image-4-limits.bin")
+    assert (store.dataset_bytes_max, store.settings) == (2000, with_limits().settings)
+
+
+def test_a_cluster_that_is_restored_from_a_backup_keeps_the_limits():
+    store = loaded("image-4-limits.bin")
+    store.begin_again(1 << 40, 4)
+    assert reload(store).settings == with_limits().settings
+
+
+def test_the_limit_in_a_snapshot_of_an_earlier_version_is_what_a_reset_returns_to():
+    store = loaded("image-3.bin")
+    before = store.dataset_bytes_max
+    apply(store, [(int(Opcode.SET_LEVEL), 4)])
+    set_limits(store, MAXMEMORY, b"123456789")
+    store = reload(store)
+    assert store.dataset_bytes_max == 123_456_789
+    set_limits(store, MAXMEMORY, None)
+    assert store.dataset_bytes_max == before

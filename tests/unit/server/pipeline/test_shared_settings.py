@@ -1,9 +1,13 @@
-"""CONFIG SET notify-keyspace-events and RAFT CONFIG."""
+"""CONFIG SET of settings for the whole cluster, and RAFT CONFIG."""
 
 from __future__ import annotations
 
+import pytest
+
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Opcode
 from raftkv.seams import TIMEOUT
 from tests.support.server.harness import Cluster, Node
+from tests.support.server.requests import audit_lines
 
 NAME = "notify-keyspace-events"
 
@@ -70,7 +74,70 @@ def test_before_cluster_version_4_it_holds_for_one_node():
 def test_raft_config_names_what_is_wrong():
     client = Node().client()
     assert client.ask("RAFT CONFIG SET timeout 1") == (
-        f"ERR only {NAME} can be set for the whole cluster, got 'timeout'"
+        "ERR the settings of the whole cluster are maxmemory, history-revisions, "
+        f"history-bytes-max, {NAME}; got 'timeout'"
     )
-    assert client.ask(f"RAFT CONFIG SET {NAME} Q").startswith("ERR Invalid event class")
+    assert client.ask(f"RAFT CONFIG SET {NAME} Q").startswith(
+        f"ERR invalid value for '{NAME}': Invalid event class"
+    )
+    assert client.ask("RAFT CONFIG SET maxmemory 1 MAXMEMORY 2").endswith("duplicate parameter")
+    assert client.ask("RAFT CONFIG SET history-bytes-max 1").endswith("17179869184 inclusive")
     assert client.ask(f"RAFT CONFIG SET {NAME}") == "ERR syntax error"
+
+
+def described(node, name):
+    (row,) = node.client().ask(f"RAFT SETTINGS {name}")
+    return b" / ".join(row[3::2]).decode()
+
+
+def test_maxmemory_is_raised_through_a_follower_while_the_store_is_full():
+    cluster = Cluster()
+    leader, follower = cluster["n1"], cluster["n2"]
+    writer = leader.client()
+    assert writer.ask("SET a 1") == b"OK"
+    leader.shared.apply([(int(Opcode.LIMIT_DATASET), 5)])
+    assert writer.ask("SET b 1") == OUT_OF_MEMORY
+    assert described(follower, "maxmemory") == "5 / cluster / config / 5"
+    assert ask(cluster, follower.client(), "CONFIG SET maxmemory 2gb") == b"OK"
+    assert ("default", "CONFIG SET maxmemory 2gb", "OK") in audit_lines(follower)
+    assert values(cluster, "maxmemory") == [b"2147483648"] * 3
+    assert described(follower, "maxmemory") == "2147483648 / cluster / run time / 5"
+    assert writer.ask("SET b 1") == b"OK"
+    assert writer.ask("RAFT CONFIG RESET maxmemory") == b"OK"
+    assert described(follower, "maxmemory") == "5 / cluster / config / 5"
+    assert writer.ask("SET c 1") == OUT_OF_MEMORY
+
+
+def test_several_settings_of_the_cluster_are_one_command_in_the_log():
+    cluster = Cluster()
+    line = f"CONFIG SET maxmemory 1k history-revisions 7 history-bytes-max 1mb {NAME} Ex"
+    assert ask(cluster, cluster["n1"].client(), line) == b"OK"
+    assert [
+        len(commands) for kind, commands in cluster["n1"].replica.asked if kind == "propose"
+    ] == [1]
+    shown = cluster["n3"].client().ask("CONFIG GET maxmemory history-*")
+    assert shown[1::2] == [b"1048576", b"7", b"1000"]
+
+
+@pytest.mark.parametrize("wrong", ["timeout -1", "history-revisions x", "loglevel loud", "port 1"])
+def test_one_wrong_value_changes_no_other(wrong):
+    node = Node()
+    client = node.client()
+    before = client.ask("CONFIG GET *")
+    reply = client.ask(f"CONFIG SET maxmemory 1gb maxclients 7 {wrong}")
+    assert reply.startswith(
+        f"ERR CONFIG SET failed (possibly related to argument '{wrong.split()[0]}"
+    )
+    assert (client.ask("CONFIG GET *"), node.replica.asked) == (before, [])
+
+
+def test_a_limit_is_refused_before_cluster_version_4():
+    node = Node()
+    node.shared.store._keyspace.cluster_version = 3
+    client = node.client()
+    before = client.ask("CONFIG GET *")
+    reply = client.ask(f"CONFIG SET timeout 9 {NAME} Ex maxmemory 1gb")
+    assert "'maxmemory') - it cannot change at run time until all cluster members are up" in reply
+    # Release 0.2.0 accepted the value in force.
+    assert client.ask("CONFIG SET maxmemory 0") == b"OK"
+    assert (client.ask("CONFIG GET *"), node.replica.asked) == (before, [])
