@@ -31,6 +31,7 @@ from raftkv.seams import (
 )
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
+from raftkv.server.net.accept_backlog import BacklogAcceptor
 from raftkv.server.net.connection import ClientConnection, ClientService
 from raftkv.server.net.tls_connection import TlsConnection
 from raftkv.server.net.tls_recheck import CertificateRecheck
@@ -95,6 +96,7 @@ class ClientListener:
             )
             self._certificate_recheck = CertificateRecheck(tls, self._tls_clients)
         self._timer: asyncio.TimerHandle | None = None
+        self._backlog = BacklogAcceptor(lambda: ClientConnection(self.service))
 
     @property
     def statistics(self) -> Statistics:
@@ -107,6 +109,7 @@ class ClientListener:
             **dataclasses.asdict(service.statistics),
             "connections": len(service.clients),
             "connections_held": len(service.holding.streams),
+            "connections_throttled": len(service.clients.throttle.waiting),
             "held_bytes": service.clients.memory.held_bytes,
             "watches": service.watches.count,
             "connections_blocked": len(service.blocked),
@@ -156,8 +159,13 @@ class ClientListener:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
         seconds = self.service.clients.seconds
         self.service.tick()
+        self._backlog.accept(self._plain_descriptors())
         if self._certificate_recheck is not None and self.service.clients.seconds != seconds:
             self._certificate_recheck.second_passed(self.service.clients.seconds)
+
+    def _plain_descriptors(self) -> list[int]:
+        server = self._server
+        return [] if server is None else [socket.fileno() for socket in server.sockets or ()]
 
     def _tls_clients(self) -> list[TlsConnection]:
         return [one for one in self.service.clients.all() if isinstance(one, TlsConnection)]

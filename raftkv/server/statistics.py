@@ -15,6 +15,7 @@ MEANINGS = {
     "connections_blocked": "Clients blocked on a key on this node (leader only).",
     "held_bytes": "Bytes of incomplete requests and unread replies buffered for clients.",
     "connections_held": "Client connections with requests waiting for a leader.",
+    "connections_throttled": "Clients whose input waits because the node is overloaded.",
     "watches": "Active watches across all connections.",
     "commands": "Commands executed or proposed since startup.",
     "connections_accepted": "Client connections accepted.",
@@ -32,6 +33,7 @@ MEANINGS = {
     "requests_limited": "Requests rejected because their user or address exceeded a rate limit by "
     "one second's allowance.",
     "reads_delayed": "Times that reading from a client was delayed by a rate limit.",
+    "reads_throttled": "Times that input from a client waited because too much was in flight.",
     "denied_logins": "Logins rejected for a wrong password.",
     "denied_commands": "Requests denied because the user may not run the command.",
     "denied_keys": "Requests denied because the user may not access a key.",
@@ -46,7 +48,14 @@ MEANINGS = {
     "bytes_sent": "Bytes sent to clients.",
 }
 _GAUGES = frozenset(
-    ("connections", "connections_blocked", "connections_held", "held_bytes", "watches")
+    (
+        "connections",
+        "connections_blocked",
+        "connections_throttled",
+        "connections_held",
+        "held_bytes",
+        "watches",
+    )
 )
 # Release 0.2.0 exported these counters as gauges, without `_total`. Those names remain.
 CLIENT_ALIASES = frozenset((
@@ -84,6 +93,7 @@ class Statistics:
     error_replies: int = 0
     requests_limited: int = 0
     reads_delayed: int = 0
+    reads_throttled: int = 0
     denied_logins: int = 0
     denied_commands: int = 0
     denied_keys: int = 0

@@ -258,6 +258,7 @@ class ClientConnection(asyncio.Protocol):
         clients = self.service.clients
         if not self._waiting_input and clients.throttle.admits(self, len(data)):
             return True
+        self.service.statistics.reads_throttled += 1
         self._waiting_input += data
         self._throttled_from = 0
         clients.memory.holders.add(self)

@@ -48,6 +48,8 @@ def test_one_pass_parses_a_bounded_amount() -> None:
         burst(client)
     assert parsed(clients) <= PASS_UNITS_MAX + BURST
     assert not clients[-1].transport.reading
+    counters = node.listener.counters()
+    assert counters["connections_throttled"] == counters["reads_throttled"] > 0
 
 
 def test_large_values_count_by_their_size() -> None:
