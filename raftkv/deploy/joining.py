@@ -40,6 +40,8 @@ def joining_config(template: Config, members: Sequence[Member], node: NodeId) ->
     listen, security, tls = template.listen, template.security, template.tls
     if listen.client:
         client, client_tls = _bound(listen.client, new.client), beside(listen.client_tls)
+    elif tls.client_address:
+        client, client_tls = "", beside(listen.client_tls)
     else:
         client, client_tls = "", _bound(listen.client_tls, new.client)
     admin_port = _port(listen.admin) + step

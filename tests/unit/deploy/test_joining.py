@@ -67,6 +67,14 @@ def test_a_node_with_tls_needs_its_own_certificate(on_hosts, plain, bound):
     ]
 
 
+def test_a_node_advertises_the_tls_port_that_it_binds_after_the_plain_one_was_closed(on_hosts):
+    config = joined(
+        on_hosts, "h4:7001", "h4:7101", "listen.client=", "listen.client_tls=0.0.0.0:7301",
+        "tls.cert_file=/c/node.pem", "tls.key_file=/c/node-key.pem", "tls.client_address=h2:7301",
+    )  # fmt: skip
+    assert (config.listen.client_tls, config.tls.client_address) == ("0.0.0.0:7301", "h4:7301")
+
+
 def test_a_rendered_config_loads_as_the_same_config(on_hosts):
     odd = ['node.data_dir=/a "b"\\\x01', "timing.election_timeout_ms=[900, 1000]"]
     config = load_config(on_hosts, overrides=[*odd, "limits.request_bytes_max=2mb"]).config
