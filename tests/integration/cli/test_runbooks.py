@@ -11,8 +11,9 @@ import pytest
 
 from raftkv import Client
 from tests.support.cli.runner import run_command
-from tests.support.cluster.machines import NAMES, Machines, blocks
+from tests.support.cluster.machines import Machines
 from tests.support.cluster.processes import WAIT_S
+from tests.support.guides import blocks
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -23,17 +24,17 @@ DATA = {f"user:{number}": f"name {number}" for number in range(20)}
 @pytest.fixture
 def machines(tmp_path):
     """A deployed cluster that holds `DATA`, and spare machines."""
-    _install, init, protect, profile = blocks("Deploy on three machines")
+    (init_and_copy,) = blocks("Without TLS", page="deploy.md")
+    (start,) = blocks("3. Start", page="deploy.md")
     with contextlib.closing(Machines(tmp_path)) as machines:
+        init = init_and_copy.splitlines()[0]
         machines["r1"].type(init, {"init": f"init --base-port {machines.port}"})
         written = machines["r1"].root / "new-cluster"
         for name in FOUNDERS:
             shutil.copy(written / f"node{name[1]}.toml", machines[name].etc / "node.toml")
-            for secret in ("peer.secret", "password"):
-                shutil.copy(written / secret, machines[name].etc)
-            machines[name].type(protect + "systemctl enable --now raftkv\n")
-        for name in NAMES:
-            machines[name].type(profile)
+            for shared in ("peer.secret", "password", "profile.toml"):
+                shutil.copy(written / shared, machines[name].etc)
+            machines[name].type(start)
         wait_until_ready(machines, *FOUNDERS)
         with connect(machines, *FOUNDERS) as client:
             client.mset(DATA)

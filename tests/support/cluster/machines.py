@@ -1,7 +1,7 @@
 """Stand-ins for the machines of docs/howto/operate.md, on which tests type its commands.
 
 A machine is a loopback address and a directory that stands for its root. Commands run in bash, with
-the page's host names, ports and paths replaced. `systemctl` runs the page's unit files, `scp`
+the page's host names, ports and paths replaced. `systemctl` runs the unit files, `scp`
 copies between the directories, and everything belongs to one user. Config files stay as raftkv
 wrote them: variables redirect their paths and listening addresses.
 """
@@ -15,7 +15,6 @@ import signal
 import socket
 import subprocess
 import sys
-import textwrap
 import time
 from http.client import HTTPConnection
 
@@ -24,16 +23,12 @@ import pytest
 from raftkv.errors import RaftKvError
 from tests.support.cluster.fork_server import nursery_of
 from tests.support.cluster.processes import LOG_TAIL_LINES, WAIT_S, node_environment
+from tests.support.deploy.systemd import UNITS
 from tests.support.free_ports import free_base_port
-from tests.support.repo import ROOT
+from tests.support.guides import blocks
 
-PAGE = "".join(
-    (ROOT / "docs" / "howto" / name).read_text(encoding="utf-8")
-    for name in ("operate.md", "deploy.md")
-)
 NAMES = ("r1", "r2", "r3", "r4", "r5", "r6", "vault")
 
-_UNITS = {"raftkv": "Deploy on three machines", "raftkv-archive": "Back up"}
 _PATH = re.compile(r"(?:(\w+)\.example\.net:)?(/etc/raftkv|/var/(?:lib|backups)/)")
 _FUNCTIONS = f"""
 raftkv() {{ {shlex.quote(sys.executable)} -m raftkv "$@"; }}
@@ -41,13 +36,6 @@ scp() {{ cp "$@"; }}
 runuser() {{ shift 3; "$@"; }}
 chown() {{ test -e "${{@: -1}}"; }}
 """
-
-
-def blocks(heading, language=""):
-    """Return the code blocks of one section of the page."""
-    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    found = re.findall(r"^ *```(\w*)\n(.*?)^ *```$", section, re.DOTALL | re.MULTILINE)
-    return [textwrap.dedent(text) for kind, text in found if kind == language]
 
 
 class Machines:
@@ -103,8 +91,8 @@ class Machine:
             f"{self.host}:{machines.port + step}" for step in (0, 100, 200)
         )
         self.services = {}
-        self.exported = {}
         self.settings = {
+            "RAFTKV_PROFILE": str(self.etc / "profile.toml"),
             "RAFTKV_NODE_DATA_DIR": str(self.data),
             "RAFTKV_SECURITY_PEER_SECRET_FILE": str(self.etc / "peer.secret"),
             "RAFTKV_SECURITY_PASSWORD_FILE": str(self.etc / "password"),
@@ -121,11 +109,9 @@ class Machine:
             assert example in block
             block = block.replace(example, value)
         output = ""
-        for part in re.split(r"^((?:systemctl|export) .*)\n", self._local(block), flags=re.M):
+        for part in re.split(r"^(systemctl .*)\n", self._local(block), flags=re.M):
             if part.startswith("systemctl "):
                 self._systemctl(*part.split()[1:])
-            elif part.startswith("export "):
-                self.exported.update([part.removeprefix("export ").split("=", 1)])
             elif part:
                 output += self._bash(part)
         return output
@@ -151,7 +137,7 @@ class Machine:
     def _bash(self, script):
         result = subprocess.run(
             ["bash", "-euc", _FUNCTIONS + script],
-            cwd=self.root, env=node_environment() | self.settings | self.exported,
+            cwd=self.root, env=node_environment() | self.settings,
             stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=3 * WAIT_S,
             check=False,
         )  # fmt: skip
@@ -170,7 +156,10 @@ class Machine:
             return
         assert action in ("start", "enable --now"), action
         assert unit not in self.services
-        text = self._local(*blocks(_UNITS[unit], "ini"))
+        if unit == "raftkv":
+            text = self._local((UNITS / "raftkv.service").read_text())
+        else:
+            text = self._local(*blocks("Back up", "ini"))
         (command,) = re.findall(r"^ExecStart=/opt/raftkv/bin/raftkv (.*)", text, re.M)
         variables = dict(re.findall(r"^Environment=(\w+)=(.*)", text, re.M))
         self.services[unit] = nursery_of(1).start(
