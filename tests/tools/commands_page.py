@@ -373,7 +373,8 @@ show `KV ONCE` as the write inside it. The leader counts the calls and failures 
   subject to `limits.push_buffer_bytes_max`.
 * `CLIENT LIST` shows this node's clients, then the named clients of each other node that answers
   within a second, up to 4 MiB per node. These have a `node` field and an id above 10^12, which
-  `CLIENT KILL` and `CLIENT LIST ID` do not find.
+  `CLIENT KILL` and `CLIENT LIST ID` do not find. [`RAFT ON`](top.md#raft-on) lists and closes
+  the clients of any node.
 * To keep requests cheap, `CLIENT LIST` shows only the caller's subcommand. There and in
   `MEMORY STATS`, sizes that are not measured are 0 and ratios 1.
 * `CONFIG SET` changes [some settings](config.md#change-a-setting-at-run-time), for one node or for

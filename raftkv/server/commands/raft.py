@@ -58,6 +58,10 @@ TRANSFER [<id>]
     Transfer leadership to <id>, or to the most up-to-date voter.
 SNAPSHOT
     Write a snapshot of this node and return the index that it covers.
+TOP [<count>]
+    Return this node's busiest clients and hottest keys. Used by `raftkv top`.
+ON <id>|@leader|* <command> [<arg> ...]
+    Run an administrative command, such as CLIENT LIST, on another member or on all.
 BACKUP BEGIN [KEEPLOG] | READ <index> <offset> | LOG <index>
     Fetch this node's snapshot and committed log. Used by `raftkv backup`.
 RESETUSER [<username> <record> <proof>]
