@@ -42,6 +42,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
         "Cluster",
         "Show the role, term, log and lag of each node.",
     ),
+    "health": ("commands.health:health", "Cluster", "Check that the cluster takes writes."),
     "member": ("commands.member:member", "Cluster", "List and change the members."),
     "transfer": ("commands.cluster:transfer", "Cluster", "Transfer leadership to another node."),
     "gateway": (

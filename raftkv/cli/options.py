@@ -15,34 +15,28 @@ import os
 import re
 import sys
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, field, replace
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import Any, TypeVar
 
 import click
 
-from raftkv import Client
 from raftkv.cli import profile as profiles
 from raftkv.cli import terminal
 from raftkv.cli.profile import Profile
+from raftkv.cli.target import Access, Target
 from raftkv.client.protocol import (
     LONE_WORD,
-    Login,
     credentials_in,
     parse_addresses,
-    parse_login,
     parse_parameters,
     uses_tls_urls,
 )
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
 from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
 
-if TYPE_CHECKING:
-    from raftkv.client.tls import Tls
+__all__ = ["NODES_DEFAULT", "Access", "Target", "ValueCommand", "target_options"]
 
 NODES_DEFAULT = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 _HOST_DEFAULT, _PORT_DEFAULT = "127.0.0.1", 7001
-# Fail fast when the cluster is unreachable.
-REACH_S_MAX = 2.0
 # Context key under which `_read_nodes` stores the nodes as they were given, with their URLs.
 _URLS = "raftkv.urls"
 _PASSWORD = "RAFTKV_PASSWORD"
@@ -63,84 +57,6 @@ class ValueCommand(click.Command):
         except click.NoSuchOption as error:
             advice = "Write -- before keys and values that begin with a hyphen."
             raise click.UsageError(f"{error.format_message()} {advice}", ctx) from error
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
-    """TLS and login options, named like the parameters of `Client`."""
-
-    tls: bool = False
-    cacert: str | None = None
-    cert: str | None = None
-    key: str | None = None
-    user: str | None = None
-    password: str | None = field(default=None, repr=False)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Target:
-    """The cluster that a command talks to, and its output format.
-
-    Attributes:
-        source: Where the addresses come from, for messages; empty for the default.
-        unused_profile: Why a profile that exists does not apply, for messages.
-    """
-
-    addresses: tuple[str, ...]
-    json: bool
-    deadline_s: float
-    access: Access = Access()
-    source: str = ""
-    unused_profile: str = ""
-
-    def open(self, *, keep_state: bool = False, exactly_once: bool = False) -> Client[bytes]:
-        """Return a client of the cluster.
-
-        Args:
-            keep_state: See `Client`.
-            exactly_once: For bulk writes. A single command is not worth a session; exit code 5
-                reports an unknown outcome instead.
-        """
-        try:
-            return Client(
-                self.addresses,
-                deadline_s=self.deadline_s,
-                reach_s_max=REACH_S_MAX,
-                keep_state=keep_state,
-                exactly_once=exactly_once,
-                **asdict(self.access),
-            )
-        except ValueError as error:
-            raise click.UsageError(str(error)) from None
-
-    def with_login(self, user: str | None, password: str | None) -> Target:
-        """Return a copy with these credentials."""
-        return replace(self, access=replace(self.access, user=user, password=password))
-
-    def tls(self) -> Tls | None:
-        """Return the TLS settings for connections made without `Client`, or None."""
-        access = self.access
-        if not (access.tls or access.cacert or access.cert or access.key):
-            return None
-        from raftkv.client.tls import Tls
-
-        return Tls(access.cacert, access.cert, access.key)
-
-    def login(self) -> Login | None:
-        """Return the credentials for connections made without `Client`, or None."""
-        return parse_login((), self.access.user, self.access.password)
-
-    def show(self, value: Any) -> None:
-        """Print a result."""
-        if self.json:
-            terminal.echo_json(value)
-        else:
-            terminal.echo_value(value)
-
-    def fail(self, error: BaseException) -> NoReturn:
-        """Print an error and exit with the matching exit code."""
-        terminal.echo_error(error, as_json_line=self.json)
-        raise SystemExit(terminal.exit_code_of(error))
 
 
 def _read_nodes(context: click.Context, parameter: click.Parameter, value: str) -> tuple[str, ...]:
@@ -354,7 +270,9 @@ def target_options(function: Function) -> Function:
             target = target.with_login(*_login(target, user, password_file, saved))
             return function(*arguments, target=target, **options)
         except RaftKvError as error:
-            target.fail(error)
+            from raftkv.cli.diagnosis.advice import advice  # imported lazily, for a faster start
+
+            target.fail(error, advice(error, target))
         except KeyboardInterrupt:
             target.fail(IndefiniteError("interrupted"))
 

@@ -10,16 +10,26 @@ import base64
 import json
 import sys
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
-from raftkv.errors import ConnectFailedError, IndefiniteError, RaftKvError
+from raftkv.errors import IndefiniteError, RaftKvError
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_IN_USE = 4
 EXIT_UNKNOWN = 5
+
+
+class Note(NamedTuple):
+    """A finding for the operator, and what to do about it."""
+
+    text: str
+    remedy: str = ""
+
+    def as_json(self) -> dict[str, str | None]:
+        return {"message": self.text, "remedy": self.remedy or None}
 
 
 def is_terminal() -> bool:
@@ -115,24 +125,32 @@ def error_json(error: BaseException) -> dict[str, Any]:
     }
 
 
-def echo_error(error: BaseException | str, *, as_json_line: bool = False) -> None:
-    """Write an error to standard error, noting if the outcome is unknown."""
+def echo_error(
+    error: BaseException | str, *, as_json_line: bool = False, causes: Sequence[Note] = ()
+) -> None:
+    """Write an error and its causes to standard error, noting if the outcome is unknown."""
     if as_json_line and isinstance(error, BaseException):
-        click.echo(printable_json(json.dumps(error_json(error), ensure_ascii=False)), err=True)
+        document = error_json(error)
+        if causes:
+            document["causes"] = [note.as_json() for note in causes]
+        click.echo(printable_json(json.dumps(document, ensure_ascii=False)), err=True)
         return
     text = printable_text(str(error))
     if isinstance(error, IndefiniteError):
         title = click.style("outcome unknown:", fg="yellow", bold=True)
         click.echo(f"{title} {text}", err=True)
         click.echo("The command may or may not have been executed.", err=True)
-        return
-    click.echo(f"{click.style('error:', fg='red', bold=True)} {text}", err=True)
-    if isinstance(error, ConnectFailedError):
-        click.echo(
-            "No node could be reached. `raftkv up` starts a cluster here; "
-            "--nodes or RAFTKV_NODES selects another one.",
-            err=True,
-        )
+    else:
+        click.echo(f"{click.style('error:', fg='red', bold=True)} {text}", err=True)
+    echo_notes(causes, err=True)
+
+
+def echo_notes(notes: Sequence[Note], *, err: bool = False) -> None:
+    """Write notes, each with its remedy indented below it."""
+    for note in notes:
+        click.secho(printable_text(note.text), fg="yellow", err=err)
+        if note.remedy:
+            click.echo(f"  {printable_text(note.remedy)}", err=err)
 
 
 def echo_warning(text: str) -> None:

@@ -18,8 +18,11 @@ import click
 from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.commands.node import refuse
+from raftkv.cli.diagnosis.causes import Cause
+from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Cell
+from raftkv.client.protocol import split_address
 from raftkv.client.status import status_from_reply
 from raftkv.errors import (
     CommandError,
@@ -112,6 +115,7 @@ def add_member(
             cluster.member_add(node, client, peer, role=role)
         if not target.json:
             say(f"{node} is a learner now" if promote else _ADDED[role].format(node=node))
+        _warn_if_unreachable(node, client, peer)
         if path is not None:
             result |= _show_config(node, text, steps, path, target, say)
         elif terminal.is_terminal() and not target.json:
@@ -126,6 +130,17 @@ def add_member(
             say(f"{node} votes now" if promote else f"{node} has caught up")
     if target.json:
         terminal.echo_json(result)
+
+
+def _warn_if_unreachable(node: str, *addresses: str) -> None:
+    """Warn about hosts that look mistyped. A closed port is normal: the node starts later."""
+    for host, address in {split_address(one)[0]: one for one in addresses}.items():
+        failure = reach(address, end_s=time.monotonic() + ANSWER_S_MAX)
+        if failure is not None and failure.cause is not Cause.REFUSED:
+            terminal.echo_warning(
+                f"{host}: {failure.text}. If the address is wrong, correct it with "
+                f"`raftkv member move {node} CLIENT PEER`"
+            )
 
 
 @member.command("config")
@@ -294,3 +309,4 @@ def move_member(node: str, client: str, peer: str, target: Target) -> None:
     """Change the addresses of NODE to CLIENT and PEER (each HOST:PORT)."""
     done = f"{node} has new addresses"
     _change(target, "move", node, lambda it: it.member_move(node, client, peer), done=done)
+    _warn_if_unreachable(node, client, peer)

@@ -35,6 +35,7 @@ from raftkv.cli.commands.local_cluster import (
     open_cluster,
 )
 from raftkv.cli.commands.node import OBSERVERS, ROUTING_HELP, ROUTINGS, WITNESSES, refuse
+from raftkv.cli.diagnosis import findings
 from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
 from raftkv.deploy.cluster_files import BASE_PORT
@@ -480,7 +481,7 @@ def _panel(view: _View) -> Any:
         view.rows(),
         title=f"raftkv in {view.cluster.directory}",
     )
-    text, colour = admin.summary(view.statuses)
+    text, colour = findings.summary(view.statuses)
     lines = [Text(text, style=colour), Text("")]
     if view.has_leader:
         lines += [Text(f"  In a browser: {view.cluster.page}", style="dim")]

@@ -12,12 +12,13 @@ import click
 
 from raftkv import Client
 from raftkv.cli import terminal
+from raftkv.cli.diagnosis.advice import advice
 from raftkv.cli.options import Target
 from raftkv.cli.replies import coloured, render, uncoloured
 from raftkv.cli.shell.command_help import CommandHelp
 from raftkv.cli.shell.multi import ShellTransaction
 from raftkv.client.protocol import decode_text, encode_text
-from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.errors import CommandError, IndefiniteError, RaftKvError
 from raftkv.resp.inline import UnbalancedQuotesError, split_inline
 
 # Replies that took longer are shown with their time.
@@ -49,6 +50,7 @@ class Shell:
         self.transaction = ShellTransaction(client)
         self._target = target
         self._typed = typed
+        self._advised: set[str] = set()
         self._paint = coloured if terminal.is_terminal() else uncoloured
 
     def run_line(self, line: str) -> None:
@@ -112,5 +114,14 @@ class Shell:
             click.echo(render(error, command=command, paint=self._paint))
             if isinstance(error, IndefiniteError):
                 click.echo(self._paint("The command may or may not have been executed.", "nil"))
+            terminal.echo_notes(self._advice(error), err=True)
         else:
-            terminal.echo_error(error)
+            terminal.echo_error(error, causes=self._advice(error))
+
+    def _advice(self, error: RaftKvError) -> list[terminal.Note]:
+        """Explain only the first error of each kind, so that a long script is not slowed down."""
+        kind = error.code if isinstance(error, CommandError) else type(error).__name__
+        if kind in self._advised:
+            return []
+        self._advised.add(kind)
+        return advice(error, self._target)

@@ -55,6 +55,7 @@ class FakeNode:
         acts: One action for each of the next data commands: `drop before`, `drop after`, `hang`, or
             the text of an error reply. If empty, commands run normally.
         connections: Number of connections accepted so far.
+        status: Fields to add to its RAFT STATUS.
     """
 
     def __init__(self, cluster: FakeCluster, position: int) -> None:
@@ -63,6 +64,7 @@ class FakeNode:
         self.name = f"n{position + 1}"
         self.acts: deque[str] = deque()
         self.connections = 0
+        self.status: dict[bytes, Reply] = {}
         self.port = free_port()
         self._listener: socket.socket | None = None
         self._sockets: set[socket.socket] = set()
@@ -273,6 +275,8 @@ class FakeCluster:
             return request[1] if len(request) > 1 else "PONG"
         if name == b"CLIENT" or name in (b"SELECT", b"READONLY"):
             return "OK"
+        if name == b"INFO" and second == b"SERVER":
+            return b"# Server\r\nraftkv_version:0.3.0\r\n"
         if name == b"INFO":
             return b"# Raft\r\nraft_role:leader\r\nraft_term:7\r\n"
         if name == b"CLUSTER" and second == b"SLOTS":
@@ -284,7 +288,7 @@ class FakeCluster:
         if name == b"KV" and list(request[1:3]) == [b"LEASE", b"LIST"]:
             return []
         if name == b"RAFT" and second == b"STATUS":
-            return self.status_of(node)
+            return self.status_of(node) | node.status
         if name == b"RAFT" and second == b"STALENESS":
             return 0
         if name == b"RAFT" and second == b"MEMBERS":

@@ -120,7 +120,7 @@ def test_nobody_there_is_told(run: Run, cluster: FakeCluster) -> None:
         node.stop()
     result = run("bench", "--deadline", "1")
     assert result.exit_code == 1
-    assert "No node could be reached" in result.stderr
+    assert "connection refused\n  The node is stopped" in result.stderr
 
 
 @pytest.mark.parametrize(

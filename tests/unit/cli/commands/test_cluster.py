@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.cli.commands import cluster as admin
+from raftkv.cli.diagnosis import findings
 from raftkv.client.status import NodeStatus, lag_entries, merge_statuses, status_from_reply
 from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import Failing, FakeCluster
@@ -16,9 +16,9 @@ def test_status_is_a_table_of_every_node(run: Run, cluster: FakeCluster) -> None
     result = run("status", "--nodes", cluster.addresses[1])
     assert result.exit_code == 0
     lines = [line.split() for line in result.stdout.splitlines()]
-    assert lines[0] == ["node", "role", "term", "commit", "applied", "lag", "address"]
-    assert lines[1] == ["n1", "leader", "7", "40", "40", "0", cluster.addresses[0]]
-    assert lines[2] == ["n2", "follower", "7", "38", "38", "2", cluster.addresses[1]]
+    assert lines[0] == ["node", "role", "term", "commit", "applied", "lag", "address", "version"]
+    assert lines[1] == ["n1", "leader", "7", "40", "40", "0", cluster.addresses[0], "0.3.0"]
+    assert lines[2] == ["n2", "follower", "7", "38", "38", "2", cluster.addresses[1], "0.3.0"]
     assert result.stdout.splitlines()[-1] == (
         f"n1 leads at {cluster.addresses[0]}; 3 of 3 nodes answer"
     )
@@ -27,7 +27,7 @@ def test_status_is_a_table_of_every_node(run: Run, cluster: FakeCluster) -> None
 def test_a_node_that_is_down_is_in_the_table(run: Run, cluster: FakeCluster) -> None:
     cluster.nodes[2].stop()
     lines = run("status").stdout.splitlines()
-    assert lines[3].split() == ["n3", "down", "-", "-", "-", "-", cluster.addresses[2]]
+    assert lines[3].split() == ["n3", "down", "-", "-", "-", "-", cluster.addresses[2], "-"]
     assert "2 of 3 nodes answer" in lines[4]
 
 
@@ -51,7 +51,7 @@ def test_status_for_programs(run: Run, cluster: FakeCluster) -> None:
 
 def test_status_says_whom_the_first_election_waits_for() -> None:
     statuses = [NodeStatus(address="a:1", node_id="n1", fields={"waiting_for": "n3"})]
-    assert admin.summary(statuses) == (
+    assert findings.summary(statuses) == (
         "no leader; the first election waits for n3; 1 of 1 node answers", "red",
     )  # fmt: skip
 
@@ -63,23 +63,23 @@ def test_status_says_which_disk_is_full() -> None:
         NodeStatus(address="b:1", node_id="n2", fields=fields),
         NodeStatus(address="c:1", error="refused"),
     ]
-    assert admin.warnings(statuses) == ["n2: disk full: free 5 MiB more in /data"]
+    assert findings.warnings(statuses) == ["n2: disk full: free 5 MiB more in /data"]
 
 
 def test_the_warnings_of_a_node_are_shown_one_a_line() -> None:
     fields = {"disk_warning": "", "clock_warning": "a wrong clock", "address_warning": "moved"}
-    shown = admin.warnings([NodeStatus(address="a:1", node_id="n1", fields=fields)])
+    shown = findings.warnings([NodeStatus(address="a:1", node_id="n1", fields=fields)])
     assert shown == ["n1: a wrong clock", "n1: moved"]
 
 
 def test_lost_disks_without_a_leader_point_to_recover() -> None:
     empty = [NodeStatus(address=name, node_id=name) for name in ("n1", "n2")]
     survivor = NodeStatus(address="n3", node_id="n3", commit_index=9, last_index=9)
-    (shown,) = admin.warnings([*empty, survivor])
+    (shown,) = findings.warnings([*empty, survivor])
     assert shown.startswith("n1, n2: an empty data directory")
     assert "raftkv recover" in shown
-    assert admin.warnings(empty) == []
-    assert admin.warnings([*empty, replace(survivor, leader_id="n3")]) == []
+    assert findings.warnings(empty) == []
+    assert findings.warnings([*empty, replace(survivor, leader_id="n3")]) == []
 
 
 def test_member_list(run: Run, cluster: FakeCluster) -> None:
@@ -146,3 +146,50 @@ def test_transfer(run: Run, cluster: FakeCluster) -> None:
     cluster.canned[b"RAFT"] = b"n2"
     assert run("transfer").stdout == "n2 leads now\n"
     assert json.loads(run("transfer", "n2", "--json").stdout) == {"leader": "n2"}
+
+
+@pytest.mark.parametrize("refusal", ["ERR n1", "NOTAPPLIED this node"])
+def test_a_transfer_to_the_leader_succeeds(
+    run: Run, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, refusal: str
+) -> None:
+    PausedTime().install(monkeypatch)
+    cluster.canned[b"RAFT"] = Failing(f"{refusal} is already the leader")
+    result = run("transfer", "n1", "--deadline", "0.2")
+    assert (result.exit_code, result.stdout) == (0, "n1 leads now\n")
+    cluster.canned[b"RAFT"] = Failing("ERR n9 is not a voter")
+    assert run("transfer", "n9").exit_code == 1
+
+
+@pytest.mark.parametrize("change", ["add", "move"])
+def test_a_mistyped_host_of_a_member_gets_a_warning(
+    run: Run, cluster: FakeCluster, change: str
+) -> None:
+    cluster.canned[b"RAFT"] = "OK"
+    cluster.nodes[2].stop()
+    not_started = cluster.addresses[2]
+    assert run("member", change, "n4", not_started, not_started).stderr == ""
+    result = run("member", change, "n4", not_started, "typo.invalid:7101")
+    assert result.exit_code == 0
+    assert result.stderr.startswith("warning: typo.invalid: the host name does not resolve")
+    assert "raftkv member move n4" in result.stderr
+
+
+def test_a_stale_or_second_address_adds_no_row(run: Run, cluster: FakeCluster) -> None:
+    again = f"localhost:{cluster.nodes[0].port}"
+    nodes = ",".join([again, *cluster.addresses, "gone.invalid:7001"])
+    lines = run("status", "--nodes", nodes).stdout.splitlines()
+    assert [line.split()[0] for line in lines[1:4]] == ["n1", "n2", "n3"]
+    assert lines[4:] == [
+        f"n1 leads at {again}; 3 of 3 nodes answer",
+        "gone.invalid:7001: not the address of a member; the host name does not resolve",
+        "  Remove it from --nodes.",
+    ]
+    assert len(json.loads(run("status", "--nodes", nodes, "--json").stdout)) == 3
+
+
+def test_ping_warns_without_a_leader_and_still_succeeds(run: Run, cluster: FakeCluster) -> None:
+    assert run("ping").stderr == ""
+    cluster.leader = None
+    result = run("ping")
+    assert (result.exit_code, result.stdout) == (0, "PONG\n")
+    assert "has no leader" in result.stderr

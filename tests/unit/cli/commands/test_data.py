@@ -217,7 +217,7 @@ def test_nobody_there_is_said_with_advice(run: Run, cluster: FakeCluster) -> Non
         node.stop()
     result = run("get", "a", "--deadline", "0.1")
     assert result.exit_code == 1
-    assert "raftkv up" in result.stderr
+    assert "The node is stopped" in result.stderr
 
 
 def test_the_option_wins_over_the_environment(run: Run, cluster: FakeCluster) -> None:

@@ -1,0 +1,131 @@
+"""`raftkv health`: whether the cluster takes writes, as an exit code.
+
+The test is an empty transaction, which a majority must sync like any write but which touches no
+key. A leader that is cut off, or whose disk hangs, therefore fails it whatever its status says.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, replace
+
+import click
+
+from raftkv.cli import terminal
+from raftkv.cli.diagnosis import findings
+from raftkv.cli.diagnosis.causes import Cause
+from raftkv.cli.diagnosis.survey import Survey, survey
+from raftkv.cli.options import Target, target_options
+from raftkv.cli.terminal import Note
+from raftkv.client.retry_policy import Request
+from raftkv.errors import CommandError, IndefiniteError, RequestError
+
+_EMPTY_WRITE = Request((b"KV", b"EXEC", b"0", b"0"), reads=False, stateful=False, repeats=True)
+_NOT_TESTED = "judged by the nodes' status only; a test write needs the permission +exec"
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The result of a health check.
+
+    Attributes:
+        problem: Why the cluster takes no writes; empty if it does.
+        is_tested: Whether a test write was allowed.
+    """
+
+    survey: Survey
+    problem: str
+    is_tested: bool
+
+
+def check(target: Target) -> Verdict:
+    """Find out within the target's deadline whether the cluster takes writes."""
+    end_s = time.monotonic() + target.deadline_s
+    found = survey(target, longest_s=target.deadline_s * 0.4)
+    usable = [
+        node.status.address
+        for node in found.nodes
+        if node.failure is None or node.failure.cause is Cause.NO_PERMISSION
+    ]
+    if not usable:
+        return Verdict(found, findings.why_no_writes(found), is_tested=False)
+    if found.leader is not None:
+        usable = [found.leader.status.address]
+    left_s = end_s - time.monotonic()
+    with replace(target, addresses=tuple(usable), deadline_s=left_s * 0.8).open() as client:
+        (reply,) = client.converse([_EMPTY_WRITE])
+    if isinstance(reply, CommandError) and reply.code == "NOPERM":
+        return Verdict(found, findings.why_no_writes(found), is_tested=False)
+    error = reply if isinstance(reply, RequestError) else None
+    if bool(error) != bool(findings.why_no_writes(found)):
+        # The cluster has changed meanwhile, for example by an election.
+        found = survey(target, longest_s=end_s - time.monotonic())
+    return Verdict(found, _problem(error, found), is_tested=True)
+
+
+def _problem(error: RequestError | None, found: Survey) -> str:
+    """Return why writes fail, given the error of the test write."""
+    if error is None:
+        # An empty write may pass where one that adds data does not.
+        is_full = found.leader is not None and findings.maxmemory_reached(found.leader)
+        return "maxmemory is reached" if is_full else ""
+    if isinstance(error, CommandError) and error.code == "OOM":
+        return "maxmemory is reached"
+    if any(node.failure is None for node in found.nodes) and (why := findings.why_no_writes(found)):
+        return why
+    outcome = "was not confirmed" if isinstance(error, IndefiniteError) else "failed"
+    return f"a test write {outcome}: {error}"
+
+
+@click.command()
+@click.option("--strict", is_flag=True, help="Also exit with 1 if there is a warning.")
+@target_options
+def health(strict: bool, target: Target) -> None:
+    """Check that the cluster takes writes: exit with 0 if it does, and with 1 if not.
+
+    Commits an empty transaction, which changes no key, and lists whatever needs attention, such as
+    a node that is down. Ends by --deadline.
+    """
+    try:
+        verdict = check(target)
+    except KeyboardInterrupt:
+        raise click.Abort from None
+    notes = findings.notes(verdict.survey, target)
+    is_healthy = not verdict.problem and not (strict and notes)
+    if target.json:
+        terminal.echo_json(_as_json(verdict, notes, is_healthy=is_healthy))
+    else:
+        _show(verdict, notes)
+    if not is_healthy:
+        raise SystemExit(terminal.EXIT_FAILED)
+
+
+def _as_json(verdict: Verdict, notes: list[Note], *, is_healthy: bool) -> dict[str, object]:
+    leader = verdict.survey.leader
+    return {
+        "healthy": is_healthy,
+        "writable": not verdict.problem,
+        "tested": verdict.is_tested,
+        "problem": verdict.problem or None,
+        "leader": leader and leader.status.node_id,
+        "nodes": len(verdict.survey.nodes),
+        "answering": sum(node.failure is None for node in verdict.survey.nodes),
+        "warnings": [note.as_json() for note in notes],
+    }
+
+
+def _show(verdict: Verdict, notes: list[Note]) -> None:
+    state = findings.headline(verdict.survey)[0]
+    if verdict.problem:
+        nodes = verdict.survey.nodes
+        is_blind = not verdict.is_tested and all(node.failure for node in nodes)
+        lead = "cannot check the cluster" if is_blind else "the cluster takes no writes"
+        line, colour = f"unhealthy: {lead}: {verdict.problem}", "red"
+    elif notes:
+        line, colour = f"degraded: the cluster takes writes; {state}", "yellow"
+    else:
+        line, colour = f"healthy: the cluster takes writes; {state}", "green"
+    click.secho(terminal.printable_text(line), fg=colour, bold=True)
+    terminal.echo_notes(notes)
+    if not verdict.problem and not verdict.is_tested:
+        click.echo(_NOT_TESTED)

@@ -1,0 +1,1 @@
+"""Finds out what state a cluster is in, and why a node cannot be used."""

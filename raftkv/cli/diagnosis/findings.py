@@ -1,0 +1,273 @@
+"""Turns a survey into sentences for the operator. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from raftkv.cli import terminal
+from raftkv.cli.diagnosis.causes import Cause, Failure
+from raftkv.cli.diagnosis.probe import Report
+from raftkv.cli.diagnosis.survey import Survey
+from raftkv.cli.target import Target
+from raftkv.cli.terminal import Note
+from raftkv.client.protocol import split_address
+from raftkv.client.status import NodeStatus
+
+_NOT_CONNECTED = (Cause.UNKNOWN_HOST, Cause.REFUSED, Cause.UNREACHABLE)
+# Causes that a profile could have prevented.
+_NOT_CONFIGURED = (
+    Cause.NO_PASSWORD, Cause.TLS_REQUIRED, Cause.UNKNOWN_CA, Cause.CLIENT_CERTIFICATE_REQUIRED,
+)  # fmt: skip
+_NO_LOCAL_CLUSTER = (
+    "`raftkv up` starts a cluster here; --nodes, RAFTKV_NODES or --profile selects another one."
+)
+_MAXMEMORY_REMEDY = "Delete keys, or raise limits.maxmemory."
+
+
+def summary(statuses: Sequence[NodeStatus]) -> tuple[str, str]:
+    """Return a one-line summary of the cluster's state, and its colour."""
+    up = [status for status in statuses if not status.error]
+    leaders = [status for status in up if status.is_leader]
+    count = f"{len(up)} of {terminal.count_of(len(statuses), 'node')} answer"
+    if len(statuses) == 1:
+        count += "s"
+    if not up:
+        return ("no node answers", "red")
+    if not leaders:
+        if elected := next((one for one in up if one.role == "leader"), None):
+            return (f"the witness {elected.node_id} is handing over leadership; {count}", "yellow")
+        waiting_for = [str(status.fields.get("waiting_for") or "").split(",") for status in up]
+        awaited = {name for names in waiting_for for name in names} - {""}
+        if not awaited and (followed := _followed(up)):
+            return (f"the leader {followed} does not answer; {count}", "red")
+        founding = f"; the first election waits for {', '.join(sorted(awaited))}" if awaited else ""
+        return (f"no leader{founding}; {count}", "red")
+    leader = max(leaders, key=lambda status: status.term)
+    line = f"{leader.node_id} leads at {leader.address}; {count}"
+    not_upgraded = str(leader.fields.get("upgrade_waits_for") or "")
+    if not_upgraded and len(up) == len(statuses):
+        line += f"; the upgrade waits for {not_upgraded.replace(',', ', ')}"
+    return (line, "green" if len(up) == len(statuses) else "yellow")
+
+
+def _followed(up: Sequence[NodeStatus]) -> str:
+    """Return the leader that the node with the highest term follows, unless it has answered."""
+    leader = max(up, key=lambda status: status.term).leader_id
+    return "" if any(status.node_id == leader for status in up) else leader
+
+
+def headline(survey: Survey) -> tuple[str, str]:
+    """Like `summary`, but does not suggest an outage if the command is at fault."""
+    failures = [node.failure for node in survey.nodes]
+    if all(failures) and any(one and one.cause.role != "down" for one in failures):
+        return ("no node gave its status", "red")
+    return summary(survey.statuses)
+
+
+def _grouped(notes: Iterable[tuple[str, Note]]) -> list[Note]:
+    """Merge equal notes, and begin each with the names that it is about."""
+    names: dict[Note, list[str]] = {}
+    for name, note in notes:
+        names.setdefault(note, []).append(name)
+    return [Note(f"{', '.join(them)}: {note.text}", note.remedy) for note, them in names.items()]
+
+
+def remedy(failure: Failure, target: Target) -> str:
+    """Return the remedy for a failure, given where the command's settings came from."""
+    cause = failure.cause
+    if cause is Cause.UNKNOWN_HOST and target.source:
+        return f"Check its spelling in {target.source}, and this machine's DNS."
+    if cause in _NOT_CONFIGURED and target.unused_profile:
+        return f"{cause.remedy} {target.unused_profile}"
+    return cause.remedy
+
+
+def node_remedy(node: Report, survey: Survey, target: Target) -> str:
+    """Return the remedy for a node's failure, given what the other nodes know."""
+    assert node.failure is not None
+    cause = node.failure.cause
+    if cause in _NOT_CONNECTED and _is_linked(node.status.node_id, survey):
+        return (
+            "The node runs, since other nodes reach it. Check its client address in "
+            "`raftkv member list`, and the network from here."
+        )
+    if cause is Cause.REFUSED and not target.source and not survey.members:
+        return _NO_LOCAL_CLUSTER
+    if cause is Cause.UNKNOWN_HOST and node.status.address not in target.addresses:
+        return "Check this machine's DNS, or correct the address with `raftkv member move`."
+    return remedy(node.failure, target)
+
+
+def _is_linked(node_id: str, survey: Survey) -> bool:
+    listed = (member for node in survey.nodes for member in node.members)
+    return any(member["id"] == node_id and member.get("connected") for member in listed)
+
+
+def failures(survey: Survey, target: Target) -> list[Note]:
+    """Return the cause and the remedy for each node that gave no status."""
+    return _grouped(
+        (
+            node.status.node_id or node.status.address,
+            Note(node.failure.text, node_remedy(node, survey, target)),
+        )
+        for node in survey.nodes
+        if node.failure is not None
+    )
+
+
+def strays(survey: Survey, target: Target) -> list[Note]:
+    """Return a note on each given address that belongs to no member."""
+    # A member that does not answer may have been given under another name or port.
+    unclaimed = [
+        node.status.address
+        for node in survey.nodes
+        if node.failure and node.status.address not in target.addresses
+    ]
+    notes = []
+    for stray in survey.strays:
+        status = stray.status
+        advice = f"Remove it from {target.source}." if target.source else ""
+        if stray.failure is None:
+            text = f"the node there, {status.node_id}, is not a member of this cluster"
+        else:
+            text = f"not the address of a member; {stray.failure.text}"
+            if stray.failure.cause.role == "down" and unclaimed:
+                same_host = _host(status.address) in map(_host, unclaimed)
+                if same_host and target.tls() is not None:
+                    continue
+                advice = ""
+            elif not target.source:
+                # The default addresses are a guess, and a smaller cluster has fewer.
+                continue
+        notes.append((status.address, Note(text, advice)))
+    return _grouped(notes)
+
+
+def _host(address: str) -> str:
+    return split_address(address)[0]
+
+
+def _voters(survey: Survey) -> list[dict[str, Any]]:
+    return [member for member in survey.members if member.get("voter")]
+
+
+def leaderless(survey: Survey) -> list[Note]:
+    """Explain why there is no leader, if the nodes that answer know of none."""
+    up = [status for status in survey.statuses if not status.error]
+    voters = [str(member["id"]) for member in _voters(survey)]
+    if not voters or any(one.leader_id or one.fields.get("waiting_for") for one in up):
+        return []
+    needed = len(voters) // 2 + 1
+    down = [
+        node.status.node_id
+        for node in survey.nodes
+        if node.failure and node.failure.cause.role == "down" and node.status.node_id in voters
+    ]
+    missing = needed - (len(voters) - len(down))
+    if missing > 0:
+        which = " or ".join(down) if missing == 1 else f"{missing} of {', '.join(down)}"
+        return [
+            Note(
+                f"a leader needs {needed} of the {len(voters)} voters",
+                f"Bring back {which}. Only if their data is lost for good, see "
+                "`raftkv recover --help`.",
+            )
+        ]
+    if _lost_disks(up):
+        return []
+    return [
+        Note(
+            "enough voters run, but they have elected no leader",
+            "If this lasts, check the network between their peer ports, and their logs.",
+        )
+    ]
+
+
+def _lost_disks(statuses: Sequence[NodeStatus]) -> list[str]:
+    """Explain why there is no leader if some nodes have data and others have lost theirs."""
+    empty = [one.node_id for one in statuses if not one.error and not one.last_index]
+    if not empty or any(one.leader_id for one in statuses):
+        return []
+    if not any(one.commit_index for one in statuses):
+        return []
+    return [
+        f"{', '.join(empty)}: an empty data directory does not count towards a majority. If a "
+        "majority of the disks is lost, stop all nodes and see `raftkv recover --help`"
+    ]
+
+
+def warnings(statuses: Sequence[NodeStatus]) -> list[str]:
+    """Return the warnings that the nodes report, and any about lost disks, one per line."""
+    reported = _grouped(
+        (status.node_id, Note(str(text)))
+        for status in statuses
+        for name, text in status.fields.items()
+        if name.endswith("_warning") and text
+    )
+    return _lost_disks(statuses) + [note.text for note in reported]
+
+
+def _not_counted(survey: Survey) -> list[Note]:
+    """Return a note on each node that answers, but could not stand in for the leader."""
+    if survey.leader is None:
+        return []
+    leader = survey.leader.status.node_id
+    found = []
+    for status in survey.statuses:
+        if status.error:
+            continue
+        if status.leader_id != leader:
+            advice = "If this lasts, check the network between their peer ports, and its log."
+            found.append((status.node_id, Note(f"not following the leader {leader}", advice)))
+        elif not status.fields.get("admitted", 1):
+            advice = "Stop no other node until it has caught up."
+            found.append((status.node_id, Note("the new disk does not count yet", advice)))
+    return _grouped(found)
+
+
+def maxmemory_reached(node: Report) -> Note | None:
+    """Return a note if a node's dataset is over `maxmemory`."""
+    used, limit = (node.info.get(name, "") for name in ("used_memory_dataset", "maxmemory"))
+    if used.isdecimal() and limit.isdecimal() and 0 < int(limit) < int(used):
+        sizes = f"the data takes {int(used):,} of {int(limit):,} bytes"
+        return Note(f"maxmemory is reached: {sizes}", _MAXMEMORY_REMEDY)
+    if node.status.fields.get("dataset_full"):
+        return Note("maxmemory is reached", _MAXMEMORY_REMEDY)
+    return None
+
+
+def notes(survey: Survey, target: Target) -> list[Note]:
+    """Return everything that needs attention in a cluster, the most urgent first."""
+    found = [*failures(survey, target), *leaderless(survey), *_not_counted(survey)]
+    leader = survey.leader
+    # Nodes of 0.2.0 do not report this themselves.
+    if leader and "maxmemory_warning" not in leader.status.fields:
+        found += filter(None, [maxmemory_reached(leader)])
+    return [*found, *map(Note, warnings(survey.statuses)), *strays(survey, target)]
+
+
+def why_no_writes(survey: Survey) -> str:
+    """Return why the nodes' reports rule out writes, or an empty string if they do not."""
+    leader = survey.leader
+    if leader is None:
+        return headline(survey)[0]
+    if maxmemory_reached(leader):
+        return "maxmemory is reached"
+    name = leader.status.node_id
+    if leader.status.fields.get("disk_full"):
+        return f"the disk of the leader {name} is full"
+    voters = _voters(survey)
+    up = {status.node_id: status for status in survey.statuses if not status.error}
+    linked = {str(one["id"]) for one in leader.members if one.get("connected", 1)}
+    following = [
+        node
+        for node in (str(voter["id"]) for voter in voters)
+        if node in linked and (node not in up or up[node].leader_id == name)
+    ]
+    if voters and 2 * len(following) <= len(voters):
+        return f"the leader {name} is cut off from the majority"
+    full = [node for node in following if node in up and up[node].fields.get("disk_full")]
+    if full and 2 * (len(following) - len(full)) <= len(voters):
+        return f"the disk is full on {', '.join(full)}"
+    return ""

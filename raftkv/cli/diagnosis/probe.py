@@ -1,0 +1,183 @@
+"""Examines one address: returns the node's report, or the cause of the failure.
+
+A PING comes first, so a password goes only to a port that speaks the Redis protocol, and a node
+that is slow to check a login is told from one that hangs. If the PING fails on an open port, it is
+repeated with TLS turned on or off, and without credentials, to learn what the port expects.
+
+Every request is one that a node without a leader answers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+from raftkv.cli.diagnosis import causes
+from raftkv.cli.diagnosis.causes import Cause, Failure
+from raftkv.client import retry_policy
+from raftkv.client._sync.connection import Channel, Connection, open_channel
+from raftkv.client.protocol import Login, encode_request
+from raftkv.client.status import NodeStatus, members_from_reply, status_from_reply, unqueried
+from raftkv.client.topology import Route
+from raftkv.errors import ProtocolError, RequestError
+
+if TYPE_CHECKING:
+    from raftkv.client.tls import Tls
+
+# How long to wait for a connection, and for the first reply on it.
+ANSWER_S_MAX: Final = 2.0
+# A node that has just lost its leader holds a login for `timing.leader_wait_ms`.
+_LOGIN_S_MAX: Final = 5.0
+# The argument ends an HTTP request's headers, so that an admin port replies too.
+_PING: Final = encode_request((b"PING", b"\r\n"))
+_QUESTIONS: Final = (
+    (b"RAFT", b"STATUS"), (b"RAFT", b"MEMBERS"), (b"INFO", b"server"), (b"INFO", b"memory"),
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """What was found at one address.
+
+    Attributes:
+        status: The node's status; its `error` is set if there is a failure.
+        failure: Why there is no status, or None.
+        members: The node's reply to RAFT MEMBERS; empty if the user may not ask.
+        info: Fields of INFO; likewise.
+        addresses: The client addresses of all members that the node named.
+    """
+
+    status: NodeStatus
+    failure: Failure | None = None
+    members: Sequence[dict[str, Any]] = ()
+    info: dict[str, str] = field(default_factory=dict)
+    addresses: Sequence[str] = ()
+
+
+def failed(address: str, failure: Failure, said: str = "") -> Report:
+    """Return the report of a failure; `said` is the node's error reply, if any."""
+    return Report(NodeStatus(address=address, error=said or f"{address}: {failure.text}"), failure)
+
+
+def examine(
+    address: str, *, tls: Tls | None, has_certificate: bool, login: Login | None, end_s: float
+) -> Report:
+    """Ask one node for its status, until `end_s` on the monotonic clock."""
+    try:
+        channel = open_channel(address, connect_s_max=_left_s(end_s), tls=tls)
+    except OSError as error:
+        return failed(address, causes.of_connection_error(error) or _without_tls(address, end_s))
+    with contextlib.closing(channel):
+        try:
+            reply = _ping(channel, end_s)
+        except TimeoutError:
+            return failed(address, Failure(Cause.NO_REPLY))
+        except OSError:
+            if tls is None:
+                return failed(address, _with_tls(address, end_s))
+            # In TLS 1.3, the server judges the client after the client has ended its handshake.
+            if has_certificate:
+                return failed(address, Failure(Cause.CLIENT_CERTIFICATE_REFUSED))
+            return failed(address, Failure(Cause.CLIENT_CERTIFICATE_REQUIRED))
+        if failure := causes.of_first_bytes(reply):
+            return failed(address, failure)
+        said = reply[1:].decode("utf-8", "replace").strip()
+        if (failure := causes.of_error_reply(said)).cause is Cause.TOO_MANY_CLIENTS:
+            return failed(address, failure, said)
+        return _question(Connection(address, channel), login, end_s)
+
+
+def _left_s(end_s: float, longest_s: float = ANSWER_S_MAX) -> float:
+    return max(0.001, min(longest_s, end_s - time.monotonic()))
+
+
+def _ping(channel: Channel, end_s: float) -> bytes:
+    """Send a PING and return the reply, or the first bytes of another protocol.
+
+    Raises:
+        OSError: The connection was closed, or no reply came in time.
+    """
+    end_s = time.monotonic() + _left_s(end_s)
+    channel.send(_PING, longest_s=_left_s(end_s))
+    data = b""
+    while not data or not (causes.of_first_bytes(data) or data.endswith(b"\r\n")):
+        if time.monotonic() >= end_s or len(data) > 4096:
+            raise TimeoutError
+        data += channel.receive(longest_s=_left_s(end_s))
+    return data
+
+
+def _without_tls(address: str, end_s: float) -> Failure:
+    """Find out what a port speaks whose TLS handshake failed."""
+    try:
+        with contextlib.closing(open_channel(address, connect_s_max=_left_s(end_s))) as channel:
+            return causes.of_first_bytes(_ping(channel, end_s)) or Failure(Cause.NO_TLS)
+    except TimeoutError:
+        return Failure(Cause.NO_REPLY)
+    except OSError as error:
+        return causes.of_connection_error(error) or Failure(Cause.OTHER_PORT)
+
+
+def _with_tls(address: str, end_s: float) -> Failure:
+    """Find out whether a port that closed a plain connection expects TLS."""
+    from raftkv.client.tls import Tls
+
+    try:
+        open_channel(address, connect_s_max=_left_s(end_s), tls=Tls()).close()
+    except OSError as error:
+        failure = causes.of_connection_error(error)
+        if failure is None or failure.cause.role == "down":
+            return failure or Failure(Cause.OTHER_PORT)
+    return Failure(Cause.TLS_REQUIRED)
+
+
+def _question(connection: Connection, login: Login | None, end_s: float) -> Report:
+    """Log in, and ask for the status, the members and INFO."""
+    address = connection.address
+    route = Route((address,), login=login)
+    greeting, count = retry_policy.handshake(route)
+    exchanged = connection.exchange(
+        greeting + b"".join(map(encode_request, _QUESTIONS)),
+        count + len(_QUESTIONS),
+        reply_s_max=_left_s(end_s, _LOGIN_S_MAX),
+    )
+    replies = exchanged.replies
+    if login is not None and replies and isinstance(replies[0], RequestError):
+        return _refused(address, replies[0])
+    if exchanged.fate is not retry_policy.ExchangeStatus.COMPLETE:
+        return failed(address, Failure(Cause.OTHER, exchanged.detail.removeprefix(f"{address}: ")))
+    retry_policy.accept_handshake(route, address, replies[:count])
+    reply, listed, *sections = replies[count : count + len(_QUESTIONS)]
+    if isinstance(reply, RequestError):
+        return _refused(address, reply)
+    status = status_from_reply(address, reply)
+    if status.error:
+        return failed(address, Failure(Cause.OTHER_SERVER), status.error)
+    members: list[dict[str, Any]] = []
+    with contextlib.suppress(ProtocolError):
+        members = [one for one in members_from_reply(listed) if {"id", "client"} <= one.keys()]
+    addresses = [str(one["client"]) for one in members] or unqueried(
+        route.members, {address: status}
+    )
+    return Report(status, None, members, _info_fields(sections), addresses)
+
+
+def _refused(address: str, error: RequestError) -> Report:
+    return failed(address, causes.of_error_reply(str(error)), str(error))
+
+
+def _info_fields(sections: Sequence[object]) -> dict[str, str]:
+    text = b"\n".join(one for one in sections if isinstance(one, bytes)).decode("utf-8", "replace")
+    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+
+
+def reach(address: str, *, end_s: float) -> Failure | None:
+    """Return why no TCP connection to an address can be made, or None. Nothing is sent."""
+    try:
+        open_channel(address, connect_s_max=_left_s(end_s)).close()
+    except OSError as error:
+        return causes.of_connection_error(error)
+    return None

@@ -1,0 +1,135 @@
+"""Examines the given nodes and all members that they name, and arranges one report per member.
+
+All addresses are examined concurrently, so a node that hangs does not hide the others.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from dataclasses import dataclass, replace
+from typing import Any
+
+import click
+
+from raftkv.cli.diagnosis.causes import Cause, Failure
+from raftkv.cli.diagnosis.probe import Report, examine, failed
+from raftkv.cli.target import Target
+from raftkv.client.status import NodeStatus
+from raftkv.client.topology import ADDRESSES_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The state of a cluster.
+
+    Attributes:
+        nodes: One report per member, or per address if no node listed the members.
+        members: The member list of the node that is most up to date.
+        strays: Reports on given addresses that belong to no member.
+    """
+
+    nodes: Sequence[Report]
+    members: Sequence[dict[str, Any]] = ()
+    strays: Sequence[Report] = ()
+
+    @property
+    def statuses(self) -> list[NodeStatus]:
+        return [node.status for node in self.nodes]
+
+    @property
+    def leader(self) -> Report | None:
+        """The node that claims to lead in the highest term."""
+        leaders = [node for node in self.nodes if node.status.is_leader]
+        return max(leaders, key=lambda node: node.status.term, default=None)
+
+
+def survey(target: Target, *, longest_s: float, also: Sequence[str] = ()) -> Survey:
+    """Examine a cluster.
+
+    Args:
+        target: Its addresses and credentials.
+        longest_s: Time limit.
+        also: Members from an earlier survey, in case the given nodes have stopped since.
+    """
+    try:
+        tls, login = target.tls(), target.login()
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    end_s = time.monotonic() + longest_s
+    futures: dict[str, Future[Report]] = {}
+    with ThreadPoolExecutor(max_workers=ADDRESSES_MAX) as threads:
+
+        def start(addresses: Sequence[str]) -> set[Future[Report]]:
+            new = [one for one in dict.fromkeys(addresses) if one not in futures]
+            new = new[: ADDRESSES_MAX - len(futures)]
+            for address in new:
+                futures[address] = threads.submit(
+                    examine,
+                    address,
+                    tls=tls,
+                    has_certificate=bool(target.access.cert),
+                    login=login,
+                    end_s=end_s,
+                )
+            return {futures[address] for address in new}
+
+        pending = start([*target.addresses, *also])
+        while pending:
+            done, pending = wait(pending, return_when=FIRST_COMPLETED)
+            for future in done:
+                pending |= start(future.result().addresses)
+    return arrange([future.result() for future in futures.values()], target.addresses)
+
+
+def arrange(reports: Sequence[Report], given: Sequence[str]) -> Survey:
+    """Match reports to members. Reports on `given` addresses must come first."""
+    answered = [one for one in reports if one.failure is None]
+    if not answered:
+        return Survey(sorted(reports, key=lambda one: one.status.address))
+    # A stale address may by now belong to another cluster; most given addresses decide.
+    first = max(
+        answered,
+        key=lambda one: sum(
+            other.status.address in given and _same_cluster(one, other) for other in answered
+        ),
+    )
+    answered = [one for one in answered if _same_cluster(first, one)]
+    best = max(answered, key=lambda one: (one.status.commit_index, one.status.is_leader))
+    by_id = {one.status.node_id: one for one in reversed(answered)}
+    silent = {one.status.address: one for one in reports if one.failure is not None}
+    if not best.members:
+        down = [silent[one] for one in sorted(silent) if one in (best.addresses or silent)]
+        nodes = [by_id[node] for node in sorted(by_id)] + down
+    else:
+        nodes = []
+        for member in best.members:
+            node = str(member["id"])
+            found = by_id.get(node) or silent.get(str(member["client"]))
+            nodes.append(_named(found or _displaced(member), node))
+        nodes.sort(key=lambda one: (one.failure is not None, one.status.node_id))
+    ids = {one.status.node_id for one in nodes}
+    shown = {one.status.address for one in nodes}
+    strays = [
+        one
+        for one in reports
+        if one.status.address in given
+        and (one.failure is None or one.status.address not in shown)
+        and not (one in answered and one.status.node_id in ids)
+    ]
+    return Survey(nodes, best.members, strays)
+
+
+def _same_cluster(one: Report, other: Report) -> bool:
+    """Whether two nodes know a common member, or might."""
+    peers = [{member.get("peer") for member in report.members} for report in (one, other)]
+    return not all(peers) or bool(peers[0] & peers[1])
+
+
+def _named(report: Report, node: str) -> Report:
+    return replace(report, status=replace(report.status, node_id=node))
+
+
+def _displaced(member: dict[str, Any]) -> Report:
+    return failed(str(member["client"]), Failure(Cause.OTHER_NODE))

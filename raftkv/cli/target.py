@@ -1,0 +1,97 @@
+"""The cluster that a command talks to: its addresses, TLS files and login."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field, replace
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import click
+
+from raftkv import Client
+from raftkv.cli import terminal
+from raftkv.client.protocol import Login, parse_login
+
+if TYPE_CHECKING:
+    from raftkv.client.tls import Tls
+
+# Fail fast when the cluster is unreachable.
+REACH_S_MAX = 2.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """TLS and login options, named like the parameters of `Client`."""
+
+    tls: bool = False
+    cacert: str | None = None
+    cert: str | None = None
+    key: str | None = None
+    user: str | None = None
+    password: str | None = field(default=None, repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Target:
+    """The cluster that a command talks to, and its output format.
+
+    Attributes:
+        source: Where the addresses come from, for messages; empty for the default.
+        unused_profile: Why a profile that exists does not apply, for messages.
+    """
+
+    addresses: tuple[str, ...]
+    json: bool
+    deadline_s: float
+    access: Access = Access()
+    source: str = ""
+    unused_profile: str = ""
+
+    def open(self, *, keep_state: bool = False, exactly_once: bool = False) -> Client[bytes]:
+        """Return a client of the cluster.
+
+        Args:
+            keep_state: See `Client`.
+            exactly_once: For bulk writes. A single command is not worth a session; exit code 5
+                reports an unknown outcome instead.
+        """
+        try:
+            return Client(
+                self.addresses,
+                deadline_s=self.deadline_s,
+                reach_s_max=REACH_S_MAX,
+                keep_state=keep_state,
+                exactly_once=exactly_once,
+                **asdict(self.access),
+            )
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
+
+    def with_login(self, user: str | None, password: str | None) -> Target:
+        """Return a copy with these credentials."""
+        return replace(self, access=replace(self.access, user=user, password=password))
+
+    def tls(self) -> Tls | None:
+        """Return the TLS settings for connections made without `Client`, or None."""
+        access = self.access
+        if not (access.tls or access.cacert or access.cert or access.key):
+            return None
+        from raftkv.client.tls import Tls
+
+        return Tls(access.cacert, access.cert, access.key)
+
+    def login(self) -> Login | None:
+        """Return the credentials for connections made without `Client`, or None."""
+        return parse_login((), self.access.user, self.access.password)
+
+    def show(self, value: Any) -> None:
+        """Print a result."""
+        if self.json:
+            terminal.echo_json(value)
+        else:
+            terminal.echo_value(value)
+
+    def fail(self, error: BaseException, causes: Sequence[terminal.Note] = ()) -> NoReturn:
+        """Print an error and exit with the matching exit code."""
+        terminal.echo_error(error, as_json_line=self.json, causes=causes)
+        raise SystemExit(terminal.exit_code_of(error))

@@ -1,0 +1,94 @@
+"""`raftkv health` against a scripted cluster."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.support.cli.runner import Run
+from tests.support.client.fake_cluster import FakeCluster
+
+NO_EXEC = "NOPERM this user has no permissions to run the 'exec' command"
+
+
+def test_a_healthy_cluster_has_committed_an_empty_write(run: Run, cluster: FakeCluster) -> None:
+    result = run("health", "--strict", "--json")
+    assert result.exit_code == 0
+    assert json.loads(result.stdout) == {
+        "healthy": True, "writable": True, "tested": True, "problem": None, "leader": "n1",
+        "nodes": 3, "answering": 3, "warnings": [],
+    }  # fmt: skip
+    assert cluster.executed == [("n1", (b"KV", b"EXEC", b"0", b"0"))]
+
+
+@pytest.mark.parametrize(
+    ("fields", "shown"),
+    [
+        ({b"raft_future_warning": b"something new"}, "n2, n3: something new"),
+        ({b"raft_leader_id": b""}, "n2, n3: not following the leader n1"),
+        ({b"raft_admitted": 0}, "n2, n3: the new disk does not count yet"),
+    ],
+)
+def test_a_warning_fails_only_a_strict_check(
+    run: Run, cluster: FakeCluster, fields: dict[bytes, object], shown: str
+) -> None:
+    cluster.nodes[1].status = cluster.nodes[2].status = fields
+    result = run("health")
+    assert (result.exit_code, result.stdout.split(":")[0]) == (0, "degraded")
+    assert shown in result.stdout.splitlines()
+    assert run("health", "--strict").exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("reply", "problem"),
+    [
+        pytest.param(
+            "UNKNOWN timeout", "a test write was not confirmed: timeout", marks=pytest.mark.long
+        ),
+        ("NOTAPPLIED disk full", "a test write failed: disk full"),
+        ("OOM command not allowed", "maxmemory is reached"),
+    ],
+)
+def test_a_leader_that_cannot_commit_is_unhealthy_whatever_it_reports(
+    run: Run, cluster: FakeCluster, reply: str, problem: str
+) -> None:
+    cluster.nodes[0].acts.extend([reply] * 1000)
+    result = run("health", "--json", "--deadline", "5")
+    assert (result.exit_code, json.loads(result.stdout)["problem"]) == (1, problem)
+
+
+def test_maxmemory_is_found_on_nodes_that_report_no_warning(run: Run, cluster: FakeCluster) -> None:
+    cluster.canned[b"INFO"] = b"used_memory_dataset:1001\r\nmaxmemory:1000\r\n"
+    result = run("health")
+    assert result.exit_code == 1
+    assert "1,001 of 1,000 bytes" in result.stdout
+    assert "maxmemory is reached" in run("ping").stderr
+    cluster.canned[b"INFO"] = b"used_memory_dataset:1000\r\nmaxmemory:1000\r\n"
+    assert run("health", "--strict").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("followers", "problem"),
+    [
+        ({}, None),
+        ({b"raft_leader_id": b""}, "the leader n1 is cut off from the majority"),
+        ({b"raft_disk_full": 1}, "the disk is full on n2, n3"),
+    ],
+)
+def test_a_user_who_may_not_write_gets_a_verdict_by_status(
+    run: Run, cluster: FakeCluster, followers: dict[bytes, object], problem: str | None
+) -> None:
+    cluster.nodes[0].acts.append(NO_EXEC)
+    cluster.nodes[1].status = cluster.nodes[2].status = followers
+    result = run("health", "--json")
+    said = json.loads(result.stdout)
+    assert (result.exit_code, said["tested"], said["problem"]) == (bool(problem), False, problem)
+
+
+def test_no_node_is_unhealthy(run: Run, cluster: FakeCluster) -> None:
+    for node in cluster.nodes:
+        node.stop()
+    result = run("health")
+    assert result.exit_code == 1
+    assert result.stdout.startswith("unhealthy: cannot check the cluster: no node answers\n")
