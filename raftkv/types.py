@@ -440,7 +440,7 @@ class Status:
         state = "reached: writes that add data are refused" if self.dataset_full else "is near"
         return (
             f"maxmemory {state}; the dataset has {size_text(self.dataset_bytes)} of "
-            f"{size_text(self.dataset_bytes_max)}: delete keys, or raise maxmemory"
+            f"{size_text(self.dataset_bytes_max)}: delete keys, or raise it (CONFIG SET maxmemory)"
         )
 
     @property

@@ -16,8 +16,6 @@ from typing import Final
 
 import msgspec
 
-from raftkv.transport.handshake import RefusalReason
-
 # Limits: events kept per kind, and characters per field.
 KIND_MAX: Final = 60
 _FIELD_CHARACTERS_MAX: Final = 300
@@ -73,8 +71,6 @@ RECORDED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "waiting_to_be_added": ("peer",),
     "wal_tail_dropped": (),
 }
-# This is how two nodes resolve dialing each other at the same time; it is not an error.
-_ROUTINE: Final = frozenset((RefusalReason.WRONG_DIRECTION.text,))
 
 
 class RecordedEvent(msgspec.Struct, frozen=True):
@@ -106,7 +102,7 @@ class EventLog:
     def note(self, name: str, fields: Mapping[str, object]) -> None:
         """Record an event if it is listed in `RECORDED_FIELDS`."""
         names = RECORDED_FIELDS.get(name)
-        if names is None or fields.get("reason") in _ROUTINE:
+        if names is None:
             return
         kept = {field: _plain(fields[field]) for field in names if field in fields}
         with self._lock:

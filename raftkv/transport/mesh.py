@@ -528,7 +528,9 @@ class PeerMesh:
         if self._tries_next_secret(link, refusal):
             return
         self._totals.links_refused += 1
-        if self._is_new_refusal(link.node_id, link.close_reason):
+        # A knock at a peer that is about to dial is routine when nodes start some seconds apart.
+        is_knock = refusal.reason is RefusalReason.WRONG_DIRECTION
+        if not is_knock and self._is_new_refusal(link.node_id, link.close_reason):
             self._observer.event(
                 "peer_link_refused",
                 node=link.node_id,

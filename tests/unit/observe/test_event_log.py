@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from raftkv.observe.event_log import KIND_MAX, RECORDED_FIELDS, EventLog
-from raftkv.transport.handshake import RefusalReason
 
 
 def test_events_are_numbered_and_told_in_order() -> None:
@@ -48,10 +47,3 @@ def test_a_long_field_is_cut() -> None:
     journal = EventLog(lambda: 0)
     journal.note("peer_link_down", {"node": "n2", "reason": "x" * 10_000})
     assert len(str(journal.after(0, 1)[0].fields["reason"])) == 300
-
-
-def test_what_nodes_settle_among_themselves_is_not_told() -> None:
-    journal = EventLog(lambda: 0)
-    for reason in (RefusalReason.WRONG_DIRECTION, RefusalReason.WRONG_SECRET):
-        journal.note("peer_link_refused", {"node": "n2", "reason": reason.text})
-    assert [event.fields["reason"] for event in journal.after(0, 9)] == ["wrong secret"]

@@ -71,6 +71,9 @@ def test_a_peer_that_cannot_dial_this_node() -> None:
         async with Cluster(first, others=(member("n2", second.port),)):
             async with Cluster(second, others=(member("n1", free_port()),)):
                 await until(lambda: "has not connected to this" in first.mesh.failure(second.id))
+        # It also happens at an ordinary start, so only the lasting case is logged, by the node.
+        assert not first.observer.named("peer_link_refused")
+        assert not second.observer.named("peer_link_refused")
 
     run(scenario())
 
