@@ -1,0 +1,65 @@
+"""The metrics of real nodes agree with the reference and with Prometheus' conventions."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+
+import pytest
+
+from tests.support.cluster.processes import Cluster
+from tests.support.cluster.tls import encrypt, make_certificates
+from tests.support.observe.prometheus import MONITORING
+from tests.support.programs import require_tool
+from tests.support.repo import GOLDEN, ROOT
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+
+@pytest.fixture(scope="module")
+def scraped(tmp_path_factory) -> str:
+    directory = tmp_path_factory.mktemp("metrics")
+    with Cluster(directory, size=1) as cluster:
+        encrypt(cluster, make_certificates(directory / "certificates"))
+        cluster.start()
+        return cluster["n1"].http("/metrics")[1]
+
+
+def types_of(scraped):
+    return dict(re.findall(r"^# TYPE (raftkv_\w+) (\w+)$", scraped, re.MULTILINE))
+
+
+def promtool(*arguments, given=""):
+    done = subprocess.run(
+        [require_tool("promtool"), *arguments],
+        input=given, capture_output=True, text=True, timeout=60, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_reference_lists_exactly_what_a_node_exports(scraped) -> None:
+    page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
+    rows = dict(re.findall(r"^\| `(raftkv_\w+)` \|.*?\| (.*) \|$", page, re.MULTILINE))
+    aliases = re.findall(r"`(raftkv_\w+)`", page.partition("generated: metric_aliases")[2])
+    rows |= {name: f"Deprecated: use {name}_total" for name in aliases}
+    assert dict(re.findall(r"^# HELP (raftkv_\w+) (.*)$", scraped, re.MULTILINE)) == rows
+
+
+def test_counters_are_typed_and_the_released_names_remain(scraped) -> None:
+    types = types_of(scraped)
+    released = json.loads((GOLDEN / "fields-0.2.0.json").read_text())["metrics"]
+    assert {name for name in released if name.startswith("raftkv_")} <= types.keys()
+    old_clients = [name for name in released if name.startswith("raftkv_clients_")]
+    assert {types[name] for name in old_clients} == {"gauge"}
+    assert [types.get(f"{name}_total") for name in old_clients].count("counter") == 23
+    assert all(name.endswith("_total") is (kind == "counter") for name, kind in types.items())
+
+
+def test_promtool_accepts_the_metrics(scraped) -> None:
+    promtool("check", "metrics", given=scraped)
+
+
+def test_promtool_accepts_the_rules_and_the_config() -> None:
+    promtool("check", "rules", "--lint-fatal", str(MONITORING / "alerts.yml"))
+    promtool("check", "config", str(MONITORING / "prometheus.yml"))
