@@ -41,7 +41,7 @@ def test_lost_peers_are_told_with_their_causes_and_again_when_they_return(tmp_pa
         expect_warning(node, "peer", f"n1 at {dead.peer} (Connection refused)")
         expect_warning(node, "peer", f"n3 at {frozen.peer} (connected, but the peer is silent")
         wait_for_log(node, f'peer_unreachable node=n1 address={dead.peer} cause="Connection ref')
-        wait_for_log(node, "ERROR majority_lost")
+        wait_for_log(node, "WARNING majority_lost")
         frozen.resume()
         dead.start()
         for words in ("majority_restored", "peer_reachable node=n1", "peer_reachable node=n3"):
@@ -63,7 +63,7 @@ def test_memory_is_told_before_writes_are_refused(tmp_path) -> None:
         assert str(node.call("SET", "c", "1")).startswith("OOM")
         expect_warning(node, "maxmemory", "maxmemory reached")
         assert node.status(WAIT_S)["dataset_full"] == 1
-        wait_for_log(node, "ERROR maxmemory_reached")
+        wait_for_log(node, "WARNING maxmemory_reached")
         pages = int(Path(f"/proc/{node.pid}/statm").read_text().split()[0])
         near = int(pages * resource.getpagesize() / 0.92)
         resource.prlimit(node.pid, resource.RLIMIT_AS, (near, resource.RLIM_INFINITY))
