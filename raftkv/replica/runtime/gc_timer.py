@@ -89,7 +89,7 @@ class GcTimer:
 
     def _pass(self) -> None:
         self._passes += 1
-        is_idle = not self._saw_bulk and len(gc.get_objects(_YOUNG)) <= IDLE_OBJECTS_MAX
+        is_idle = not self._saw_bulk and _count_young() <= IDLE_OBJECTS_MAX
         self._saw_bulk = False
         gc.collect(_YOUNG if self._passes % SECOND_LOOK_PASSES else _SURVIVORS)
         if self._cached:
@@ -99,3 +99,12 @@ class GcTimer:
             gc.freeze()
             gc.collect()
         self._wait(IDLE_PASS_S if is_idle and not self._cached else PASS_S)
+
+
+def _count_young() -> int:
+    """Return the number of objects allocated since the last pass.
+
+    The list of them must be gone before the next bytecode, where another thread may run: one that
+    is building a tuple gets a `SystemError` if anything else refers to that tuple.
+    """
+    return sum(map(len, map(gc.get_objects, (_YOUNG,))))

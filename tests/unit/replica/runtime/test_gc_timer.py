@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+import threading
 import weakref
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, cast
 
 import pytest
@@ -108,6 +110,32 @@ def test_passes_are_rare_only_while_little_is_allocated(loop: FakeLoop, timer: G
     assert loop.delay_s == PASS_S, "frozen objects count too"
     loop.run(1)
     assert loop.delay_s == IDLE_PASS_S
+
+
+@pytest.mark.usefixtures("timer")
+def test_a_pass_holds_no_tuple_that_another_thread_is_building(loop: FakeLoop) -> None:
+    begun, may_end = threading.Event(), threading.Event()
+
+    def items() -> Iterator[int]:
+        yield 1
+        begun.set()
+        may_end.wait(30)
+
+    def switch_threads(_frame: object, event: str, function: object) -> None:
+        if event == "c_return" and function is gc.get_objects:
+            may_end.set()
+            built.exception(30)
+
+    with ThreadPoolExecutor(1) as thread:
+        built = thread.submit(tuple, items())
+        assert begun.wait(30)
+        sys.setprofile(switch_threads)
+        try:
+            loop.run(1)
+        finally:
+            sys.setprofile(None)
+            may_end.set()
+    assert built.result() == (1,)
 
 
 def objects_looked_at(loop: FakeLoop) -> list[int]:
