@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerHello
@@ -174,6 +176,10 @@ class ReplicaViews:
     def log_tail(self, count_max: int) -> LogTail:
         """Return the newest entries of this node's log, without their contents."""
         return log_tail(self._core.log, count_max)
+
+    def hash_matches(self) -> Mapping[NodeId, int]:
+        """Return, for each peer whose data matches, the last index at which it was compared."""
+        return self._corruption_check.matches
 
     def status(self) -> Status:
         """Return an immutable summary of this node's state."""

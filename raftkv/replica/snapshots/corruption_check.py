@@ -113,11 +113,13 @@ class _Hashes:
     Attributes:
         own: This node's hashes, oldest first; their owner adds to them.
         reports: The hashes that peers have reported.
+        matches: For each peer whose last compared hash was this node's, the index of that hash.
     """
 
     def __init__(self, own: Mapping[int, bytes]) -> None:
         self.own = own
         self.reports: dict[int, dict[NodeId, bytes]] = {}
+        self.matches: dict[NodeId, int] = {}
 
     def received(self, node: NodeId, index: int, value: bytes) -> None:
         """Remember another node's hash."""
@@ -138,6 +140,16 @@ class _Hashes:
 
         A disagreement is kept until enough voters have reported.
         """
+        for index, reports in sorted(self.reports.items()):
+            if (mine := self.own.get(index)) is None:
+                continue
+            for node, theirs in reports.items():
+                if index < self.matches.get(node, 0):
+                    continue
+                if theirs == mine:
+                    self.matches[node] = index
+                else:
+                    self.matches.pop(node, None)
         self.reports = {
             index: reports
             for index, reports in self.reports.items()
@@ -190,6 +202,12 @@ class CorruptionCheck:
         """Drop this node's hashes, because a snapshot has replaced the store."""
         self._own_states.clear()
         self._own_snapshots.clear()
+        self._states.matches.clear()
+
+    @property
+    def matches(self) -> Mapping[NodeId, int]:
+        """For each peer whose last compared state hash was this node's, the index of that hash."""
+        return self._states.matches
 
     def commit_index_of(self, node: NodeId | None) -> int:
         """Return the commit index that a peer last reported, or 0."""

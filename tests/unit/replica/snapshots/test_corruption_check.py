@@ -282,3 +282,16 @@ def test_a_whole_report_is_taken(node: Node) -> None:
 def test_an_invalid_report_is_refused(node: Node, body: bytes) -> None:
     with pytest.raises(ProtocolError):
         node.corruption_check.received(B, body)
+
+
+def test_a_peer_matches_from_an_equal_hash_until_a_different_one(node: Node) -> None:
+    check = node.corruption_check
+    check.note_applied(5, MINE)
+    node.hears(B, index=5, state_hash=MINE)
+    node.hears(C, index=6, state_hash=MINE)
+    check.turn(1, 5, THREE)
+    assert check.matches == {B: 5}
+    check.note_applied(6, MINE)
+    node.hears(B, index=6, state_hash=OTHER)
+    check.turn(2, 6, THREE)
+    assert check.matches == {C: 6}
