@@ -50,7 +50,7 @@ from raftkv.replica.runtime.malloc_trim import trim_heap
 from raftkv.replica.runtime.memory_release import SIZE_POLL_S, MemoryRelease
 from raftkv.replica.stall_timer import ticking
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
-from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
+from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SAMPLES, PEER_SNAPSHOT, PEER_STATE
 from raftkv.server.admin_auth import AdminLogins
 from raftkv.server.clients.client_eviction import clients_memory_possible
 from raftkv.server.clients.fd_limit import clients_possible
@@ -381,6 +381,7 @@ class Node:
             status=self.replica.status,
             log_tail=self.replica.log_tail,
             links=self._links,
+            matches=self.replica.hash_matches,
             numbers=self.listener.counters,
             is_draining=lambda: self._draining,
             failure=self._failure,
@@ -397,6 +398,7 @@ class Node:
             wall_ms=self._clock.wall_ms,
             authenticator=authenticator,
         )
+        live.start()
         while self._early_page_requests:
             live.exchange.received(*self._early_page_requests.popitem())
         channels = Channels(
@@ -504,6 +506,9 @@ class Node:
                     self._early_page_requests[node] = bytes(body)
                 else:
                     self._live.exchange.received(node, bytes(body))
+            elif kind == PEER_SAMPLES:
+                if self._live is not None:
+                    self._live.samples.received(node, bytes(body))
             else:
                 self.listener.received(node, kind, body)
         # A follower gets all entries from this link, so waiting would not enlarge the batch.
@@ -612,6 +617,8 @@ class Node:
         self._scheduler.stop()
         self._collector.stop()
         self._loop_lag.stop()
+        if self._live is not None:
+            self._live.stop()
         await self.mesh.stop()
         if self.admin is not None:
             await self.admin.stop()
@@ -643,6 +650,8 @@ class Node:
         self._scheduler.stop()
         self._collector.stop()
         self._loop_lag.stop()
+        if self._live is not None:
+            self._live.stop()
         await self.listener.stop()
         await self.mesh.stop()
         if self.admin is not None:

@@ -110,6 +110,10 @@ class LabPageState:
         lab = {**self._lab, "story": self._narration.everything()}
         return self._message("snapshot", self._nodes, list(self._events), lab)
 
+    def opening(self) -> bytes:
+        """Return the same as `snapshot`: the lab's charts begin when its page is opened."""
+        return self.snapshot()
+
     def _message(self, kind: str, nodes: object, events: object, lab: object) -> bytes:
         return _ENCODER.encode({
             "kind": kind, "format": FORMAT, "beat": self.beat, "at_ms": _wall_ms(), "node": "lab",

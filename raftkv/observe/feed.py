@@ -1,7 +1,9 @@
 """The cluster view shown on a node's web dashboard, as snapshots and incremental updates.
 
 The view is rebuilt once per update interval and shared by all browsers. `beat` numbers the views,
-`change` is the difference from the previous view, and `snapshot` is the whole view.
+`change` is the difference from the previous view, and `snapshot` is the whole view. The samples of
+the last minutes are sent only in `opening`, and after missed ones have arrived: a page extends its
+charts from the reports.
 
 Invariants: applying change N+1 to view N gives view N+1; events are bounded, and each is sent once.
 """
@@ -17,6 +19,7 @@ import msgspec
 from raftkv.observe.event_log import RecordedEvent
 from raftkv.observe.peer_reports import Peer, ReportExchange
 from raftkv.observe.reports import NodeReport
+from raftkv.observe.sample_exchange import SampleExchange
 from raftkv.types import NodeId
 
 # Version of the message format; a page that expects another version asks to be reloaded.
@@ -55,6 +58,7 @@ class Feed:
     def __init__(
         self,
         exchange: ReportExchange,
+        samples: SampleExchange,
         *,
         wall_ms: Callable[[], int],
         monotonic_s: Callable[[], float],
@@ -63,12 +67,15 @@ class Feed:
 
         Args:
             exchange: Requests reports from the other nodes.
+            samples: Has the recent samples of all nodes.
             wall_ms: Returns Unix time in milliseconds.
             monotonic_s: The clock that `exchange` uses.
         """
         self.beat = 0
         self.change = b""
         self._exchange = exchange
+        self._samples = samples
+        self._backfills = samples.backfills
         self._wall_ms = wall_ms
         self._monotonic_s = monotonic_s
         self._own: NodeReport | None = None
@@ -109,7 +116,14 @@ class Feed:
         self._nodes = nodes
         self.beat += 1
         events, self._new_events = self._new_events, []
-        self.change = self._message("change", changes, events)
+        # The first view is never sent as a change.
+        is_backfilled = self._backfills != self._samples.backfills and self.beat > 1
+        self._backfills = self._samples.backfills
+        self.change = self._message("change", changes, events, with_samples=is_backfilled)
+
+    def opening(self) -> bytes:
+        """Return the latest cluster view in full, with the samples of the last minutes."""
+        return self._message("snapshot", self._nodes, list(self._events), with_samples=True)
 
     def snapshot(self) -> bytes:
         """Return the latest cluster view in full, as one message."""
@@ -126,7 +140,10 @@ class Feed:
         self._heard_ms = {}
         self._exchange.forget()
 
-    def _message(self, kind: str, nodes: object, events: object) -> bytes:
+    def _message(
+        self, kind: str, nodes: object, events: object, *, with_samples: bool = False
+    ) -> bytes:
+        samples = {"series": self._samples.everything()} if with_samples else {}
         return _ENCODER.encode(
             {
                 "kind": kind,
@@ -136,6 +153,7 @@ class Feed:
                 "node": self._own.id if self._own is not None else "",
                 "nodes": nodes,
                 "events": events,
+                **samples,
             }
         )
 

@@ -1,10 +1,11 @@
-"""Assembles a node's web dashboard from the event log, peer reports, feed and page server.
+"""Assembles a node's web dashboard from the event log, samples, peer reports, feed and page server.
 
-Its only mutable state is the size of the data directory, which a thread measures.
+It owns the timer that takes the samples, and the thread that measures the data directory.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import threading
@@ -20,9 +21,11 @@ from raftkv.observe.login import AdminAuthenticator
 from raftkv.observe.pages import LivePages
 from raftkv.observe.peer_reports import Links, ReportExchange
 from raftkv.observe.reports import NodeReport, ReportExtras, node_report
+from raftkv.observe.sample_exchange import SampleExchange
+from raftkv.observe.samples import INTERVAL_S, Reading
 from raftkv.replica.log.tail import LogTail
 from raftkv.seams import Observer
-from raftkv.types import Status
+from raftkv.types import NodeId, Role, Status
 
 # Number of log entries that a node reports.
 TAIL_ENTRIES: Final = 20
@@ -37,6 +40,7 @@ class NodeViews(NamedTuple):
         status: Returns the replica's status.
         log_tail: Returns up to the given number of the newest log entries.
         links: Returns, for each other member, `up` or the reason why the link is down.
+        matches: Returns, for each other member, the last index at which it had this node's hash.
         numbers: Returns counters and gauges by name.
         is_draining: Returns whether the node is shutting down.
         failure: Returns the node's fatal error; empty while it is healthy.
@@ -46,6 +50,7 @@ class NodeViews(NamedTuple):
     status: Callable[[], Status]
     log_tail: Callable[[int], LogTail]
     links: Callable[[], Mapping[str, str]]
+    matches: Callable[[], Mapping[NodeId, int]]
     numbers: Callable[[], Mapping[str, int]]
     is_draining: Callable[[], bool]
     failure: Callable[[], str]
@@ -57,6 +62,7 @@ class Live:
 
     Attributes:
         exchange: Handles report frames from other nodes.
+        samples: Handles sample frames from other nodes.
         pages: The HTTP routes, for the admin server.
     """
 
@@ -72,7 +78,7 @@ class Live:
         wall_ms: Callable[[], int],
         authenticator: AdminAuthenticator,
     ) -> None:
-        """Connect the components; nothing is computed until an authorized user opens a page."""
+        """Connect the components; until a user opens a page, only samples are taken."""
         self._version = version
         self._views = views
         self._admin = config.listen.admin
@@ -86,7 +92,15 @@ class Live:
             observer=observer,
             monotonic_s=time.monotonic,
         )
-        feed = Feed(self.exchange, wall_ms=wall_ms, monotonic_s=time.monotonic)
+        self.samples = SampleExchange(
+            process=(config.node.id, self._started_ms),
+            read=self._reading,
+            links=links,
+            observer=observer,
+            monotonic_s=time.monotonic,
+        )
+        self._timer: asyncio.TimerHandle | None = None
+        feed = Feed(self.exchange, self.samples, wall_ms=wall_ms, monotonic_s=time.monotonic)
         self.pages = LivePages(
             feed,
             names=self.names,
@@ -94,6 +108,33 @@ class Live:
             authenticator=authenticator,
         )
         self.exchange.served = self._served
+
+    def start(self) -> None:
+        """Take a sample once per interval."""
+        self._timer = asyncio.get_running_loop().call_later(INTERVAL_S, self._sample)
+
+    def stop(self) -> None:
+        """Stop taking samples."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _sample(self) -> None:
+        self.samples.sample(map(NodeId, self._views.links()))
+        self.start()
+
+    def _reading(self) -> Reading:
+        views = self._views
+        status, numbers, timings = views.status(), views.numbers(), views.timings
+        uncommitted = status.last_index - status.commit_index if status.role is Role.LEADER else 0
+        return Reading(
+            commands=numbers["commands"],
+            writes=tuple(timings.write.counts),
+            reads=tuple(timings.read.counts),
+            syncs=tuple(timings.sync.counts),
+            uncommitted=uncommitted,
+            held=numbers["connections_held"],
+            led_term=status.term if status.leader_id else 0,
+        )
 
     def names(self) -> list[str]:
         """Return the `host:port` addresses that are accepted in a browser's `Host` header."""
@@ -128,6 +169,7 @@ class Live:
                 disk_used_bytes=self._disk.used_bytes,
                 disk_free_bytes=self._disk.free_bytes,
                 links=views.links(),
+                matches=views.matches(),
                 numbers=views.numbers(),
                 write_counts=views.timings.write.counts,
                 read_counts=views.timings.read.counts,

@@ -8,7 +8,7 @@ interval.
     /api/live     the WebSocket
 
 Invariants:
-* Nothing is computed while no page is open.
+* No view is computed while no page is open.
 * A page has at most one message in flight. A slow page gets a fresh snapshot instead of the updates
   it missed, so its memory is bounded.
 * A page whose user loses permission is closed at the next update.
@@ -35,6 +35,8 @@ from raftkv.observe.peer_reports import ORIGINS_MAX
 BEAT_S: Final = 0.25
 _ANSWERS_S: Final = 0.1
 _ANSWERS_STEP_S: Final = 0.005
+# A page that has missed more updates than this has a hole in its charts.
+MISSED_BEATS_MAX: Final = 40
 # A page that reads nothing for this long is closed; a suspended browser reconnects.
 SEND_S_MAX: Final = 20.0
 # Limit: a page sends only its login; a frame of this size closes the connection.
@@ -74,6 +76,9 @@ class ClusterView(Protocol):
 
     def snapshot(self) -> bytes:
         """Return the latest cluster view in full, as one message."""
+
+    def opening(self) -> bytes:
+        """Return the same as `snapshot`, and whatever else a page needs to know of the past."""
 
     def clear(self) -> None:
         """Drop all state; called when the last browser disconnects."""
@@ -306,8 +311,11 @@ class LivePages:
                         page.socket, WSCloseCode.POLICY_VIOLATION, PERMISSIONS_CHANGED
                     )
                     return
-                follows = page.beat == feed.beat - 1
-                message = feed.change if follows else feed.snapshot()
+                missed = feed.beat - page.beat - 1
+                if page.beat < 0 or missed > MISSED_BEATS_MAX:
+                    message = feed.opening()
+                else:
+                    message = feed.snapshot() if missed else feed.change
                 page.beat = feed.beat
                 async with asyncio.timeout(SEND_S_MAX):
                     await page.socket.send_str(message.decode())

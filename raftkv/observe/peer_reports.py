@@ -28,7 +28,7 @@ from raftkv.types import NodeId
 # Limit: events per response; the next request gets the rest.
 EVENTS_MAX: Final = 200
 # Limit: no request is sent to a peer while more than this is queued for it.
-_QUEUED_BYTES_MAX: Final = 64 * 1024
+QUEUED_BYTES_MAX: Final = 64 * 1024
 # Limit: page addresses remembered, and sent per request.
 ORIGINS_MAX: Final = 64
 # Timeout after which a request is sent again; a brief link failure may have lost it.
@@ -185,7 +185,7 @@ class ReportExchange:
                 peer.asked_s = None
                 continue
             waits = peer.asked_s is not None and now_s - peer.sent_s < PATIENCE_S
-            if waits or self._links.queued_bytes(node) > _QUEUED_BYTES_MAX:
+            if waits or self._links.queued_bytes(node) > QUEUED_BYTES_MAX:
                 continue
             self._number += 1
             peer.number, peer.sent_s = self._number, now_s

@@ -12,7 +12,7 @@ import msgspec
 
 from raftkv.observe.latencies import BOUNDS_MS
 from raftkv.replica.log.tail import LogTail
-from raftkv.types import Status
+from raftkv.types import NodeId, Status
 
 # Shorter times without a response are reported as 0: they are the normal gap between messages.
 SILENCE_MS_MIN = 1000
@@ -25,12 +25,14 @@ class PeerReport(msgspec.Struct, frozen=True):
         link: `up`, or why the last connection attempt failed.
         match_index: Last index that the peer acknowledged (leader only).
         silent_ms: Time since the peer last responded to the leader; 0 if under a second.
+        same_hash_index: Last index at which the peer reported the node's own state hash; 0 if none.
     """
 
     id: str
     link: str = ""
     match_index: int = 0
     silent_ms: int = 0
+    same_hash_index: int = 0
 
 
 class MemberReport(msgspec.Struct, frozen=True):
@@ -50,6 +52,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         page: `host:port` of the admin port, for a remote browser.
         draining: The node is shutting down.
         failure: The node's fatal error; empty while it is healthy.
+        warnings: The node's current warnings by kind, as in `Status.warnings_by_kind`.
         election_timeout_ms: The node's minimum election timeout.
         disk_used_bytes: Size of the data directory; 0 while unknown.
         disk_free_bytes: Free space on its file system; 0 while unknown.
@@ -87,6 +90,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     waiting_for: list[str] = []
     draining: bool = False
     failure: str = ""
+    warnings: dict[str, str] = {}
     election_timeout_ms: int = 0
     peers: list[PeerReport] = []
     members: list[MemberReport] = []
@@ -112,6 +116,7 @@ class ReportExtras(msgspec.Struct, frozen=True, kw_only=True):
     disk_used_bytes: int = 0
     disk_free_bytes: int = 0
     links: Mapping[str, str] = {}
+    matches: Mapping[NodeId, int] = {}
     numbers: Mapping[str, int] = {}
     write_counts: Sequence[int] = ()
     read_counts: Sequence[int] = ()
@@ -123,7 +128,7 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
     known = {peer.id: peer for peer in status.peers}
     peers = []
     for node_id, link in sorted(extras.links.items()):
-        peer = known.get(node_id)  # type: ignore[call-overload]  # NodeId is a str
+        peer = known.get(NodeId(node_id))
         silent_ms = peer.silent_ms if peer is not None else 0
         peers.append(
             PeerReport(
@@ -131,8 +136,10 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
                 link=link,
                 match_index=peer.match_index if peer is not None else 0,
                 silent_ms=silent_ms if silent_ms >= SILENCE_MS_MIN else 0,
+                same_hash_index=extras.matches.get(NodeId(node_id), 0),
             )
         )
+    warnings = {**status.warnings_by_kind, "address": status.address_warning}
     return NodeReport(
         id=status.node_id,
         started_ms=extras.started_ms,
@@ -157,6 +164,7 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         waiting_for=list(status.waiting_for),
         draining=extras.draining,
         failure=extras.failure,
+        warnings={kind: text for kind, text in warnings.items() if text},
         election_timeout_ms=extras.election_timeout_ms,
         peers=peers,
         members=[

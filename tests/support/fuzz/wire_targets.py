@@ -14,6 +14,8 @@ from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
 from raftkv.observe.peer_reports import ORIGINS_MAX, ReportResponse
+from raftkv.observe.sample_exchange import SampleRequest, SampleResponse
+from raftkv.observe.samples import SERIES_MAX
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.seams import (
@@ -409,6 +411,28 @@ def observation_seeds() -> list[bytes]:
     return [some(question) + some(answer), some(answer) + some(answer[:-9])]
 
 
+def run_samples(data: bytes) -> None:
+    """Arbitrary sample frames must not keep a node from sampling or from serving its page."""
+    network = Network("n1", "n2")
+    samples = network.nodes["n1"].samples
+    script = Script(data)
+    while script:
+        samples.received(NodeId("n2"), script.some())
+        network.sample()
+    assert len(msgspec.json.decode(msgspec.json.encode(samples.everything()))) <= SERIES_MAX
+
+
+def sample_seeds() -> list[bytes]:
+    network = Network("n1", "n2")
+    other = network.nodes["n2"].samples
+    network.sample(2)
+    other.sample([NodeId("n1")])
+    new = network.sample_frames.pop()[2]
+    question = msgspec.msgpack.encode(SampleRequest([(("n1", 1000), 1000)]))
+    answer = msgspec.msgpack.encode(SampleResponse(other.everything()[0]))
+    return [some(new) + some(question) + some(answer), some(answer[:-3])]
+
+
 TARGETS = {
     "requests": Target(run_requests, request_seeds),
     "frames": Target(run_frames, frame_seeds),
@@ -419,5 +443,6 @@ TARGETS = {
     "forwards": Target(run_forwards, forward_seeds),
     "published": Target(run_published, published_seeds),
     "observations": Target(run_observations, observation_seeds),
+    "samples": Target(run_samples, sample_seeds),
     "watch-replies": Target(run_watch_replies, watch_reply_seeds),
 }

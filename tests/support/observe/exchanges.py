@@ -7,6 +7,8 @@ from typing import Any
 from raftkv.observe.event_log import EventLog
 from raftkv.observe.peer_reports import ReportExchange
 from raftkv.observe.reports import NodeReport, ReportExtras, node_report
+from raftkv.observe.sample_exchange import SampleExchange
+from raftkv.observe.samples import Reading
 from raftkv.replica.log.tail import LogTail, TailEntry
 from raftkv.types import NodeId
 from tests.support.observe.statuses import status
@@ -19,6 +21,7 @@ class Network:
 
     def __init__(self, *names: str) -> None:
         self.now_s = 100.0
+        self.sample_frames: list[tuple[str, str, bytes]] = []
         self.frames: list[tuple[str, str, bytes]] = []
         self.cut: set[str] = set()
         self.mute: set[str] = set()
@@ -31,6 +34,18 @@ class Network:
             source, target, body = self.frames.pop(0)
             if target not in self.mute:
                 self.nodes[target].exchange.received(NodeId(source), body)
+        while self.sample_frames:
+            source, target, body = self.sample_frames.pop(0)
+            if target not in self.mute:
+                self.nodes[target].samples.received(NodeId(source), body)
+
+    def sample(self, seconds: int = 1) -> None:
+        """Let time pass while every node takes its samples and sends them."""
+        for _ in range(seconds):
+            self.now_s += 1
+            for name, node in self.nodes.items():
+                node.samples.sample(NodeId(other) for other in self.nodes if other != name)
+            self.deliver()
 
     def event(self, name: str, /, **fields: object) -> None:
         self.events.append((name, fields))
@@ -54,6 +69,22 @@ class FakeNode:
             observer=network,
             monotonic_s=lambda: network.now_s,
         )
+        self.reading = Reading(led_term=4)
+        self.samples = self._new_samples()
+
+    def _new_samples(self) -> SampleExchange:
+        return SampleExchange(
+            process=(self.name, self.started_ms),
+            read=lambda: self.reading,
+            links=self,
+            observer=self.network,
+            monotonic_s=lambda: self.network.now_s,
+        )
+
+    def restart(self) -> None:
+        self.started_ms += 1
+        self.reading = Reading()
+        self.samples = self._new_samples()
 
     def report(self) -> NodeReport:
         self.reports += 1
@@ -68,9 +99,9 @@ class FakeNode:
         return node_report(status(**self.changes), TAIL, around)
 
     def send(self, node: NodeId, kind: int, body: bytes) -> None:
-        assert kind == 19
+        frames = {19: self.network.frames, 25: self.network.sample_frames}[kind]
         if self.is_up(node):
-            self.network.frames.append((self.name, node, body))
+            frames.append((self.name, node, body))
 
     def flush(self) -> None:
         pass

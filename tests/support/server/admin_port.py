@@ -35,7 +35,12 @@ class AdminPort:
         self.node = node
         self.port = free_port()
         self.links = links = Network("n1", "n2", "n3")
-        feed = Feed(links.nodes["n1"].exchange, wall_ms=lambda: 5, monotonic_s=lambda: links.now_s)
+        feed = Feed(
+            links.nodes["n1"].exchange,
+            links.nodes["n1"].samples,
+            wall_ms=lambda: 5,
+            monotonic_s=lambda: links.now_s,
+        )
         authenticator = AdminLogins(node.service)
         self.pages = LivePages(feed, names=tuple, origins=tuple, authenticator=authenticator)
         self.server = AdminServer(

@@ -17,6 +17,7 @@ class Watched:
         self.network = Network("n1", "n2", "n3")
         self.feed = Feed(
             self.network.nodes["n1"].exchange,
+            self.network.nodes["n1"].samples,
             wall_ms=lambda: round(self.network.now_s * 1000),
             monotonic_s=lambda: self.network.now_s,
         )
@@ -104,3 +105,26 @@ def test_nothing_is_kept_when_nobody_looks() -> None:
     assert watched.feed.beat == 0
     assert watched.network.nodes["n1"].exchange.peers == {}
     assert json.loads(watched.feed.snapshot())["nodes"] == {}
+
+
+def test_samples_are_sent_to_a_new_page_and_again_only_after_a_backfill() -> None:
+    watched = Watched()
+    watched.network.sample(3)
+    watched.beat()
+    series = json.loads(watched.feed.opening())["series"]
+    assert {one["process"][0]: len(one["samples"]) for one in series} == {"n1": 3, "n2": 3, "n3": 3}
+    assert "series" not in json.loads(watched.feed.snapshot())
+    watched.network.cut.add("n1")
+    watched.network.sample(2)
+    assert "series" not in watched.beat()
+    watched.network.cut.clear()
+    watched.network.sample()
+    assert [len(one["samples"]) for one in watched.beat()["series"]] == [6, 6, 6]
+    assert "series" not in watched.beat()
+
+
+def test_the_warnings_of_every_node_are_passed_on() -> None:
+    watched = Watched()
+    watched.network.nodes["n2"].changes["certificate_warning"] = "the certificate ends tomorrow"
+    watched.beat()
+    assert watched.nodes["n2"]["warnings"] == {"certificate": "the certificate ends tomorrow"}

@@ -33,7 +33,12 @@ class Served:
     def __init__(self) -> None:
         self.network = Network("n1", "n2", "n3")
         self.exchange = self.network.nodes["n1"].exchange
-        self.feed = Feed(self.exchange, wall_ms=lambda: 5, monotonic_s=lambda: self.network.now_s)
+        self.feed = Feed(
+            self.exchange,
+            self.network.nodes["n1"].samples,
+            wall_ms=lambda: 5,
+            monotonic_s=lambda: self.network.now_s,
+        )
         self.pages = LivePages(
             self.feed, names=lambda: ["node1:7001"], origins=lambda: self.exchange.origins
         )
