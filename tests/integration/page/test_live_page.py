@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any
 
+import aiohttp
 import pytest
 
+from raftkv.observe.samples import Sample
 from tests.support.cluster.browser import check_every_view, headline
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY
-from tests.support.cluster.writers import fill
+from tests.support.cluster.writers import fill, repeating
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page
@@ -107,6 +111,53 @@ def test_reads_and_syncs_are_timed(cluster: Cluster, page: Page, title: str, wor
         return "ms" in time.inner_text()
 
     cluster.wait_until(is_shown, "the chart has a time")
+
+
+def test_an_incident_is_in_the_charts_of_the_node_that_died(cluster: Cluster, page: Page) -> None:
+    leader = cluster.wait_for_leader()
+    with repeating(leader.client, "load", [("INCR", "before")] * 20):
+        cluster.wait_until(
+            lambda: samples_with_writes(cluster.others(leader)[0], leader), "samples"
+        )
+    leader.kill()
+    cluster.wait_for_leader(other_than=leader)
+    leader.start()
+    page.goto(f"http://{leader.admin}/#now")
+    page.get_by_text(re.compile(r"No leader .*(briefly at|for about)")).wait_for()
+    writes = page.get_by_role("figure").filter(has_text="Write latency")
+    assert writes.get_by_role("term").all_inner_texts() == ["p50", "p99"]
+    writes.locator("path.line[d^=M]").first.wait_for(state="attached")
+    assert samples_with_writes(leader, leader)
+
+
+def samples_with_writes(node: ClusterNode, writer: ClusterNode) -> list[object]:
+    """Return the samples of `writer` with writes in them, as a new page gets them from `node`."""
+
+    async def first_message() -> dict[str, Any]:
+        async with (
+            asyncio.timeout(30),
+            aiohttp.ClientSession() as session,
+            session.ws_connect(f"ws://{node.admin}/api/live") as socket,
+        ):
+            return await socket.receive_json()
+
+    # Playwright runs an event loop on this thread.
+    with ThreadPoolExecutor(1) as thread:
+        series = thread.submit(asyncio.run, first_message()).result()["series"]
+    return [
+        sample
+        for one in series
+        if one["process"][0] == writer.id
+        for sample in one["samples"]
+        if Sample(*sample).writes
+    ]
+
+
+def test_under_load_the_data_matches_on_every_node(cluster: Cluster, page: Page) -> None:
+    leader = cluster.wait_for_leader()
+    with repeating(leader.client, "load", [("INCR", "busy")], 0):
+        page.goto(f"http://{cluster.others(leader)[0].admin}/")
+        page.get_by_role("definition").get_by_text("n1, n2 and n3", exact=True).wait_for()
 
 
 def test_the_logs_lie_side_by_side(cluster: Cluster, page: Page) -> None:

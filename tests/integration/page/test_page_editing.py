@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.support.cluster.browser import check_every_view, headline
+from tests.support.cluster.browser import check_every_view, headline, log_in
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
+from tests.support.cluster.writers import repeating
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page
@@ -77,7 +78,7 @@ def test_keys_are_found_and_shown_by_their_types(
 
     tree = page.get_by_role("tree", name="Keys")
     tree.get_by_role("treeitem", name="user: 3").press("ArrowRight")
-    tree.get_by_role("treeitem", name="2", exact=True).press("Enter")
+    tree.get_by_role("treeitem", name="2 hash", exact=True).press("Enter")
     key = page.get_by_role("region", name="user:2")
     key.get_by_role("row", name="name name 2").wait_for()
 
@@ -277,7 +278,10 @@ def test_the_data_stays_in_sight_while_the_leader_dies(
 def test_leadership_moves_and_clients_are_disconnected_by_hand(
     cluster: Cluster, page: Page, leader: ClusterNode
 ) -> None:
+    """The browser needs no other admin port, which may be on a loopback address."""
     follower = cluster.others(leader)[0]
+    sockets: list[str] = []
+    page.on("websocket", lambda socket: sockets.append(socket.url))
     open_at(page, follower, "operate")
     page.get_by_role("button", name=f"Make leader: {follower.id}").click()
     dialog = page.get_by_role("dialog", name=f"Transfer leadership to {follower.id}?")
@@ -295,6 +299,9 @@ def test_leadership_moves_and_clients_are_disconnected_by_hand(
         page.get_by_role("dialog").get_by_role("button", name="Disconnect").click()
         page.get_by_text(f"{address} was disconnected").wait_for()
         assert victim.socket.recv(1) == b""
+    assert str(leader.call("AUTH", "nobody", "wrong")).startswith("WRONGPASS")
+    page.get_by_role("region", name=f"ACL log of {leader.id}").get_by_text("nobody").wait_for()
+    assert {url for url in sockets if "/api/client" in url} == {f"ws://{follower.admin}/api/client"}
 
 
 def test_members_go_and_come(tmp_path: Path, page: Page) -> None:
@@ -333,10 +340,74 @@ def test_both_views_can_be_used_by_everybody(
     check_every_view(page, ["Data", "Operate"])
 
 
-def log_in(page: Page, user: str, password: str) -> None:
-    page.get_by_label("Username").fill(user)
-    page.get_by_label("Password").fill(password)
-    page.get_by_role("main").get_by_role("button", name="Log in").click()
+def test_a_stream_shows_its_consumer_groups(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    for number in range(1, 6):
+        leader.call("XADD", "jobs", f"{number}-0", "n", number)
+    open_at(page, cluster.others(leader)[0], "data/jobs")
+    page.get_by_text("The stream has no consumer groups").wait_for()
+    leader.call("XGROUP", "CREATE", "jobs", b"mail\xff", "0")
+    leader.call("XREADGROUP", "GROUP", b"mail\xff", "ann", "COUNT", 2, "STREAMS", "jobs", ">")
+    groups = page.get_by_role("region", name="Consumer groups")
+    groups.get_by_role("row", name=r"mail\xff 1 consumer 2 3 2-0").wait_for()
+    leader.call("XACK", "jobs", b"mail\xff", "1-0")
+    groups.get_by_role("row", name=re.compile(r"^ann idle for \d+ s 1$")).wait_for()
+
+
+def test_a_leased_key_shows_when_its_lease_ends(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    cluster.wait_until_upgraded()
+    lease = leader.call("KV", "LEASE", "GRANT", 3_600_000)
+    leader.call("KV", "SET", "lock", "me", "LEASE", lease)
+    open_at(page, cluster.others(leader)[0], "data/lock")
+    page.get_by_text(re.compile("in 5. min unless its lease of 1 h 0 min is renewed")).wait_for()
+    leader.call("EXPIRE", "lock", 600)
+    page.get_by_text(re.compile("in . min by its TTL; it also has a lease")).wait_for()
+    leader.call("SET", "lock", "nobody")
+    page.get_by_text("never", exact=True).wait_for()
+
+
+def test_the_tree_shows_types_and_says_when_it_is_a_sample(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    leader.call("MSET", *(word for number in range(13_000) for word in (f"many:{number}", "v")))
+    leader.call("ZADD", "scores", 1, "ann")
+    open_at(page, cluster.others(leader)[0], "data")
+    page.get_by_text("Only a sample").wait_for()
+    page.get_by_role("button", name="List all").click()
+    page.get_by_text("13,001 keys in total").wait_for()
+    assert page.get_by_text("Only a sample").count() == 0
+    page.get_by_role("treeitem", name="scores zset").wait_for()
+    page.get_by_role("treeitem", name="many: 13,000", exact=True).click()
+    page.get_by_role("treeitem", name="7 string", exact=True).wait_for()
+
+
+def test_the_client_that_hammers_and_its_key_stand_out(
+    cluster: Cluster, page: Page, leader: ClusterNode
+) -> None:
+    cluster.wait_until_upgraded()
+    leader.call("SET", "hot:key", "its value")
+    opened = cluster.others(leader)[0]
+    with (
+        repeating(leader.client, "modest", [("GET", "cold")], 0.2),
+        repeating(leader.client, "hammer", [("GET", "hot:key")] * 50, 0.05),
+    ):
+        open_at(page, opened, "top")
+        clients = page.get_by_role("region", name="Busiest clients").locator("tbody tr")
+        clients.first.get_by_text("hammer").wait_for()
+        clients.get_by_text("modest").wait_for()
+        page.get_by_role("button", name="Pause").click()
+        check_every_view(page, ["Top"])
+        page.get_by_role("navigation").get_by_role("link", name="Operate").click()
+        page.get_by_role("group", name="Node").get_by_role("button", name=leader.id).click()
+        rows = page.get_by_role("region", name="Connections").locator("tbody tr")
+        rows.first.get_by_text("hammer").wait_for()
+        page.get_by_role("navigation").get_by_role("link", name="Top").click()
+        keys = page.get_by_role("region", name="Hottest keys").locator("tbody tr")
+        keys.first.get_by_role("link", name="hot:key").click()
+    page.get_by_label("Value", exact=True).get_by_text("its value").wait_for()
 
 
 def test_a_login_counts_for_news_and_commands_on_every_node(tmp_path: Path, page: Page) -> None:

@@ -41,6 +41,12 @@ def headline(page: Page, text: str) -> None:
     page.get_by_role("heading", level=1, name=text).wait_for()
 
 
+def log_in(page: Page, user: str, password: str) -> None:
+    page.get_by_label("Username").fill(user)
+    page.get_by_label("Password").fill(password)
+    page.get_by_role("main").get_by_role("button", name="Log in").click()
+
+
 def check_every_view(page: Page, views: list[str]) -> None:
     """Check that each view passes axe in light and dark mode, and fits a phone screen."""
     script = modules_of_page() / "axe-core" / "axe.min.js"

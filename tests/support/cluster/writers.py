@@ -18,10 +18,12 @@ lost can only take effect before the next acknowledged one.
 
 from __future__ import annotations
 
+import contextlib
 import random
 import threading
 import time
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -413,3 +415,25 @@ def read_all(address: str, keys: list[str]) -> dict[str, bytes | None]:
             part = keys[first : first + 500]
             found.update(zip(part, wire.call("MGET", *part), strict=True))
     return found
+
+
+@contextlib.contextmanager
+def repeating(
+    address: str, name: str, requests: list[tuple[str | bytes | int, ...]], pause_s: float = 0.01
+) -> Iterator[None]:
+    """Let a named client send the same pipeline until the block ends or its node goes away."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        with contextlib.suppress(OSError), Wire(address) as wire:
+            wire.call("CLIENT", "SETNAME", name)
+            while not ended.wait(pause_s):
+                wire.pipeline(requests)
+
+    thread = threading.Thread(target=repeat, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join(30)

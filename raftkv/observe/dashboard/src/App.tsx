@@ -22,8 +22,9 @@ const NAMES: Record<View, string> = {
 export const TITLES = VIEWS.map((view): [View, string] => [view, NAMES[view]]);
 
 // The views that send commands are not part of the lab, and load as a separate file.
-const WORK_VIEWS = ["data", "operate"] as const;
+const WORK_VIEWS = ["top", "data", "operate"] as const;
 const WORK_TITLES: [string, string][] = [
+  ["top", "Top"],
   ["data", "Data"],
   ["operate", "Operate"],
 ];
@@ -75,6 +76,7 @@ export function App() {
       {loginRequest !== null || isAsking ? (
         <LoginForm
           reason={loginRequest?.reason ?? ""}
+          isChecking={loginRequest?.isChecking}
           submit={submit}
           cancel={loginRequest === null ? () => ask(false) : undefined}
         />

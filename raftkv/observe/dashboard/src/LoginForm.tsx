@@ -7,6 +7,8 @@ import type { Credentials } from "./login";
 interface Props {
   /** Why the last attempt failed; empty before the first. */
   reason: string;
+  /** Whether the node is checking the credentials. */
+  isChecking?: boolean;
   submit(credentials: Credentials): void;
   /** Set if logging in is optional. */
   cancel?: () => void;
@@ -14,7 +16,7 @@ interface Props {
   isPart?: boolean;
 }
 
-export function LoginForm({ reason, submit, cancel, isPart = false }: Props) {
+export function LoginForm({ reason, isChecking = false, submit, cancel, isPart = false }: Props) {
   const Heading = isPart ? "h2" : "h1";
   const [user, setUser] = useState("");
   const [password, setPassword] = useState("");
@@ -24,7 +26,7 @@ export function LoginForm({ reason, submit, cancel, isPart = false }: Props) {
       aria-labelledby="login"
       onSubmit={(event) => {
         event.preventDefault();
-        submit({ user: user || "default", password });
+        if (!isChecking) submit({ user: user || "default", password });
       }}
     >
       <Heading id="login">Log in</Heading>
@@ -58,8 +60,8 @@ export function LoginForm({ reason, submit, cancel, isPart = false }: Props) {
         {reason}
       </p>
       <div className="actions">
-        <button type="submit" className="main">
-          Log in
+        <button type="submit" className="main" aria-disabled={isChecking}>
+          {isChecking ? "Logging in …" : "Log in"}
         </button>
         {cancel && (
           <button type="button" onClick={cancel}>

@@ -27,7 +27,7 @@ describe("the history", () => {
         syncs: { p50_ms: 100, p99_ms: 100 },
         uncommitted: 0,
         held: 0,
-        leader: "n1",
+        isLeaderless: false,
       },
     ]);
   });
@@ -43,7 +43,7 @@ describe("the history", () => {
     history = record(history, at(1250, { n1: { role: "follower" } }));
     history = record(history, at(2000));
     history = record(history, at(3000));
-    expect(history.points.map((one) => one.leader)).toEqual(["", "n1"]);
+    expect(history.points.map((one) => one.isLeaderless)).toEqual([true, false]);
   });
 
   it("forgets what is too old", () => {

@@ -1,10 +1,11 @@
-// Chart data: one point per second, computed from monotonic counters. Pure.
+// Chart data: one point per second, computed from the counters in the nodes' reports. Pure.
+// pastPoints.ts adds the time before the page was opened.
 
-import { type Cluster, type Node, isAlive, leaderOf } from "./cluster";
+import { type Cluster, type Node, isAlive, leaderNameOf, leaderOf } from "./cluster";
 
-const TIMED = ["writes", "reads", "syncs"] as const;
-const POINT_MS = 1000;
-export const SPAN_MS = 300_000;
+export const TIMED = ["writes", "reads", "syncs"] as const;
+export const POINT_MS = 1000;
+export const SPAN_MS = 600_000;
 
 export interface Times {
   p50_ms: number | null;
@@ -25,8 +26,8 @@ export interface Point {
   uncommitted: number;
   /** Clients with requests that wait for a leader. */
   held: number;
-  /** The leader at the end of the second; empty if there was a time without one. */
-  leader: string;
+  /** Whether there was a time without a leader. */
+  isLeaderless: boolean;
 }
 
 interface Counts {
@@ -46,6 +47,9 @@ export interface History {
   uncommitted: number;
   held: number;
   wasWithoutLeader: boolean;
+  /** Nodes that are missing from the points before `lackingUntil_ms`. */
+  lacking: string[];
+  lackingUntil_ms: number;
 }
 
 export const NO_HISTORY: History = {
@@ -55,18 +59,21 @@ export const NO_HISTORY: History = {
   uncommitted: 0,
   held: 0,
   wasWithoutLeader: false,
+  lacking: [],
+  lackingUntil_ms: 0,
 };
 
 /** Return the history after an update of the cluster. */
 export function record(history: History, cluster: Cluster): History {
   const leader = leaderOf(cluster);
+  const isLeaderless = leaderNameOf(cluster) === "";
   const alive = cluster.nodes.filter(isAlive);
   const held = sum(alive.map((node) => node.numbers.connections_held ?? 0));
   const waiting = leader === null ? 0 : leader.last_index - leader.commit_index;
   const seen = {
     uncommitted: Math.max(history.uncommitted, waiting),
     held: Math.max(history.held, held),
-    wasWithoutLeader: history.wasWithoutLeader || leader === null,
+    wasWithoutLeader: history.wasWithoutLeader || isLeaderless,
   };
   const passedMs = cluster.at_ms - history.at_ms;
   // Start over if the clock went back or the page was suspended.
@@ -88,7 +95,7 @@ export function record(history: History, cluster: Cluster): History {
       }
     }
   }
-  const bounds = alive.find((node) => node.write_bounds_ms.length > 0)?.write_bounds_ms ?? [];
+  const bounds = boundsOf(cluster);
   const point: Point = {
     at_ms: cluster.at_ms,
     operations: (commands * 1000) / passedMs,
@@ -97,18 +104,19 @@ export function record(history: History, cluster: Cluster): History {
     syncs: timesOf(bounds, grown.syncs),
     uncommitted: seen.uncommitted,
     held: seen.held,
-    leader: seen.wasWithoutLeader ? "" : (leader?.id ?? ""),
+    isLeaderless: seen.wasWithoutLeader,
   };
   const points = [...history.points, point].filter(
     (one) => one.at_ms > cluster.at_ms - SPAN_MS && one.at_ms <= cluster.at_ms,
   );
   return {
+    ...history,
     points,
     counts,
     at_ms: cluster.at_ms,
     uncommitted: 0,
     held: 0,
-    wasWithoutLeader: leader === null,
+    wasWithoutLeader: isLeaderless,
   };
 }
 
@@ -127,7 +135,12 @@ function countsOf(nodes: Node[], before: Map<string, Counts>): Map<string, Count
   return counts;
 }
 
-function timesOf(bounds: number[], counts: number[]): Times {
+/** Return the upper bounds of the latency buckets. */
+export function boundsOf(cluster: Cluster): number[] {
+  return cluster.nodes.find((node) => isAlive(node) && node.write_bounds_ms.length > 0)?.write_bounds_ms ?? [];
+}
+
+export function timesOf(bounds: number[], counts: number[]): Times {
   return { p50_ms: quantile(bounds, counts, 0.5), p99_ms: quantile(bounds, counts, 0.99) };
 }
 

@@ -1,6 +1,6 @@
 import { describe, expect, it } from "vitest";
 
-import { dataReporterOf, lagOf, leaderOf, leadsSince, memberRoleOf, take } from "./cluster";
+import { dataMatchOf, dataReporterOf, lagOf, leaderOf, leadsSince, memberRoleOf, take } from "./cluster";
 import { cluster, event, message, node } from "./samples";
 
 describe("messages", () => {
@@ -59,6 +59,30 @@ describe("what follows from them", () => {
 
   it("calls no data the same that differ", () => {
     expect(cluster({ n2: { state_hash: "cd" } }).agreement?.nodes).toEqual(["n1", "n3"]);
+  });
+});
+
+describe("the nodes whose data matches", () => {
+  const at = (applied_index: number, ...matches: [string, number][]) => ({
+    applied_index,
+    state_hash: String(applied_index),
+    peers: matches.map(([id, same_hash_index]) => ({ id, link: "up", match_index: 0, silent_ms: 0, same_hash_index })),
+  });
+  const busy = { n1: at(120, ["n2", 110], ["n3", 80]), n2: at(119, ["n3", 105]), n3: at(118) };
+
+  it("include those that are never seen at the same entry", () => {
+    expect(dataMatchOf(cluster(busy))).toEqual({ index: 105, nodes: ["n1", "n2", "n3"], others: [] });
+  });
+
+  it("name a responding node that was not compared, and none that is down", () => {
+    expect(dataMatchOf(cluster({ n3: at(7) }))).toEqual({ index: 100, nodes: ["n1", "n2"], others: ["n3"] });
+    const down = cluster({ ...busy, n3: { reach: "down" } });
+    expect(dataMatchOf(down)).toEqual({ index: 110, nodes: ["n1", "n2"], others: [] });
+  });
+
+  it("exclude a node that matched earlier and differs now", () => {
+    const differs = event("n1", 1000, "state_differs", { peer: "n3", index: 118 });
+    expect(dataMatchOf(cluster(busy, [differs]))).toMatchObject({ nodes: ["n1", "n2"], others: ["n3"] });
   });
 });
 

@@ -12,6 +12,8 @@ export interface PeerReport {
   link: string;
   match_index: number;
   silent_ms: number;
+  /** Last index at which the peer had the reporting node's state hash; missing in older versions. */
+  same_hash_index?: number;
 }
 
 export interface MemberReport {
@@ -53,6 +55,8 @@ export interface Node {
   waiting_for: string[];
   draining: boolean;
   failure: string;
+  /** The node's own warnings by kind; missing in older versions. */
+  warnings?: Record<string, string>;
   election_timeout_ms: number;
   peers: PeerReport[];
   members: MemberReport[];
@@ -76,6 +80,26 @@ export interface ClusterEvent {
   fields: Record<string, string | number>;
 }
 
+/** One second on one node (raftkv/observe/samples.py). A histogram is bucket, count, ... */
+export type Sample = [
+  from_ms: number,
+  to_ms: number,
+  hadLeader: boolean,
+  commands: number,
+  uncommitted: number,
+  held: number,
+  writes: number[],
+  reads: number[],
+  syncs: number[],
+];
+
+/** The samples of one process; their times count from `age_ms` before the message. */
+export interface Series {
+  process: [node: string, started_ms: number];
+  age_ms: number;
+  samples: Sample[];
+}
+
 export interface Message {
   kind: "snapshot" | "change";
   format: number;
@@ -84,6 +108,8 @@ export interface Message {
   node: string;
   nodes: Record<string, Partial<Node> | null>;
   events: ClusterEvent[];
+  /** The last minutes of all nodes; sent when a page connects, and after a node has caught up. */
+  series?: Series[];
 }
 
 export interface Agreement {
@@ -172,6 +198,56 @@ function compareData(cluster: Cluster, nodes: Node[]): Pick<Cluster, "agreement"
     hashes.delete(place);
   }
   return { agreement, hashes };
+}
+
+export interface DataMatch extends Agreement {
+  /** Responding nodes with data that are not known to match. */
+  others: string[];
+}
+
+/**
+ * Return the largest group of responding nodes with the same data, and an index up to which all of
+ * them were compared. Under load, nodes are rarely seen at the same index, so this also uses the
+ * comparisons that they make among themselves.
+ */
+export function dataMatchOf(cluster: Cluster): DataMatch {
+  const holders = cluster.nodes.filter(
+    (node) => isAlive(node) && memberRoleOf(cluster, node.id) !== "witness",
+  );
+  const ids = holders.map((node) => node.id);
+  const { index = 0, nodes: seen = [] } = cluster.agreement ?? {};
+  const agreements: Agreement[] = [
+    { index, nodes: seen },
+    ...holders.flatMap((node) =>
+      node.peers.map((peer) => ({ index: peer.same_hash_index ?? 0, nodes: [node.id, peer.id] })),
+    ),
+  ];
+  const differing = differingNodes(cluster);
+  const known = agreements
+    .map((one) => ({ ...one, nodes: one.nodes.filter((id) => ids.includes(id) && !differing.includes(id)) }))
+    .filter((one) => one.index > 0 && one.nodes.length > 1)
+    .sort((a, b) => b.index - a.index);
+  // Join groups, newest comparison first: the one that completes a group is its oldest.
+  let groups: Agreement[] = [];
+  for (const one of known) {
+    const touched = groups.filter((group) => group.nodes.some((id) => one.nodes.includes(id)));
+    const nodes = ids.filter((id) => [one, ...touched].some((group) => group.nodes.includes(id)));
+    if (touched[0]?.nodes.length === nodes.length) continue;
+    groups = [...groups.filter((group) => !touched.includes(group)), { index: one.index, nodes }];
+  }
+  const best = groups.sort((a, b) => b.nodes.length - a.nodes.length)[0] ?? { index: 0, nodes: [] };
+  return { ...best, others: ids.filter((id) => !best.nodes.includes(id)) };
+}
+
+/** Nodes whose data was found to differ, and that have not been restarted since. */
+export function differingNodes(cluster: Cluster): string[] {
+  const found = new Set<string>();
+  for (const event of cluster.events) {
+    if (event.name === "state_differs") found.add(String(event.fields.peer));
+    if (event.name === "state_diverged") found.add(event.node);
+    if (event.name === "started") found.delete(event.node);
+  }
+  return [...found];
 }
 
 /** Return the members, according to the most up-to-date node. */

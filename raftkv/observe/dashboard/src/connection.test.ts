@@ -47,6 +47,7 @@ const events = {
   message: (told: { node: string }) => heard.push(told.node),
   moved: () => undefined,
   login: (reason: string) => heard.push(`login ${reason}`),
+  checking: () => undefined,
   lost: () => heard.push("lost"),
   outdated: () => heard.push("outdated"),
 };
@@ -146,15 +147,22 @@ describe("the connection", () => {
     vi.advanceTimersByTime(0);
     newest("n1:1").loginRequest("needed");
     expect(newest("n1:1").sent).toEqual([]);
-    expect(heard).toEqual(["login wrong password", "login "]);
+    expect(heard).toEqual(["login wrong password", "login wrong password"]);
 
     const right = { user: "ann", password: "right" };
     connection.identify(right);
-    newest("n1:1").onmessage?.({ data: '{"login": "refused", "reason": "no leader", "passing": true}' });
+    newest("n1:1").onmessage?.({ data: '{"login": "refused", "reason": "No leader.", "passing": true}' });
     vi.advanceTimersByTime(1000);
     newest("n1:1").loginRequest("needed");
     expect(newest("n1:1").sent).toEqual([right]);
-    expect(heard).toHaveLength(2);
+    expect(heard.slice(2)).toEqual(["login No leader. Trying again …"]);
+  });
+
+  it("says so when a login gets no answer", () => {
+    new Connection("n1:1", false, events).identify({ user: "ann", password: "right" });
+    newest("n1:1").loginRequest("needed");
+    vi.advanceTimersByTime(20_000);
+    expect(heard).toEqual(["login The node did not answer the login. Trying again …"]);
   });
 
   it("ends when it is closed", () => {

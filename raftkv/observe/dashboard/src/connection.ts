@@ -19,6 +19,8 @@ export interface Events {
   moved(address: string): void;
   /** The node requires a login; `reason` says why the last attempt failed. */
   login(reason: string): void;
+  /** The user's credentials were sent. */
+  checking(): void;
   /** No node has been connected for a second. */
   lost(): void;
   /** The node uses a different message format than this page. */
@@ -42,6 +44,8 @@ export class Connection {
   private lossTimer = 0;
   private isAsked = false;
   private credentials: Credentials | null = null;
+  /** Why the last credentials were rejected; still shown after a reconnection. */
+  private refusal = "";
 
   constructor(
     private readonly own: string,
@@ -62,8 +66,13 @@ export class Connection {
   identify(credentials: Credentials | null): void {
     if (credentials === this.credentials) return;
     this.credentials = credentials;
-    if (this.isAsked && credentials !== null) this.sendCredentials(credentials);
-    else if (credentials === null) this.retry();
+    this.refusal = "";
+    if (credentials === null) {
+      this.retry();
+    } else if (this.isAsked) {
+      this.events.checking();
+      this.sendCredentials(credentials);
+    }
   }
 
   /** Close all sockets and stop reconnecting. */
@@ -114,18 +123,24 @@ export class Connection {
     if (message.login === "needed" && this.credentials !== null) {
       this.sendCredentials(this.credentials);
     } else if (message.passing) {
+      this.events.login(`${message.reason ?? ""} Trying again …`);
       this.watch(NEXT_LOGIN_MS);
     } else {
       // A wrong password is not tried again.
       this.credentials = null;
-      this.events.login(message.reason ?? "");
+      this.refusal = message.reason ?? this.refusal;
+      this.events.login(this.refusal);
     }
   }
 
   private sendCredentials(credentials: Credentials): void {
     this.socket?.send(JSON.stringify(credentials));
     // The node delays its reply after failed logins.
-    this.watch(LOGIN_MS);
+    window.clearTimeout(this.timer);
+    this.timer = window.setTimeout(() => {
+      this.events.login("The node did not answer the login. Trying again …");
+      this.retry();
+    }, LOGIN_MS);
   }
 
   private closed(socket: WebSocket): void {

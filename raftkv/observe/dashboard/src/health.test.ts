@@ -93,6 +93,15 @@ describe("alarms", () => {
     expect(assessHealth(cluster({ n1: { ...limit, dataset_bytes: 1000 } })).level).toBe("bad");
   });
 
+  it("show what nodes report, also of unknown kinds, and nothing twice", () => {
+    const warnings = { certificate: "the CA ends in 2 days", peer: "cannot reach n3" };
+    const { alarms } = assessHealth(cluster({ n1: { warnings }, n2: { warnings: { ...warnings, fan: "too hot" } } }));
+    expect(alarms.map((alarm) => [alarm.title, alarm.remedy])).toEqual([
+      ["A certificate needs attention on n1 and n2", "The CA ends in 2 days."],
+      ["A warning from n2", "Too hot."],
+    ]);
+  });
+
   it("remember a node with other data until it is started again", () => {
     const differs = event("n1", 1000, "state_differs", { peer: "n3", index: 7 });
     expect(assessHealth(cluster({}, [differs])).alarms).toHaveLength(1);

@@ -3,6 +3,7 @@
 import {
   type Cluster,
   type Node,
+  differingNodes,
   isAlive,
   hasNeverReported,
   lagOf,
@@ -12,7 +13,7 @@ import {
   lostAt,
   membersOf,
 } from "./cluster";
-import { bytes, clock, count, list, plural } from "./format";
+import { bytes, capitalized, clock, count, list, plural } from "./format";
 import { electionOf, reasonFor } from "./timeline";
 
 export type Level = "good" | "warning" | "bad";
@@ -56,6 +57,7 @@ export function assessHealth(cluster: Cluster): Health {
     ...cluster.nodes.flatMap((node) => nodeAlarms(cluster, node)),
     ...linkAlarms(cluster),
     ...dataAlarms(cluster),
+    ...reportedAlarms(cluster),
     ...versionAlarms(cluster),
   ];
   const answering =
@@ -188,6 +190,8 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
       "It cannot store new entries. Free space on the file system of its data directory; it " +
         "then resumes automatically.",
     );
+  } else if (node.warnings?.disk) {
+    add("space", "warning", `The disk of ${node.id} is nearly full`, `${capitalized(node.warnings.disk)}.`);
   } else if (node.disk_free_bytes > 0 && node.disk_free_bytes < FREE_BYTES_MIN) {
     add(
       "space",
@@ -261,15 +265,15 @@ function dataAlarms(cluster: Cluster): Alarm[] {
         level: "bad",
         title: `The dataset has reached maxmemory: ${sizes}`,
         remedy:
-          "Writes that would add data are refused. Delete keys, or raise limits.maxmemory on " +
-          "every node if enough memory is available.",
+          "Writes that would add data are refused. Delete keys, or raise the limit with CONFIG SET " +
+          "maxmemory if every node has enough memory.",
       });
     } else if (share >= DATASET_SHARE) {
       alarms.push({
         key: "dataset",
         level: "warning",
         title: `The dataset is close to maxmemory: ${sizes}`,
-        remedy: "Delete keys, or raise limits.maxmemory on every node before writes are refused.",
+        remedy: "Delete keys, or raise the limit with CONFIG SET maxmemory, before writes are refused.",
       });
     }
   }
@@ -284,6 +288,33 @@ function dataAlarms(cluster: Cluster): Alarm[] {
     });
   }
   return alarms;
+}
+
+// Kinds of warnings that this page finds for itself, also on nodes of older versions.
+const OWN_KINDS = ["majority", "peer", "disk", "maxmemory"];
+const WARNING_TITLES: Record<string, string> = {
+  memory: "Memory is running out on",
+  clock: "The clock is wrong on",
+  certificate: "A certificate needs attention on",
+  password: "No password protects",
+  address: "The configured address is not the cluster's on",
+};
+
+/** The warnings that nodes report; one that several report alike is shown once. */
+function reportedAlarms(cluster: Cluster): Alarm[] {
+  const found = new Map<string, { kind: string; nodes: string[] }>();
+  for (const node of cluster.nodes.filter(isAlive)) {
+    for (const [kind, text] of Object.entries(node.warnings ?? {})) {
+      if (OWN_KINDS.includes(kind)) continue;
+      found.set(text, { kind, nodes: [...(found.get(text)?.nodes ?? []), node.id] });
+    }
+  }
+  return [...found].map(([text, { kind, nodes }]) => ({
+    key: `reported ${kind} ${nodes[0]}`,
+    level: "warning",
+    title: `${WARNING_TITLES[kind] ?? "A warning from"} ${list(nodes)}`,
+    remedy: `${capitalized(text)}.`,
+  }));
 }
 
 function versionAlarms(cluster: Cluster): Alarm[] {
@@ -301,15 +332,4 @@ function versionAlarms(cluster: Cluster): Alarm[] {
       remedy: "This is expected during an upgrade. New commands work once all nodes are upgraded.",
     },
   ];
-}
-
-/** Nodes whose data was found to differ, and that have not been restarted since. */
-function differingNodes(cluster: Cluster): string[] {
-  const found = new Map<string, number>();
-  for (const event of cluster.events) {
-    if (event.name === "state_differs") found.set(String(event.fields.peer), event.at_ms);
-    if (event.name === "state_diverged") found.set(event.node, event.at_ms);
-    if (event.name === "started") found.delete(event.node);
-  }
-  return [...found.keys()];
 }

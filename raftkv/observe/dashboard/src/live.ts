@@ -6,6 +6,7 @@ import { type Cluster, EMPTY, type Message, take } from "./cluster";
 import { Connection } from "./connection";
 import { type History, NO_HISTORY, record } from "./chartData";
 import type { Credentials, LoginRequest } from "./login";
+import { withPast } from "./pastPoints";
 
 export interface Live {
   cluster: Cluster;
@@ -22,6 +23,8 @@ export interface Live {
   history: History;
 }
 
+const LOST = "The node is not responding. Trying again …";
+
 export const START: Live = {
   cluster: EMPTY,
   isConnected: false,
@@ -35,13 +38,14 @@ export const START: Live = {
 /** Return the state after a message. */
 export function advance<State extends Live>(live: State, message: Message): State {
   const cluster = take(live.cluster, message);
+  const history = record(live.history, cluster);
   return {
     ...live,
     cluster,
     isConnected: true,
     home: live.home || message.node,
     loginRequest: null,
-    history: record(live.history, cluster),
+    history: message.series ? withPast(history, cluster, message.series) : history,
   };
 }
 
@@ -64,7 +68,10 @@ export function useFeed<State extends Live>(
       message: (message: Message) => setLive((before) => reduce(before, message)),
       moved: (address) => setLive((before) => ({ ...before, address })),
       login: (reason) => setLive((before) => ({ ...before, loginRequest: { reason } })),
-      lost: () => setLive((before) => (before.isConnected ? { ...before, isConnected: false } : before)),
+      checking: () =>
+        setLive((before) => ({ ...before, loginRequest: before.loginRequest && { reason: "", isChecking: true } })),
+      lost: () =>
+        setLive((before) => ({ ...before, isConnected: false, loginRequest: before.loginRequest && { reason: LOST } })),
       outdated: () => setLive((before) => ({ ...before, isOutdated: true })),
     });
     connection.current = own;

@@ -9,4 +9,6 @@ export interface Credentials {
 export interface LoginRequest {
   /** Why it rejected the last credentials; empty if none were sent. */
   reason: string;
+  /** Credentials were sent, and the node has not replied yet. */
+  isChecking?: boolean;
 }

@@ -103,7 +103,15 @@ function subjectOf({ name, fields }: ClusterEvent): string | null {
     case "peer_link_down":
     case "peer_link_up":
     case "admitted":
+    case "majority_lost":
+    case "majority_restored":
+    case "maxmemory_near":
+    case "maxmemory_reached":
+    case "maxmemory_left":
+    case "maxmemory_cleared":
       return name;
+    case "peer_unreachable":
+      return `${name} ${fields.node} ${fields.cause}`;
     case "started":
       return `${name} ${fields.version}`;
     case "formats_raised":
@@ -152,6 +160,24 @@ function describe(group: ClusterEvent[], event: ClusterEvent): Description {
       return ["node", describeLinks(group, "are connected")];
     case "peer_link_down":
       return ["fault", describeLinks(group, "lost the link between them")];
+    case "peer_unreachable":
+      return ["fault", `${nodes} could not reach ${peer}: ${fields.cause}`];
+    case "majority_lost":
+      return ["fault", `${nodes} could not reach a majority`];
+    case "majority_restored":
+      return ["node", `${nodes} reached a majority again`];
+    case "maxmemory_near":
+      return ["fault", "The dataset came close to maxmemory"];
+    case "maxmemory_reached":
+      return ["fault", "The dataset reached maxmemory: writes that add data were refused"];
+    case "maxmemory_left":
+      return ["node", "The dataset fell below maxmemory: writes were accepted again"];
+    case "maxmemory_cleared":
+      return ["node", "The dataset was well below maxmemory again"];
+    case "memory_near_limit":
+      return ["fault", `${node} came close to the memory limit of its process`];
+    case "memory_cleared":
+      return ["node", `${node} had enough memory again`];
     case "peer_link_refused":
       return ["fault", `${node} and ${peer} could not connect: ${fields.reason}`];
     case "admitted":

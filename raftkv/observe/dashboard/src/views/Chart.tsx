@@ -2,8 +2,16 @@
 
 import { useEffect, useRef, useState } from "react";
 
-const HEIGHT = 130;
-const TOP = 8;
+import { clock } from "../format";
+
+const HEIGHT = 104;
+// Room for the label of the scale above the plot, and for the times below it.
+const TOP = 18;
+const AXIS = 18;
+// Half the width of a time's label.
+const LABEL = 26;
+// Points that are further apart are not connected.
+export const JOINED_MS = 5000;
 
 export interface Line {
   name: string;
@@ -23,6 +31,8 @@ interface Props {
   lines: Line[];
   /** Intervals without a leader. */
   gaps: Mark[];
+  /** Times to label. */
+  ticks: number[];
   now_ms: number;
   span_ms: number;
   /** Minimum top of the scale, so that small values look small. */
@@ -34,7 +44,7 @@ interface Props {
 }
 
 export function Chart(props: Props) {
-  const { title, meaning, times, lines, gaps, now_ms, span_ms, least, format, pointed, point } = props;
+  const { title, meaning, times, lines, gaps, ticks, now_ms, span_ms, least, format, pointed, point } = props;
   const [frame, width] = useWidth();
   const most = niceCeiling(
     Math.max(...lines.flatMap((line) => line.values.map((value) => value ?? 0)), least),
@@ -66,17 +76,29 @@ export function Chart(props: Props) {
         }}
         onPointerLeave={() => point(null)}
       >
-        <svg width={width} height={HEIGHT} aria-hidden="true">
+        <svg width={width} height={HEIGHT + AXIS} aria-hidden="true">
           {gaps.map((gap) => (
             <rect
               key={gap.from_ms}
               className="gap"
               x={x(gap.from_ms)}
               width={Math.max(2, x(gap.to_ms) - x(gap.from_ms))}
-              height={HEIGHT}
+              y={TOP}
+              height={HEIGHT - TOP}
             />
           ))}
-          <path className="grid" d={`M0 ${y(most)}H${width}M0 ${y(most / 2)}H${width}`} />
+          <path className="grid" d={[0, most / 2, most].map((value) => `M0 ${y(value)}H${width}`).join("")} />
+          <text y={TOP - 5}>{format(most)}</text>
+          {ticks.map((at_ms) => (
+            <g key={at_ms} transform={`translate(${x(at_ms).toFixed(1)})`}>
+              <path className="grid" d={`M0 ${TOP}V${HEIGHT + 3}`} />
+              {x(at_ms) > LABEL && x(at_ms) < width - LABEL && (
+                <text y={HEIGHT + AXIS - 3} textAnchor="middle">
+                  {clock(at_ms, at_ms)}
+                </text>
+              )}
+            </g>
+          ))}
           {lines.map((line) => (
             <path
               key={line.name}
@@ -85,10 +107,9 @@ export function Chart(props: Props) {
             />
           ))}
           {pointed !== null && times[place] !== undefined && (
-            <path className="pointer" d={`M${x(times[place])} 0V${HEIGHT}`} />
+            <path className="pointer" d={`M${x(times[place])} ${TOP}V${HEIGHT}`} />
           )}
         </svg>
-        <span className="top">{format(most)}</span>
       </div>
     </figure>
   );
@@ -113,7 +134,7 @@ function pathOf(
       before = Number.NEGATIVE_INFINITY;
       continue;
     }
-    const isNext = at_ms - before < 5000;
+    const isNext = at_ms - before < JOINED_MS;
     const spot = `${x(at_ms).toFixed(1)} ${y(value).toFixed(1)}`;
     path += isNext ? `L${spot}` : `M${spot}h0.1`;
     before = at_ms;

@@ -4,7 +4,9 @@ import {
   type Cluster,
   type Node,
   isAlive,
+  dataMatchOf,
   dataReporterOf,
+  differingNodes,
   hasNeverReported,
   lagOf,
   leaderNameOf,
@@ -31,7 +33,6 @@ function Facts({ cluster }: { cluster: Cluster }) {
   const since = leader === null ? null : leadsSince(cluster, leader);
   const reporter = leader ?? cluster.nodes.find((node) => node.id === cluster.via);
   const holder = dataReporterOf(cluster);
-  const { agreement } = cluster;
   return (
     <dl className="facts">
       <Fact name="Leader" value={name || "none"}>
@@ -43,10 +44,32 @@ function Facts({ cluster }: { cluster: Cluster }) {
       <Fact name="Data" value={holder ? bytes(holder.dataset_bytes) : "unknown"}>
         {holder && `in ${plural(holder.keys, "key")}`}
       </Fact>
-      <Fact name="Data matches on" value={agreement ? list(agreement.nodes) : "not compared yet"}>
-        {agreement && `checked at entry ${count(agreement.index)}`}
-      </Fact>
+      <Match cluster={cluster} />
     </dl>
+  );
+}
+
+/** Names every responding node that holds data: as matching, as differing or as not compared yet. */
+function Match({ cluster }: { cluster: Cluster }) {
+  const { index, nodes, others } = dataMatchOf(cluster);
+  const differing = others.filter((id) => differingNodes(cluster).includes(id));
+  const open = others.filter((id) => !differing.includes(id));
+  if (nodes.length === 0 && others.length < 2) {
+    return (
+      <Fact name="Data matches on" value="–">
+        no other node to compare with
+      </Fact>
+    );
+  }
+  const notes = [
+    nodes.length > 0 && `checked up to entry ${count(index)}`,
+    differing.length > 0 && `differs on ${list(differing)}`,
+    open.length > 0 && `${list(open)} not compared yet`,
+  ];
+  return (
+    <Fact name="Data matches on" value={list(nodes) || "–"}>
+      {notes.filter(Boolean).join("; ")}
+    </Fact>
   );
 }
 

@@ -3,9 +3,13 @@
 import { useState } from "react";
 
 import type { Cluster } from "../cluster";
-import { clock, count } from "../format";
-import { type History, type Point, type Times, SPAN_MS } from "../chartData";
-import { Chart, type Mark } from "./Chart";
+import { clock, count, duration, list, plural } from "../format";
+import { type History, type Point, type Times, POINT_MS, SPAN_MS } from "../chartData";
+import { Chart, JOINED_MS, type Mark } from "./Chart";
+
+const SPANS_MS = [60_000, 120_000, 300_000, SPAN_MS];
+const OUTAGES_SHOWN = 3;
+const BRIEF_MS = 3500;
 
 const TIMED: [string, string, (point: Point) => Times][] = [
   ["Write latency", "from proposal to reply", (point) => point],
@@ -15,30 +19,46 @@ const TIMED: [string, string, (point: Point) => Times][] = [
 
 export function NowView({ cluster, history }: { cluster: Cluster; history: History }) {
   const [pointed, point] = useState<number | null>(null);
-  const { points } = history;
+  const [chosenSpan, chooseSpan] = useState<number | null>(null);
+  const span_ms = chosenSpan ?? spanOf(history.points, cluster.at_ms);
+  const from_ms = cluster.at_ms - span_ms;
+  const points = history.points.filter((one) => one.at_ms > from_ms - POINT_MS);
+  const gaps = gapsIn(points);
   const shared = {
     times: points.map((one) => one.at_ms),
-    gaps: gapsIn(points),
+    gaps,
+    ticks: ticksIn(cluster.at_ms, span_ms),
     now_ms: cluster.at_ms,
-    span_ms: spanOf(points, cluster.at_ms),
+    span_ms,
     pointed,
     point,
   };
   const values = (read: (point: Point) => number | null) => points.map(read);
   return (
     <section className="card" aria-labelledby="now">
-      <h2 id="now">The last {shared.span_ms > 60_000 ? `${shared.span_ms / 60_000} minutes` : "minute"}</h2>
+      <header className="heading">
+        <h2 id="now">The last {span_ms > 60_000 ? `${span_ms / 60_000} minutes` : "minute"}</h2>
+        <div className="choices" role="group" aria-label="Time span">
+          {SPANS_MS.map((one) => (
+            <button key={one} type="button" aria-pressed={one === span_ms} onClick={() => chooseSpan(one)}>
+              {one / 60_000} min
+            </button>
+          ))}
+        </div>
+      </header>
       <p className="legend">
         {pointed === null
-          ? "Showing current values; hover over a chart for earlier ones."
+          ? "Showing current values; point at a chart for earlier ones."
           : `Showing values at ${clock(pointed, cluster.at_ms)}.`}{" "}
-        The charts begin when the page is opened.
-        <span className="swatch" /> No leader
+        {history.lacking.length > 0 &&
+          history.lackingUntil_ms > from_ms &&
+          `Until ${clock(history.lackingUntil_ms, cluster.at_ms)}, the figures of ${list(history.lacking)} are missing.`}
       </p>
+      <Outages gaps={gaps} now_ms={cluster.at_ms} isOngoing={points.at(-1)?.isLeaderless ?? false} />
       <Chart
         {...shared}
-        title="Operations"
-        meaning="commands per second, on all nodes"
+        title="Commands"
+        meaning="on all nodes"
         lines={[{ name: "per second", values: values((one) => one.operations) }]}
         least={10}
         format={count}
@@ -60,7 +80,7 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
       <Chart
         {...shared}
         title="Waiting"
-        meaning="maximum per second"
+        meaning="for a majority, or for a leader"
         lines={[
           { name: "uncommitted entries", values: values((one) => one.uncommitted) },
           { name: "clients waiting for a leader", values: values((one) => one.held), isSecond: true },
@@ -68,18 +88,40 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
         least={10}
         format={count}
       />
-      <p className="axis" aria-hidden="true">
-        <span>{clock(cluster.at_ms - shared.span_ms, cluster.at_ms)}</span>
-        <span>{clock(cluster.at_ms, cluster.at_ms)}</span>
-      </p>
     </section>
   );
 }
 
-/** Return the time span to show. It grows in steps, so the charts do not rescale constantly. */
+/** The legend of the shaded periods, with the latest ones in words. */
+function Outages({ gaps, now_ms, isOngoing }: { gaps: Mark[]; now_ms: number; isOngoing: boolean }) {
+  if (gaps.length === 0) return null;
+  const shown = gaps.slice(-OUTAGES_SHOWN).map((gap) => {
+    const begin = clock(gap.from_ms, now_ms);
+    if (isOngoing && gap === gaps.at(-1)) return `since ${begin}`;
+    // The points are too coarse to time an election.
+    const length_ms = gap.to_ms - gap.from_ms;
+    return length_ms < BRIEF_MS ? `briefly at ${begin}` : `for about ${duration(length_ms)} from ${begin}`;
+  });
+  const earlier = gaps.length - shown.length;
+  return (
+    <p className="legend">
+      <span className="swatch" /> No leader {list(earlier > 0 ? [`${plural(earlier, "time")} earlier`, ...shown] : shown)}
+    </p>
+  );
+}
+
+/** Return the shortest time span that shows all points. */
 function spanOf(points: Point[], now_ms: number): number {
   const first = points[0]?.at_ms ?? now_ms;
-  return [60_000, 120_000].find((span) => now_ms - first <= span) ?? SPAN_MS;
+  return SPANS_MS.find((span) => now_ms - first <= span) ?? SPAN_MS;
+}
+
+/** Return round times for the axis: four or five in the span. */
+function ticksIn(now_ms: number, span_ms: number): number[] {
+  const step = span_ms <= 120_000 ? span_ms / 4 : span_ms / 5;
+  const ticks: number[] = [];
+  for (let at_ms = now_ms - (now_ms % step); at_ms > now_ms - span_ms; at_ms -= step) ticks.push(at_ms);
+  return ticks;
 }
 
 function milliseconds(value: number): string {
@@ -90,8 +132,9 @@ function milliseconds(value: number): string {
 function gapsIn(points: Point[]): Mark[] {
   const gaps: Mark[] = [];
   for (const [place, one] of points.entries()) {
-    if (one.leader) continue;
-    const from_ms = points[place - 1]?.at_ms ?? one.at_ms - 1000;
+    if (!one.isLeaderless) continue;
+    const before_ms = points[place - 1]?.at_ms ?? 0;
+    const from_ms = one.at_ms - before_ms < JOINED_MS ? before_ms : one.at_ms - POINT_MS;
     const last = gaps[gaps.length - 1];
     if (last !== undefined && last.to_ms === from_ms) last.to_ms = one.at_ms;
     else gaps.push({ from_ms, to_ms: one.at_ms });

@@ -1,21 +1,20 @@
 // The connections of one node.
 
-import { useEffect } from "react";
-
 import { duration, plural } from "../format";
 import { ActionButton } from "./ActionButton";
-import type { Channel } from "./channel";
 import type { Plan } from "./Confirm";
-import { useQuery } from "./hooks";
+import { usePolled } from "./hooks";
 import type { DenialReason } from "./permissions";
+import { Rate } from "./Rate";
+import type { Target } from "./relay";
 import { textOf } from "./text";
+import { ratesOf } from "./top";
 
 const EVERY_MS = 2000;
 const SHOWN = 100;
 
 interface Props {
-  channel: Channel;
-  node: string;
+  target: Target;
   barred: DenialReason;
   plan(plan: Plan): void;
 }
@@ -36,23 +35,32 @@ export function clientsIn(text: string): Client[] {
   );
 }
 
-export function Clients({ channel, node, barred, plan }: Props) {
-  const { answer, problem, again } = useQuery(channel, "clients", async (there) => {
-    const [list, own] = await Promise.all([there.ask("CLIENT", "LIST"), there.ask("CLIENT", "ID")]);
-    return { clients: clientsIn(textOf(list)), own: textOf(own) };
+/** Return the commands per second by client id; null while unknown, or if the node will not tell. */
+function useRates(target: Target): Map<string, number> | null {
+  const { answer, problem } = usePolled(target.channel, "rates", EVERY_MS, async () =>
+    ratesOf(await target.ask("RAFT", "TOP", SHOWN)),
+  );
+  return problem ? null : answer;
+}
+
+export function Clients({ target, barred, plan }: Props) {
+  const { node, channel } = target;
+  const { answer, problem, again } = usePolled(channel, "clients", EVERY_MS, async () => {
+    const list = await target.ask("CLIENT", "LIST");
+    const own = target.isDirect ? textOf(await channel.ask("CLIENT", "ID")) : "";
+    return { clients: clientsIn(textOf(list)), own };
   });
-  useEffect(() => {
-    const timer = window.setInterval(() => problem === "" && again(), EVERY_MS);
-    return () => window.clearInterval(timer);
-  }, [again, problem]);
-  const clients = answer?.clients ?? [];
+  const rates = useRates(target);
+  const rateOf = (client: Client) => rates?.get(client.get("id") ?? "") ?? 0;
+  const clients = [...(answer?.clients ?? [])].sort((a, b) => rateOf(b) - rateOf(a));
+  const most = Math.max(0, ...(rates?.values() ?? []));
   const kill = (client: Client): Plan => ({
     title: `Disconnect ${client.get("addr")}?`,
     meaning: `${node} closes this connection at once. Requests without a reply may or may not be executed. Most clients reconnect automatically.`,
     action: "Disconnect",
     done: `${client.get("addr")} was disconnected from ${node}.`,
     run: async () => {
-      await channel.ask("CLIENT", "KILL", "ID", client.get("id") ?? "");
+      await target.ask("CLIENT", "KILL", "ID", client.get("id") ?? "");
       again();
     },
   });
@@ -69,7 +77,7 @@ export function Clients({ channel, node, barred, plan }: Props) {
           <table>
             <thead>
               <tr>
-                {["Address", "Name", "User", "Connected", "Idle", "Last command"].map((name) => (
+                {["Address", "Commands/s", "Name", "User", "Connected", "Idle", "Last command"].map((name) => (
                   <th key={name} scope="col">
                     {name}
                   </th>
@@ -83,6 +91,7 @@ export function Clients({ channel, node, barred, plan }: Props) {
               {clients.slice(0, SHOWN).map((client) => (
                 <tr key={client.get("id")}>
                   <th scope="row">{client.get("addr")}</th>
+                  <td>{rates === null ? "–" : <Rate value={rateOf(client)} most={most} />}</td>
                   <td>{client.get("name") || client.get("lib-name") || "–"}</td>
                   <td>{client.get("user")}</td>
                   <td>{duration(1000 * Number(client.get("age")))}</td>
@@ -107,7 +116,7 @@ export function Clients({ channel, node, barred, plan }: Props) {
           </table>
         </div>
       )}
-      {clients.length > SHOWN && <p className="legend">Showing the first {SHOWN}.</p>}
+      {clients.length > SHOWN && <p className="legend">Showing the {rates === null ? "first" : "busiest"} {SHOWN}.</p>}
     </section>
   );
 }

@@ -2,15 +2,17 @@
 
 import { useEffect, useState } from "react";
 
-import { bytes, count, duration } from "../format";
+import { bytes, count } from "../format";
 import { type Channel, Failure, type WatchListener } from "./channel";
 import { Confirm, type Plan } from "./Confirm";
 import { writeAt } from "./edit";
+import { Expiry } from "./Expiry";
 import { useQuery } from "./hooks";
 import { TtlEditor } from "./TtlEditor";
 import { NOUNS } from "./itemCommands";
 import { KeyHistory } from "./KeyHistory";
 import { type Found, PAGE, type Value, readKey } from "./read";
+import { StreamGroups } from "./StreamGroups";
 import { type Binary, bytesOf, readable, show } from "./text";
 import { ValueView } from "./ValueView";
 
@@ -80,7 +82,8 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
           {problem}.
         </p>
       )}
-      {found && <Facts found={found} />}
+      {found && <Facts channel={channel} name={name} found={found} />}
+      {found?.value.kind === "stream" && <StreamGroups channel={channel} name={name} />}
       {found !== undefined && (
         <>
           <ValueView
@@ -164,7 +167,7 @@ function useFresh(revision: number): boolean {
   return seen.isNew;
 }
 
-function Facts({ found }: { found: Found }) {
+function Facts({ channel, name, found }: { channel: Channel; name: Binary; found: Found }) {
   const { value, size, endsAt_ms, revision } = found;
   const [one, many] = NOUNS[value.kind];
   return (
@@ -181,7 +184,9 @@ function Facts({ found }: { found: Found }) {
       </div>
       <div>
         <dt>Expires</dt>
-        <dd>{endsAt_ms === null ? "never" : <Countdown to_ms={endsAt_ms} />}</dd>
+        <dd>
+          <Expiry channel={channel} name={name} endsAt_ms={endsAt_ms} />
+        </dd>
       </div>
       <div>
         <dt>Revision</dt>
@@ -189,15 +194,6 @@ function Facts({ found }: { found: Found }) {
       </div>
     </dl>
   );
-}
-
-function Countdown({ to_ms }: { to_ms: number }) {
-  const [now, setNow] = useState(Date.now());
-  useEffect(() => {
-    const timer = window.setInterval(() => setNow(Date.now()), 500);
-    return () => window.clearInterval(timer);
-  }, []);
-  return <>in {duration(Math.max(0, to_ms - now))}</>;
 }
 
 function deletion(channel: Channel, name: Binary, found: Found): Plan {

@@ -7,7 +7,8 @@ import type { Channel } from "./channel";
 import { useQuery } from "./hooks";
 import { type Binary, binaryOf, bytesOf, show, textOf, utf8 } from "./text";
 import { type Row, groupsAround, rowsOf } from "./tree";
-import { KEYS_MAX, useKeys } from "./useKeys";
+import { KEYS_MAX, type Keys, useKeys } from "./useKeys";
+import { useTypes } from "./useTypes";
 
 const ROWS = 200;
 
@@ -39,29 +40,21 @@ export function KeyTree({ channel, total, database, enter, chosen, choose }: Pro
         value={search}
         onChange={(event) => setSearch(event.target.value)}
       />
-      <Tree key={search} root={keys.root} chosen={chosen} choose={choose} isAll={keys.isAll} />
-      <p className="legend" role="status">
-        {keys.problem || <Progress keys={keys} isSearch={search !== ""} />}
-      </p>
+      <Incomplete keys={keys} isSearch={search !== ""} />
+      <Tree key={search} channel={channel} root={keys.root} chosen={chosen} choose={choose} isAll={keys.isAll} />
+      <div className="progress">
+        <p className="legend" role="status">
+          {keys.problem || <Progress keys={keys} isSearch={search !== ""} />}
+        </p>
+        {keys.looked > 0 && (
+          <button type="button" onClick={keys.isLooking && !keys.isAll ? keys.stop : keys.refresh}>
+            {keys.isLooking && !keys.isAll ? "Stop" : "Refresh"}
+          </button>
+        )}
+      </div>
       {search !== "" && keys.isAll && keys.root.count === 0 && (
         <button type="button" onClick={() => choose(binaryOf(utf8(search)))}>
           Create the key {search}
-        </button>
-      )}
-      {!keys.isAll && !keys.isLooking && (
-        <p className="legend">
-          {keys.root.count < KEYS_MAX ? (
-            <button type="button" onClick={keys.more}>
-              List more
-            </button>
-          ) : (
-            "The page cannot list more keys. Search to narrow the list."
-          )}
-        </p>
-      )}
-      {keys.isLooking && keys.looked > 0 && (
-        <button type="button" onClick={keys.stop}>
-          Stop
         </button>
       )}
     </section>
@@ -93,27 +86,47 @@ function Databases({ channel, database, enter }: Pick<Props, "channel" | "databa
   );
 }
 
-function Progress({ keys, isSearch }: { keys: ReturnType<typeof useKeys>; isSearch: boolean }) {
+/** Says, above the tree, that the scan has stopped before its end. */
+function Incomplete({ keys, isSearch }: { keys: Keys; isSearch: boolean }) {
+  if (keys.isAll || keys.isLooking || keys.looked === 0) return null;
+  const isAtLimit = keys.root.count >= KEYS_MAX;
+  return (
+    <div className="partial">
+      <p>
+        <b>Only a sample.</b> {isSearch ? "More keys may match." : "Keys and whole groups may be missing."}{" "}
+        {isAtLimit && "The page cannot list more; search to narrow the list."}
+      </p>
+      {!isAtLimit && (
+        <button type="button" onClick={keys.more}>
+          {keys.total <= KEYS_MAX ? "List all" : `List up to ${count(KEYS_MAX)}`}
+        </button>
+      )}
+    </div>
+  );
+}
+
+function Progress({ keys, isSearch }: { keys: Keys; isSearch: boolean }) {
   const found = keys.root.count;
   if (keys.looked === 0) return "Loading …";
   if (keys.isAll) {
     if (found === 0) return isSearch ? "No key matches." : "There are no keys.";
     return isSearch ? `${plural(found, "key")} found.` : `${plural(found, "key")} in total.`;
   }
-  const looked = `${count(Math.min(keys.looked, keys.total))} of ${plural(keys.total, "key")}`;
+  const looked = `${count(Math.min(isSearch ? keys.looked : found, keys.total))} of ${plural(keys.total, "key")}`;
   if (isSearch) return `${plural(found, "key")} found in ${looked}${keys.isLooking ? " …" : "."}`;
   return `${looked} listed${keys.isLooking ? " …" : "."}`;
 }
 
 interface TreeProps {
-  root: ReturnType<typeof useKeys>["root"];
+  channel: Channel;
+  root: Keys["root"];
   chosen: Binary | null;
   choose(key: Binary): void;
   /** Whether the numbers of keys are final. */
   isAll: boolean;
 }
 
-function Tree({ root, chosen, choose, isAll }: TreeProps) {
+function Tree({ channel, root, chosen, choose, isAll }: TreeProps) {
   const [open, setOpen] = useState<ReadonlySet<Binary>>(new Set());
   const [wanted, setWanted] = useState<ReadonlyMap<Binary, number>>(new Map());
   const [current, setCurrent] = useState("");
@@ -125,6 +138,8 @@ function Tree({ root, chosen, choose, isAll }: TreeProps) {
   const list = useRef<HTMLDivElement>(null);
   const isMoving = useRef(false);
   const rows = rowsOf(root, open, ROWS, wanted);
+  const names = rows.filter((row) => row.kind === "key").map((row) => row.path);
+  const types = useTypes(channel, names, root);
   const place = Math.max(
     0,
     rows.findIndex((row) => idOf(row) === current),
@@ -186,19 +201,20 @@ function Tree({ root, chosen, choose, isAll }: TreeProps) {
           onFocus={() => setCurrent(idOf(row))}
           onClick={() => act(row)}
         >
-          <Label row={row} isAll={isAll} />
+          <Label row={row} type={types.get(row.path)} isAll={isAll} />
         </div>
       ))}
     </div>
   );
 }
 
-function Label({ row, isAll }: { row: Row; isAll: boolean }) {
+function Label({ row, type, isAll }: { row: Row; type: string | undefined; isAll: boolean }) {
   if (row.kind === "more") return <span>Show more ({count(row.count)} remaining)</span>;
   const name = row.name === "" ? "(no name)" : show(bytesOf(row.name));
   return (
     <>
       <span title={name.length > 60 ? name : undefined}>{name}</span>
+      {row.kind === "key" && type && <small className="type">{type === "none" ? "deleted" : type}</small>}
       {row.kind === "group" && (
         <small>
           {count(row.count)}

@@ -9,7 +9,8 @@ import { ActionButton } from "./ActionButton";
 import { Channel, Failure } from "./channel";
 import type { Plan } from "./Confirm";
 import { urlOf } from "./hooks";
-import type { Argument } from "./resp";
+import { relay } from "./relay";
+import type { Argument, Reply } from "./resp";
 import type { DenialReason } from "./permissions";
 
 interface Props {
@@ -32,16 +33,22 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
   const voters = members.filter((member) => member.voter);
   const byId = new Map(cluster.nodes.map((node) => [node.id, node]));
 
-  const sendTo = async (node: Node | null | undefined, ...args: Argument[]) => {
-    if (!node) throw new Failure("refused", "there is no leader. Try again after the election");
-    const there = node.id === cluster.via ? address : node.page;
-    if (!there) throw new Failure("refused", `this page cannot reach ${node.id}`);
-    const channel = new Channel(urlOf(there), credentials, () => undefined);
+  // Each action has its own connection, so that a slow one does not hold up the view.
+  const connected = async (to: string, use: (channel: Channel) => Promise<Reply>) => {
+    const channel = new Channel(urlOf(to), credentials, () => undefined);
     try {
-      return await channel.ask(...args);
+      return await use(channel);
     } finally {
       channel.close();
     }
+  };
+  const sendTo = async (node: Node | null | undefined, ...args: Argument[]) => {
+    if (!node) throw new Failure("refused", "there is no leader. Try again after the election");
+    const direct = (to: string) => connected(to, (channel) => channel.ask(...args));
+    if (node.id === cluster.via) return direct(address);
+    return connected(address, (channel) =>
+      relay(channel, node.id, args, (error) => (node.page ? direct(node.page) : Promise.reject(error))),
+    );
   };
   const transfer = (id: string): Plan => ({
     title: `Transfer leadership to ${id}?`,

@@ -1,10 +1,10 @@
 // A node's slow log and ACL log.
 
-import { useEffect, useState } from "react";
+import { useState } from "react";
 
 import { clock, duration, plural } from "../format";
-import type { Channel } from "./channel";
-import { useQuery } from "./hooks";
+import { usePolled } from "./hooks";
+import type { Target } from "./relay";
 import type { Reply } from "./resp";
 import { fieldsOf, itemsOf, numberOf, textOf } from "./text";
 
@@ -12,26 +12,15 @@ const EVERY_MS = 5000;
 const ASKED = 100;
 const SHOWN = 8;
 
-interface Props {
-  channel: Channel;
-  node: string;
+function useRecords(target: Target, about: string, args: string[]) {
+  return usePolled(target.channel, about, EVERY_MS, async () => itemsOf(await target.ask(...args)));
 }
 
-function useRecords(channel: Channel, about: string, args: string[]) {
-  const asked = useQuery(channel, about, async (there) => itemsOf(await there.ask(...args)));
-  const { again, problem } = asked;
-  useEffect(() => {
-    const timer = window.setInterval(() => problem === "" && again(), EVERY_MS);
-    return () => window.clearInterval(timer);
-  }, [again, problem]);
-  return asked;
-}
-
-export function SlowLog({ channel, node }: Props) {
-  const { answer, problem } = useRecords(channel, "slow", ["SLOWLOG", "GET", String(ASKED)]);
+export function SlowLog({ target }: { target: Target }) {
+  const { answer, problem } = useRecords(target, "slow", ["SLOWLOG", "GET", String(ASKED)]);
   return (
     <section className="card" aria-labelledby="slow">
-      <h2 id="slow">Slow log of {node}</h2>
+      <h2 id="slow">Slow log of {target.node}</h2>
       <p role="alert" className="refusal">
         {problem}
       </p>
@@ -80,11 +69,11 @@ const REASONS: Record<string, string> = {
   channel: "was denied the channel",
 };
 
-export function AclLog({ channel, node }: Props) {
-  const { answer, problem } = useRecords(channel, "refusals", ["ACL", "LOG", String(ASKED)]);
+export function AclLog({ target }: { target: Target }) {
+  const { answer, problem } = useRecords(target, "refusals", ["ACL", "LOG", String(ASKED)]);
   return (
     <section className="card" aria-labelledby="refusals">
-      <h2 id="refusals">ACL log of {node}</h2>
+      <h2 id="refusals">ACL log of {target.node}</h2>
       <p role="alert" className="refusal">
         {problem}
       </p>

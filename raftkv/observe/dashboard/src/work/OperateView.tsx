@@ -2,15 +2,16 @@
 
 import { useState } from "react";
 
-import { type Cluster, isAlive } from "../cluster";
+import { type Cluster, type Node, isAlive } from "../cluster";
 import type { Credentials } from "../login";
-import type { Channel } from "./channel";
+import { type Channel, Failure } from "./channel";
 import { Clients } from "./Clients";
 import { Confirm, type Plan } from "./Confirm";
 import { useChannel } from "./hooks";
 import { Members } from "./Members";
 import { AclLog, SlowLog } from "./NodeLogs";
-import { usePermissions } from "./permissions";
+import { type DenialReason, usePermissions } from "./permissions";
+import { type Target, relay } from "./relay";
 
 interface Props {
   cluster: Cluster;
@@ -24,14 +25,9 @@ export function OperateView({ cluster, channel, address, credentials }: Props) {
   const [done, setDone] = useState("");
   const [chosen, choose] = useState("");
   const barred = usePermissions(channel);
-  const reachable = cluster.nodes.filter(
-    (node) => isAlive(node) && (node.page || node.id === cluster.via),
-  );
+  const reachable = cluster.nodes.filter(isAlive);
   const node =
     reachable.find((one) => one.id === chosen) ?? reachable.find((one) => one.id === cluster.via);
-  const isHere = node === undefined || node.id === cluster.via;
-  const other = useChannel(isHere ? "" : node.page, credentials);
-  const shown = isHere ? channel : other;
   const offer = (next: Plan) => {
     setDone("");
     setPlan(next);
@@ -61,12 +57,16 @@ export function OperateView({ cluster, channel, address, credentials }: Props) {
         ))}
         <span className="legend">Clients, slow log and ACL log are per node.</span>
       </div>
-      {shown && node && (
-        <div key={node.id} className="records">
-          <Clients channel={shown} node={node.id} barred={barred} plan={offer} />
-          <SlowLog channel={shown} node={node.id} />
-          <AclLog channel={shown} node={node.id} />
-        </div>
+      {node && (
+        <Records
+          key={`${cluster.via} ${node.id}`}
+          node={node}
+          isHere={node.id === cluster.via}
+          channel={channel}
+          credentials={credentials}
+          barred={barred}
+          plan={offer}
+        />
       )}
       {plan && (
         <Confirm
@@ -78,5 +78,42 @@ export function OperateView({ cluster, channel, address, credentials }: Props) {
         />
       )}
     </>
+  );
+}
+
+interface RecordsProps {
+  node: Node;
+  /** Whether `channel` leads to that node. */
+  isHere: boolean;
+  channel: Channel;
+  credentials: Credentials | null;
+  barred: DenialReason;
+  plan(plan: Plan): void;
+}
+
+/** What one node knows of its clients. It is asked directly once relaying has failed. */
+function Records({ node, isHere, channel, credentials, barred, plan }: RecordsProps) {
+  const [isUnrelayed, setUnrelayed] = useState(false);
+  const other = useChannel(isUnrelayed && !isHere ? node.page : "", credentials);
+  const direct = isHere ? channel : other;
+  const target: Target = {
+    node: node.id,
+    channel: direct ?? channel,
+    isDirect: direct !== null,
+    ask: (...args) => {
+      if (isUnrelayed && direct !== null) return direct.ask(...args);
+      return relay(channel, node.id, args, (error) => {
+        if (!isHere && !node.page) return Promise.reject(error);
+        setUnrelayed(true);
+        return direct?.ask(...args) ?? Promise.reject(new Failure("refused", `Connecting to ${node.id} …`, true));
+      });
+    },
+  };
+  return (
+    <div className="records">
+      <Clients target={target} barred={barred} plan={plan} />
+      <SlowLog target={target} />
+      <AclLog target={target} />
+    </div>
   );
 }

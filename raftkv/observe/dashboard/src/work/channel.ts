@@ -1,6 +1,7 @@
 // A RESP connection to a node over the WebSocket /api/client. Owns the socket and the pending
 // requests. Never sends a request twice.
 
+import { capitalized } from "../format";
 import type { Credentials } from "../login";
 import { Decoder, type Reply, type Argument, encode } from "./resp";
 import { show, textOf } from "./text";
@@ -8,6 +9,8 @@ import { show, textOf } from "./text";
 const PAUSES_MS = [200, 500, 1000, 2000, 2000, 5000];
 // How long a request waits for a connection.
 const CONNECT_WAIT_MS = 5000;
+// Delay before a login is repeated that the node could not check.
+const NEXT_LOGIN_MS = 2000;
 const POLICY_VIOLATION = 1008;
 // A node accepts at most 1 MiB per WebSocket message.
 const FRAME_BYTES_MAX = 524_288;
@@ -22,11 +25,12 @@ export type FailureKind =
   | "unknown";
 
 export class Failure extends Error {
-  /** `isTransient`: the failure is transient, so a retry may succeed. */
+  /** `isTransient`: a retry may succeed. `reply`: the node's error reply, if there was one. */
   constructor(
     readonly fate: FailureKind,
     message: string,
     readonly isTransient = false,
+    readonly reply = "",
   ) {
     super(message);
   }
@@ -129,6 +133,11 @@ export class Channel {
   close(): void {
     this.isClosed = true;
     window.clearTimeout(this.timer);
+    this.drop();
+    this.giveUp("The connection was closed");
+  }
+
+  private drop(): void {
     const { socket } = this;
     if (socket !== null) {
       socket.onclose = null;
@@ -136,7 +145,6 @@ export class Channel {
       socket.close();
     }
     this.lose();
-    this.giveUp("The connection was closed");
   }
 
   private connect(): void {
@@ -171,10 +179,16 @@ export class Channel {
   }
 
   private rejected(text: string): void {
-    const needsLogin = /^(NOAUTH|WRONGPASS)/.test(text);
+    // A node without a leader does not use the code WRONGPASS, because it may lack a new password.
+    const needsLogin = /^(NOAUTH|WRONGPASS|CLUSTERDOWN invalid username-password)/.test(text);
     const reason = text.startsWith("NOAUTH") ? "" : plain(text);
     this.enter({ phase: needsLogin ? "login" : "refused", reason });
     this.giveUp(reason || "Log in first");
+    if (needsLogin || !failureOf(text).isTransient) return;
+    this.timer = window.setTimeout(() => {
+      this.drop();
+      this.connect();
+    }, NEXT_LOGIN_MS);
   }
 
   private send(waiting: Waiting): void {
@@ -265,12 +279,13 @@ export class Channel {
 export function failureOf(text: string): Failure {
   const isUnknown = text.startsWith("UNKNOWN");
   const isTransient = isUnknown || /^(NOTAPPLIED|CLUSTERDOWN|MOVED|LOADING)/.test(text);
-  return new Failure(isUnknown ? "unknown" : "refused", plain(text), isTransient);
+  return new Failure(isUnknown ? "unknown" : "refused", plain(text), isTransient, text);
 }
 
 /** Return an error reply without its code, capitalized. */
 export function plain(text: string): string {
   if (text.startsWith("MOVED")) return "The leader has changed. Try again";
-  const args = text.replace(/^[A-Z]+ /, "").replace(/\.$/, "");
-  return args.charAt(0).toUpperCase() + args.slice(1);
+  const words = text.replace(/^[A-Z]+ /, "").replace(/\.$/, "");
+  // A first word with a digit is a name, such as a node's.
+  return /^\S*\d/.test(words) ? words : capitalized(words);
 }

@@ -113,3 +113,20 @@ export function useQuery<Answer>(
     again,
   };
 }
+
+/** Run a query as `useQuery` does, and repeat it at an interval unless it was refused for good. */
+export function usePolled<Answer>(
+  channel: Channel,
+  about: string,
+  every_ms: number,
+  read: (channel: Channel) => Promise<Answer>,
+): Query<Answer> {
+  const query = useQuery(channel, about, read);
+  const { again, problem } = query;
+  useEffect(() => {
+    if (problem !== "") return undefined;
+    const timer = window.setInterval(again, every_ms);
+    return () => window.clearInterval(timer);
+  }, [again, problem, every_ms]);
+  return query;
+}

@@ -7,8 +7,8 @@ import { binaryOf, itemsOf, numberOf, rawOf, textOf, utf8 } from "./text";
 import { type Group, add, newGroup } from "./tree";
 
 const PAGE = 1000;
-const FIRST = 1000;
-const STEP = 10_000;
+// Keys that are listed without being asked for.
+const FIRST = 10_000;
 export const KEYS_MAX = 100_000;
 const TYPING_MS = 250;
 // Up to this many keys are rescanned when the key count changes.
@@ -26,7 +26,10 @@ export interface Keys {
   /** Whether the scan is complete. */
   isAll: boolean;
   problem: string;
+  /** Continue the scan up to `KEYS_MAX` keys. */
   more(): void;
+  /** Start a new scan. */
+  refresh(): void;
   stop(): void;
 }
 
@@ -135,10 +138,11 @@ export function useKeys(channel: Channel, search: string, count: number): Keys {
   return {
     ...walk,
     more: () => {
-      walk.wanted = Math.min(KEYS_MAX, walk.root.count + STEP);
+      walk.wanted = KEYS_MAX;
       resume.current();
       draw();
     },
+    refresh: () => setRound((one) => one + 1),
     stop: () => {
       walk.isLooking = false;
     },

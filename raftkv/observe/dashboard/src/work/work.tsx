@@ -8,6 +8,7 @@ import { LoginForm } from "../LoginForm";
 import { DataView } from "./DataView";
 import { useChannel } from "./hooks";
 import { OperateView } from "./OperateView";
+import { TopView } from "./TopView";
 import "./work.css";
 
 export { RequestTrace } from "./RequestTrace";
@@ -16,7 +17,7 @@ export { RequestTrace } from "./RequestTrace";
 const FAILURES = 5;
 
 interface Props {
-  view: "data" | "operate";
+  view: "top" | "data" | "operate";
   live: Live;
   credentials: Credentials | null;
   logIn(credentials: Credentials | null): void;
@@ -59,11 +60,9 @@ export default function Work({ view, live, credentials, logIn }: Props) {
           )}
         </p>
       )}
-      {view === "data" ? (
-        <DataView {...shared} key={database} database={database} enter={enter} />
-      ) : (
-        <OperateView {...shared} />
-      )}
+      {view === "top" && <TopView cluster={cluster} channel={channel} enter={enter} />}
+      {view === "data" && <DataView {...shared} key={database} database={database} enter={enter} />}
+      {view === "operate" && <OperateView {...shared} />}
     </>
   );
 }

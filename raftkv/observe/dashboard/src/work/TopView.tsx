@@ -1,0 +1,171 @@
+// The Top view: the clients that send the most commands, and the keys that they use most.
+
+import { useState } from "react";
+
+import type { Cluster } from "../cluster";
+import { bytes, count, list } from "../format";
+import { type Channel, Failure } from "./channel";
+import { usePolled } from "./hooks";
+import { Rate, perSecond } from "./Rate";
+import { cannotRelay } from "./relay";
+import type { Reply } from "./resp";
+import { bytesOf, fieldsOf, show, toAddress } from "./text";
+import { type HotKey, type Top, topOf } from "./top";
+
+const EVERY_MS = 1000;
+const ASKED = 50;
+const SHOWN = 15;
+
+interface Props {
+  cluster: Cluster;
+  channel: Channel;
+  /** Select the database of a key that is opened. */
+  enter(database: number): void;
+}
+
+async function readTop(channel: Channel, cluster: Cluster): Promise<Top> {
+  try {
+    return topOf(fieldsOf(await channel.ask("RAFT", "ON", "*", "RAFT", "TOP", ASKED)));
+  } catch (error) {
+    if (!cannotRelay(error)) throw error;
+    const own = await channel.ask("RAFT", "TOP", ASKED).catch((reason: unknown) => {
+      if (!(reason instanceof Failure) || !/unknown subcommand/i.test(reason.reply)) throw reason;
+      throw new Failure("refused", `${cluster.via} runs a version that does not measure clients and keys`);
+    });
+    const refusal: Reply = { kind: "error", text: (error as Failure).reply };
+    return topOf(new Map(cluster.nodes.map(({ id }) => [id, id === cluster.via ? own : refusal])));
+  }
+}
+
+export function TopView({ cluster, channel, enter }: Props) {
+  const { answer, problem } = usePolled(channel, "top", EVERY_MS, (node) => readTop(node, cluster));
+  const [paused, pause] = useState<Top | null>(null);
+  const top = paused ?? (problem ? null : answer);
+  if (top === null || !top.isMeasured) {
+    return (
+      <section className="card" aria-labelledby="sources">
+        <h2 id="sources">Busiest clients and hottest keys</h2>
+        <p className={problem ? "refusal" : "nothing"} role="status">
+          {problem ? `${problem}.` : "Measuring …"}
+        </p>
+        {top && <Missing top={top} />}
+      </section>
+    );
+  }
+  return (
+    <>
+      <section className="card top" aria-labelledby="sources">
+        <header className="heading">
+          <h2 id="sources">
+            Busiest clients <small>{perSecond(top.commands)} commands/s in total</small>
+          </h2>
+          <button type="button" aria-pressed={paused !== null} onClick={() => pause(paused ? null : top)}>
+            Pause
+          </button>
+        </header>
+        <Missing top={top} />
+        <Sources top={top} />
+        <p className="legend">
+          Connections with the same host, user and name count as one client. <a href="#operate">Operate</a> lists
+          each, and can disconnect it.
+        </p>
+      </section>
+      <section className="card top" aria-labelledby="hot">
+        <h2 id="hot">
+          Hottest keys {top.isSampled && <small>estimated from a sample of the commands</small>}
+        </h2>
+        <Keys keys={top.keys.slice(0, SHOWN)} enter={enter} />
+      </section>
+    </>
+  );
+}
+
+function Missing({ top }: { top: Top }) {
+  const reasons = [...new Set(top.missing.map(([, reason]) => reason))];
+  if (reasons.length === 0) return null;
+  return (
+    <p className="partial">
+      <b>Without {list(top.missing.map(([node]) => node))}.</b> {reasons.join(". ")}.
+    </p>
+  );
+}
+
+function Head({ names }: { names: string[] }) {
+  return (
+    <thead>
+      <tr>
+        {names.map((name) => (
+          <th key={name} scope="col">
+            {name}
+          </th>
+        ))}
+      </tr>
+    </thead>
+  );
+}
+
+function Sources({ top }: { top: Top }) {
+  const most = top.sources[0]?.commands ?? 0;
+  if (top.sources.length === 0) return <p className="nothing">No client is sending commands.</p>;
+  return (
+    <table>
+      <Head names={["Client", "Commands/s", "Share", "In/s", "Out/s", "Connections"]} />
+      <tbody>
+        {top.sources.slice(0, SHOWN).map((one) => (
+          <tr key={JSON.stringify([one.host, one.user, one.name])}>
+            <th scope="row">
+              {one.name || one.host}
+              <small>
+                {one.user}
+                {one.name && ` from ${one.host}`}, on {list(one.nodes)}
+              </small>
+            </th>
+            <td>
+              <Rate value={one.commands} most={most} />
+            </td>
+            <td className="number">{Math.round((100 * one.commands) / Math.max(top.commands, most, 1))} %</td>
+            <td className="number">{bytes(one.bytesIn)}</td>
+            <td className="number">{bytes(one.bytesOut)}</td>
+            <td className="number">{count(one.connections)}</td>
+          </tr>
+        ))}
+      </tbody>
+    </table>
+  );
+}
+
+function Keys({ keys, enter }: { keys: HotKey[]; enter: Props["enter"] }) {
+  const most = Math.max(0, ...keys.map((one) => one.reads + one.writes));
+  if (keys.length === 0) return <p className="nothing">No key is being used.</p>;
+  return (
+    <table>
+      <Head names={["Key", "Accesses/s", "Reads/s", "Writes/s"]} />
+      <tbody>
+        {keys.map((one, place) => (
+          <tr key={one.key === null || one.isCut ? place : `${one.database} ${one.key}`}>
+            <th scope="row">
+              <KeyName hot={one} enter={enter} />
+              {one.database !== 0 && <small>database {one.database}</small>}
+            </th>
+            <td>
+              <Rate value={one.reads + one.writes} most={most} />
+            </td>
+            <td className="number">{perSecond(one.reads)}</td>
+            <td className="number">{perSecond(one.writes)}</td>
+          </tr>
+        ))}
+      </tbody>
+    </table>
+  );
+}
+
+function KeyName({ hot: { key, isCut, database }, enter }: { hot: HotKey; enter: Props["enter"] }) {
+  if (key === null) return <span className="nothing">(a key that you may not read)</span>;
+  const name = show(bytesOf(key)) || "(empty name)";
+  if (isCut) return <>{name} …</>;
+  return (
+    <a href={`#data/${toAddress(key)}`} onClick={() => enter(database)}>
+      {name}
+    </a>
+  );
+}

@@ -1,0 +1,97 @@
+"""The live page when it matters: without a majority, at maxmemory, and during an upgrade."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.chaos.upgrade import EARLIER, check_out, has_commit
+from tests.support.cluster.browser import headline, log_in
+from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.wire import Wire
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+
+def go_to(page, view):
+    page.get_by_role("navigation").get_by_role("link", name=view, exact=True).click()
+
+
+def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page):
+    with Cluster(tmp_path, overrides=("limits.maxmemory=100000",)) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        leader = cluster.wait_for_leader()
+        node = cluster.others(leader)[0]
+        with Wire(leader.client) as admin:
+            assert admin.call("SET", "large", "v" * 100_000) == b"OK"
+            assert admin.call("ACL", "SETUSER", "default", ">secret") == b"OK"
+        cluster.wait_until(lambda: "NOAUTH" in str(node.call("PING")), "a login is needed")
+        page.goto(f"http://{node.admin}/")
+        log_in(page, "", "secret")
+        page.get_by_text("The dataset has reached maxmemory").wait_for()
+        page.goto("about:blank")
+
+        # A node that restarts alone has no leader from its first moment.
+        for one in cluster.nodes:
+            one.kill()
+        node.spawn()
+        cluster.wait_until(lambda: "started" in node.log_since_start(), "the node to start")
+        page.goto(f"http://{node.admin}/")
+        log_in(page, "", "wrong")
+        page.get_by_role("alert").get_by_text(
+            re.compile("Wrong user or password.*no leader")
+        ).wait_for()
+        log_in(page, "", "secret")
+        headline(page, f"{node.id} cannot reach a majority and accepts no writes")
+        alarm = page.get_by_role("listitem").filter(has_text=f"{leader.id} is unreachable")
+        alarm.get_by_text(re.compile("connection refused", re.IGNORECASE)).wait_for()
+        go_to(page, "Now")
+        page.get_by_text(re.compile("No leader since")).wait_for()
+        go_to(page, "Data")
+        page.get_by_text("No leader has confirmed this login").wait_for()
+
+        page.get_by_role("button", name="Log out").click()
+        page.get_by_label("Password").wait_for()
+        node.kill()
+        page.get_by_role("alert").get_by_text("The node is not responding").wait_for()
+
+
+def test_the_page_works_beside_nodes_of_the_last_release(tmp_path, page):
+    if not has_commit(EARLIER[0]):
+        pytest.skip(f"this clone lacks the commit {EARLIER[0]}")
+    source = check_out(EARLIER[0], tmp_path / "source")
+    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+        new, *old = cluster.nodes
+        for node in old:
+            node.environment = {"PYTHONPATH": str(source)}
+        cluster.start()
+        if (leader := cluster.wait_for_leader()) is new:
+            new.call("RAFT", "TRANSFER", old[0].id)
+            leader = cluster.wait_for_leader(other_than=new)
+        leader.call("KV", "SET", "key", "v", "LEASE", leader.call("KV", "LEASE", "GRANT", 600_000))
+
+        page.goto(f"http://{new.admin}/")
+        page.get_by_role("definition").get_by_text("n1, n2 and n3", exact=True).wait_for()
+        go_to(page, "Top")
+        page.get_by_text("Without n2 and n3").wait_for()
+        page.goto(f"http://{new.admin}/#data/key")
+        page.get_by_text("unless its lease of 10 min is renewed").wait_for()
+        go_to(page, "Operate")
+        page.get_by_role("group", name="Node").get_by_role("button", name=leader.id).click()
+        page.get_by_role("region", name=f"Clients of {leader.id}").get_by_text(
+            "this page"
+        ).wait_for()
+        page.get_by_role("button", name=f"Make leader: {new.id}").click()
+        page.get_by_role("dialog").get_by_role("button", name="Transfer").click()
+        page.get_by_role("row", name=re.compile(f"{new.id}.*leader")).wait_for()
+
+        def names_the_gap():
+            page.goto("about:blank")
+            page.goto(f"http://{new.admin}/#now")
+            page.get_by_text("Showing current values").wait_for()
+            return page.get_by_text("the figures of n2 and n3 are missing").count()
+
+        cluster.wait_until(names_the_gap, "the charts say what they lack")
+        assert "peer_protocol_error" not in "".join(node.log_text() for node in cluster.nodes)
