@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import base64
 import json
+import re
+import shutil
 import sys
+import textwrap
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -150,7 +153,18 @@ def echo_notes(notes: Sequence[Note], *, err: bool = False) -> None:
     for note in notes:
         click.secho(printable_text(note.text), fg="yellow", err=err)
         if note.remedy:
-            click.echo(f"  {printable_text(note.remedy)}", err=err)
+            is_screen = (sys.stderr if err else sys.stdout).isatty()
+            width = shutil.get_terminal_size().columns if is_screen else sys.maxsize
+            click.echo(indented(printable_text(note.remedy), width), err=err)
+
+
+def indented(text: str, width: int) -> str:
+    """Indent and wrap text, keeping each command in backticks on one line."""
+    joined = re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
+    lines = textwrap.wrap(
+        joined, max(20, width - 2), break_long_words=False, break_on_hyphens=False
+    )
+    return "\n".join(f"  {line}" for line in lines).replace("\0", " ")
 
 
 def echo_warning(text: str) -> None:
@@ -183,15 +197,24 @@ def plain_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> str:
 
 
 def rich_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], *, title: str = "") -> Any:
-    """Return a table for a terminal, with numeric columns right-aligned."""
+    """Return a table for a terminal, with numeric columns right-aligned.
+
+    A table that would not fit loses its borders, and then wraps cells; nothing is cut off.
+    """
     from rich import box  # imported lazily: slower than most commands
     from rich.table import Table
     from rich.text import Text
 
-    table = Table(box=box.ROUNDED, title=title or None, title_justify="left", header_style="bold")
+    lines = [columns, *[[cell_text(cell) for cell in row] for row in rows]]
+    width = 1 + sum(max(map(len, column)) + 3 for column in zip(*lines, strict=False))
+    fits = width <= shutil.get_terminal_size().columns
+    table = Table(
+        box=box.ROUNDED if fits else None, pad_edge=fits,
+        title=title or None, title_justify="left", header_style="bold",
+    )  # fmt: skip
     for column, name in enumerate(columns):
         numeric = bool(rows) and all(_is_number(cell_text(row[column])) for row in rows)
-        table.add_column(name, justify="right" if numeric else "left")
+        table.add_column(name, justify="right" if numeric else "left", overflow="fold")
     for row in rows:
         cells = [(cell, "") if isinstance(cell, str) else cell for cell in row]
         table.add_row(*[Text(printable_text(text), style=style) for text, style in cells])

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import io
 import json
 import sys
 from collections.abc import Callable
 
 import pytest
+from rich.console import Console
 
 from raftkv.cli import terminal
 from raftkv.cli.commands import export_import, watch
@@ -101,3 +103,18 @@ def test_json_for_a_terminal_means_the_same(printed):
 def test_a_pipe_gets_the_fields_of_a_hash_unchanged(capsys):
     terminal.echo_value({b"field": HOSTILE.encode()})
     assert capsys.readouterr().out == f"field  {HOSTILE}\n"
+
+
+def test_a_remedy_is_wrapped_around_its_commands() -> None:
+    text = "On its machine, see `systemctl status raftkv`, or give --password-file."
+    assert terminal.indented(text, 34).splitlines() == [
+        "  On its machine, see", "  `systemctl status raftkv`, or", "  give --password-file.",
+    ]  # fmt: skip
+
+
+def test_a_wide_table_loses_its_borders_and_no_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "26")
+    screen = io.StringIO()
+    table = terminal.rich_table(["node", "address"], [["n1", "r1.example.net:7001"]])
+    Console(file=screen).print(table)
+    assert screen.getvalue().split() == ["node", "address", "n1", "r1.example.net:7001"]
