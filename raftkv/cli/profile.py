@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import codecs
 import os
+import re
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -111,7 +112,9 @@ def _read_document(path: str | Path) -> dict[str, Any]:
     try:
         return tomllib.loads(text.replace("\r\n", "\n").replace("\r", "\n"))
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise ValueError(f"is not valid TOML: {error}") from None
+        pasted = re.search("[\u00a0\u2018\u2019\u201c\u201d]", text)
+        advice = "; replace typographic quotes and no-break spaces" if pasted else ""
+        raise ValueError(f"is not valid TOML: {error}{advice}") from None
 
 
 def _joined(nodes: str | list[str]) -> str:

@@ -149,6 +149,7 @@ def test_files_of_other_editors_are_read(saved: Path, encoding: str, line_end: s
     ("content", "problem"),
     [
         (b"", "nodes is required"),
+        ('nodes =\u00a0"a:1"'.encode(), "line 1.*no-break spaces"),
         (b"nodes = []", "at least one node"),
         (b"nodes = [7001]", "list of addresses"),
         (b'nodes = "a"', "'a' is not host:port"),
