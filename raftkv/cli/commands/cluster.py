@@ -23,6 +23,8 @@ STATUS_COLUMNS = ("node", "role", "term", "commit", "applied", "lag", "address")
 # Last, so that the other columns stay where scripts expect them.
 _COLUMNS = (*STATUS_COLUMNS, "version")
 _PING_EXTRA_S_MAX = 1.0
+# The second is the wording of 0.2.0.
+_LEADS_ALREADY = ("is already the leader", "leads already")
 
 
 def status_rows(statuses: list[NodeStatus]) -> list[list[Cell]]:
@@ -153,7 +155,7 @@ def transfer(node: str | None, target: Target) -> None:
         try:
             leader = client.execute("RAFT", "TRANSFER", *([node] if node else []))
         except DefiniteError as error:
-            if not node or not str(error).endswith("is already the leader"):
+            if not node or not str(error).endswith(_LEADS_ALREADY):
                 raise
             leader = node
     name = leader.decode() if isinstance(leader, bytes) else str(leader)

@@ -21,7 +21,7 @@ from raftkv.client.retry_policy import Request
 from raftkv.errors import CommandError, IndefiniteError, RequestError
 
 _EMPTY_WRITE = Request((b"KV", b"EXEC", b"0", b"0"), reads=False, stateful=False, repeats=True)
-_NOT_TESTED = "judged by the nodes' status only; a test write needs the permission +exec"
+_NOT_TESTED = "judged by the nodes' status only; the test write was refused (it needs +exec)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,8 @@ def check(target: Target) -> Verdict:
     left_s = end_s - time.monotonic()
     with replace(target, addresses=tuple(usable), deadline_s=left_s * 0.8).open() as client:
         (reply,) = client.converse([_EMPTY_WRITE])
-    if isinstance(reply, CommandError) and reply.code == "NOPERM":
+    # The user may not send it, or the cluster is too old to know it.
+    if isinstance(reply, CommandError) and (reply.code == "NOPERM" or "unknown" in reply.message):
         return Verdict(found, findings.why_no_writes(found), is_tested=False)
     error = reply if isinstance(reply, RequestError) else None
     if bool(error) != bool(findings.why_no_writes(found)):

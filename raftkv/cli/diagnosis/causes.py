@@ -135,6 +135,11 @@ class Cause(enum.Enum):
         "Start the nodes that are down. If most are up, check the network between their peer "
         "ports.",
     )
+    SLOW_LOGIN = (
+        "unknown",
+        "the node runs, but did not complete the login in time",
+        "It waits for a leader, or is overloaded. Try again, or raise --deadline.",
+    )
     TOO_MANY_CLIENTS = (
         "unknown",
         "the node takes no more connections",
@@ -215,7 +220,8 @@ def of_error_reply(text: str) -> Failure:
         return Failure(Cause.NO_PERMISSION, rest.removeprefix("this user has no permissions "))
     if code == "LOADING":
         return Failure(Cause.RECOVERING)
-    if "logins are disabled" in text:
+    # Only nodes of 0.2.0 refuse logins without a leader.
+    if "takes no new logins" in text:
         return Failure(Cause.LOGIN_NEEDS_LEADER)
     if "max number of clients" in text:
         return Failure(Cause.TOO_MANY_CLIENTS, rest)

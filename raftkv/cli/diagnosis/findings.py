@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Any
 
 from raftkv.cli import terminal
@@ -22,7 +23,7 @@ _NOT_CONFIGURED = (
 _NO_LOCAL_CLUSTER = (
     "`raftkv up` starts a cluster here; --nodes, RAFTKV_NODES or --profile selects another one."
 )
-_MAXMEMORY_REMEDY = "Delete keys, or raise limits.maxmemory."
+_MAXMEMORY_REMEDY = "Delete keys, or raise the limit: CONFIG SET maxmemory, or limits.maxmemory."
 
 
 def summary(statuses: Sequence[NodeStatus]) -> tuple[str, str]:
@@ -244,7 +245,22 @@ def notes(survey: Survey, target: Target) -> list[Note]:
     # Nodes of 0.2.0 do not report this themselves.
     if leader and "maxmemory_warning" not in leader.status.fields:
         found += filter(None, [maxmemory_reached(leader)])
-    return [*found, *map(Note, warnings(survey.statuses)), *strays(survey, target)]
+    statuses = [_without_repetition(node, survey) for node in survey.nodes]
+    return [*found, *map(Note, warnings(statuses)), *strays(survey, target)]
+
+
+def _without_repetition(node: Report, survey: Survey) -> NodeStatus:
+    """Return a status without the warnings about links, if nodes that are down explain them."""
+    down = {
+        one.status.node_id
+        for one in survey.nodes
+        if one.failure and one.failure.cause is Cause.REFUSED
+    }
+    unlinked = {str(member["id"]) for member in node.members if not member.get("connected", 1)}
+    if not unlinked or unlinked - down:
+        return node.status
+    cleared = {"majority_warning": "", "peer_warning": ""}
+    return replace(node.status, fields=node.status.fields | cleared)
 
 
 def why_no_writes(survey: Survey) -> str:

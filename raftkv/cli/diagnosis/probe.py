@@ -147,6 +147,8 @@ def _question(connection: Connection, login: Login | None, end_s: float) -> Repo
     replies = exchanged.replies
     if login is not None and replies and isinstance(replies[0], RequestError):
         return _refused(address, replies[0])
+    if exchanged.fate is retry_policy.ExchangeStatus.TIMED_OUT:
+        return failed(address, Failure(Cause.SLOW_LOGIN if login else Cause.NO_REPLY))
     if exchanged.fate is not retry_policy.ExchangeStatus.COMPLETE:
         return failed(address, Failure(Cause.OTHER, exchanged.detail.removeprefix(f"{address}: ")))
     retry_policy.accept_handshake(route, address, replies[:count])

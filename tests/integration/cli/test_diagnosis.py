@@ -34,10 +34,9 @@ def protect(cluster: Cluster) -> None:
     cluster.start()
     cluster.wait_until_upgraded()
     cluster.wait_until_converged()
-    with raftkv.Client(cluster.addresses, deadline_s=60) as client:
+    with raftkv.Client(cluster.addresses, password="secret", deadline_s=60) as client:
         client.execute("ACL", "SETUSER", *MONITOR)
         client.execute("ACL", "SETUSER", "app", "on", ">secret", "+get", "~*")
-    with raftkv.Client(cluster.addresses, deadline_s=60, exactly_once=False) as client:
         client.execute("ACL", "SETUSER", "default", ">secret")
 
 

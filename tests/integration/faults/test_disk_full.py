@@ -114,6 +114,8 @@ def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(cluster: 
     assert (code, re.search(warning, text) is not None) == (200, True)
     shown = run_raftkv("status", "--nodes", leader.client, directory=cluster.directory)
     assert re.search(warning, shown.stdout.replace("\n", " "))
+    health = run_raftkv("health", "--nodes", leader.client, directory=cluster.directory)
+    assert (health.returncode, "is full" in health.stdout) == (1, True), health.stdout
     metric = rf'raftkv_disk_missing_bytes{{path="{leader.data_dir}"}} [1-9]'
     assert re.search(metric, leader.http("/metrics")[1])
     said = rf"disk_full path={leader.data_dir} missing_bytes=\d+ advice="

@@ -148,12 +148,19 @@ def test_transfer(run: Run, cluster: FakeCluster) -> None:
     assert json.loads(run("transfer", "n2", "--json").stdout) == {"leader": "n2"}
 
 
-@pytest.mark.parametrize("refusal", ["ERR n1", "NOTAPPLIED this node"])
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        "ERR n1 is already the leader",
+        "NOTAPPLIED this node is already the leader",
+        "ERR n1 leads already",
+    ],
+)
 def test_a_transfer_to_the_leader_succeeds(
     run: Run, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, refusal: str
 ) -> None:
     PausedTime().install(monkeypatch)
-    cluster.canned[b"RAFT"] = Failing(f"{refusal} is already the leader")
+    cluster.canned[b"RAFT"] = Failing(refusal)
     result = run("transfer", "n1", "--deadline", "0.2")
     assert (result.exit_code, result.stdout) == (0, "n1 leads now\n")
     cluster.canned[b"RAFT"] = Failing("ERR n9 is not a voter")

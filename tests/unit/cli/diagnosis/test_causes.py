@@ -40,7 +40,7 @@ def test_the_admin_port_of_a_recovering_node_is_recognized() -> None:
 @pytest.mark.parametrize(
     ("command", "reply", "cause"),
     [
-        (b"HELLO", "CLUSTERDOWN logins are disabled: no contact", "login_needs_leader"),
+        (b"HELLO", "CLUSTERDOWN this node takes no new logins", "login_needs_leader"),
         (b"HELLO", "CLUSTERDOWN invalid username-password pair or user", "wrong_password"),
         (b"PING", "ERR max number of clients reached", "too_many_clients"),
         (b"RAFT", "ERR unknown command 'RAFT'", "other_server"),
@@ -109,3 +109,12 @@ def test_a_node_that_its_peers_reach_is_not_called_stopped() -> None:
 def test_default_addresses_suggest_up_and_are_never_stale() -> None:
     assert "`raftkv up`" in notes([failed("a:1", REFUSED)], "a:1", source="")[0]
     assert notes([report("n1", "a"), failed("b:1", REFUSED)], "a:1", "b:1", source="") == []
+
+
+@pytest.mark.parametrize(("cause", "is_shown"), [(Cause.REFUSED, False), (Cause.NO_TLS, True)])
+def test_a_lost_link_is_shown_unless_its_node_is_stopped(cause: Cause, is_shown: bool) -> None:
+    survivor = report("n1", "ab")
+    del survivor.members[0]["connected"]
+    survivor.status.fields["peer_warning"] = "cannot reach n2"
+    shown = notes([survivor, failed("b:1", Failure(cause))], "a:1")
+    assert ("n1: cannot reach n2 | " in shown) == is_shown
