@@ -172,6 +172,8 @@ def test_a_node_without_a_leader_goes_by_the_users_that_it_has() -> None:
     async def scenario(port: AdminPort) -> None:
         assert await port.see_status("bob", "pw") == "200 n1"
         assert await port.see_live("default", "pw") == "n1"
+        assert await port.act("bob", "pw") == "seen"
+        assert await port.act("bob", "wrong") == logins.UNKNOWN_PASSWORD
         reason = "Wrong user or password, as far as this node knows. It has no leader."
         assert await port.see_status("bob", "wrong") == f"401 {reason}"
         async with port.connect("/api/live") as socket:
