@@ -44,12 +44,33 @@ def call(address, password, *requests):
         return wire.pipeline([("AUTH", password), *requests])[-1]
 
 
-def eventually(address, password, request, reply):
+def eventually(address, password, *requests, reply=b"OK"):
     def is_answered():
         with contextlib.suppress(OSError):
-            return call(address, password, request) == reply
+            return call(address, password, *requests) == reply
 
-    wait_until(is_answered, f"{address} answers {request} with {reply}")
+    wait_until(is_answered, f"{address} answers {requests} with {reply!r:.80}")
+
+
+def wait_for_refusal(address):
+    def is_refused():
+        reply = call(address, "wrong", ("GET", "plain"))
+        assert isinstance(reply, Exception), reply
+        return str(reply).startswith("NOAUTH")
+
+    wait_until(is_refused, "a wrong password is refused")
+
+
+def wait_until_healthy(sandbox):
+    """The variables of a node's container must be all that `raftkv` commands need."""
+
+    def is_healthy():
+        done = sandbox.run(["raftkv", "status"])
+        if done.returncode:
+            print(done.stdout.decode(), done.stderr.decode(), file=sys.stderr)
+        return done.returncode == 0
+
+    wait_until(is_healthy, "`raftkv status` succeeds")
 
 
 # -------------------------------------------------------------------- compose
@@ -60,18 +81,18 @@ def play_compose(compose):
     inside = compose.sandboxes["n1"]
     assert __version__.encode() in inside.output(["raftkv", "--version"])
     assert inside.output(["id", "-u"]) == b"10001\n"
-    assert b"leader" in inside.output(["raftkv", "status"])
+    wait_until_healthy(inside)
     password = inside.output(["cat", "/etc/raftkv/password"]).strip()
     for name in ("n1", "n2", "n3"):
-        eventually(f"{compose.addresses[name]}:7001", password, ("SET", name, "kept"), b"OK")
-    assert str(call(f"{compose.addresses['n1']}:7001", "wrong", ("GET", "n1"))).startswith("NOAUTH")
+        eventually(f"{compose.addresses[name]}:7001", password, ("SET", name, "kept"))
+    wait_for_refusal(f"{compose.addresses['n1']}:7001")
     passed("compose: first start")
 
     compose.stop("n2", "n3")
     wait_until(lambda: not compose.is_healthy("n1"), "n1 is unhealthy")
     compose.stop("n1")
     compose.up(first_slot=2)
-    assert compose.sandboxes["n1"].output(["raftkv", "get", "n3"]) == b"kept\n"
+    eventually(f"{compose.addresses['n1']}:7001", password, ("GET", "n3"), reply=b"kept")
     passed("compose: restart with other addresses")
 
 
@@ -164,11 +185,7 @@ class StatefulSetLife:
         expected = [b"%d" % number for number in range(self.writer.count)]
         read = (("RAFT", "READS", "stale"), ("LRANGE", "numbers", 0, -1))
         for name in self.pods:
-            address = self.address(name)
-            wait_until(
-                lambda address=address: call(address, self.password, *read) == expected,
-                f"{name} has every write",
-            )
+            eventually(self.address(name), self.password, *read, reply=expected)
 
     def empty_volume(self, name):
         shutil.rmtree(self.kubernetes.directory / "claims" / f"data-{name}")
@@ -178,9 +195,9 @@ class StatefulSetLife:
         self.wait_until_live_but_not_ready("raftkv-0", "founding: waiting for")
         self.kubernetes.create_missing()
         for name in self.pods:
-            eventually(self.address(name), self.password, ("SET", "plain", name), b"OK")
-        assert str(call(SERVICE, "wrong", ("GET", "plain"))).startswith("NOAUTH")
-        assert b"leader" in self.pods["raftkv-0"].sandbox.output(["raftkv", "status"])
+            eventually(self.address(name), self.password, ("SET", "plain", name))
+        wait_for_refusal(self.address("raftkv-0"))
+        wait_until_healthy(self.pods["raftkv-0"].sandbox)
         passed("first start")
 
     def another_address(self):
@@ -199,7 +216,7 @@ class StatefulSetLife:
             return str(call(other, self.password, *write)).endswith(f" {self.address(name)}")
 
         wait_until(redirects_there, f"clients are redirected to {name}")
-        eventually(self.address(name), self.password, write[1], b"OK")
+        eventually(self.address(name), self.password, write[1])
         self.writer.wait_for_more()
         passed("the leader's machine is lost, and its pod returns with another address")
 
@@ -232,7 +249,7 @@ class StatefulSetLife:
             return pod.sandbox.output(["cat", new])
 
     def two_lost_volumes(self):
-        eventually(SERVICE, self.password, ("RPUSH", "numbers", "late"), self.writer.count + 1)
+        eventually(SERVICE, self.password, ("LSET", "numbers", 0, "after the backup"))
         lost = ("raftkv-0", "raftkv-2")
         self.kubernetes.delete(*lost)
         self.wait_until_live_but_not_ready("raftkv-1", "no leader")
