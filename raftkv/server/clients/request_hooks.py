@@ -56,10 +56,10 @@ class HookedParser:
 
     def pass_on(self, requests: list[Request]) -> list[Request]:
         """Run requests through all hooks."""
-        for place in sorted(self.stages):
+        for stage in self.stages.values():
             if not requests:
                 break
-            requests = self.stages[place](requests)
+            requests = stage(requests)
         return requests
 
 
@@ -68,8 +68,7 @@ def with_hook(
 ) -> RequestParser | HookedParser:
     """Install a hook, or remove it if `stage` is None; return the parser to use from now on."""
     staged = parser if isinstance(parser, HookedParser) else HookedParser(parser)
-    if stage is None:
-        staged.stages.pop(place, None)
-    else:
-        staged.stages[place] = stage
+    # A new dict, in the order of execution: a running hook may cause this call.
+    stages = {**staged.stages, place: stage}
+    staged.stages = {at: hook for at in sorted(stages) if (hook := stages[at]) is not None}
     return staged if staged.stages else staged.inner

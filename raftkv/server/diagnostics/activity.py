@@ -27,7 +27,7 @@ from raftkv.server.clients.request_hooks import HookOrder
 from raftkv.server.clients.select_db import database_chosen_by
 from raftkv.server.diagnostics.client_info import ListedConnection
 from raftkv.server.diagnostics.hot_keys import KeyCount, KeyCounts, KeyName, KeySampler, hottest
-from raftkv.server.push.monitor import Monitored, next_database
+from raftkv.server.push.monitor import Monitored
 
 IDLE_MS: Final = 5000
 INTERVAL_MS: Final = 1000
@@ -36,6 +36,8 @@ _INTERVALS: Final = 3
 ROWS_MAX: Final = 1000
 # Limit: bytes kept of a connection's name, and of its user's.
 NAME_BYTES_MAX: Final = 128
+# Limit: waiting requests that each sample searches for a SELECT, which usually is among the first.
+_BACKLOG_MAX: Final = 32
 
 
 class Measured(Monitored, ListedConnection, Protocol):
@@ -117,16 +119,18 @@ class _Tap:
         if skip >= 0:
             sampler.skip = skip
             return requests
-        database, start = next_database(self._client), 0
+        database, start = self._next_database(), 0
         for position in sampler.pick(len(requests)):
-            for args in requests[start:position]:
-                # The test of the lengths saves a call for nearly every request.
-                if len(args[0]) >= len(b"RESET") and len(args) <= 2:
-                    chosen = database_chosen_by(args)
-                    database = database if chosen is None else chosen
-            start = position
+            database, start = _database_after(requests[start:position], database), position
             sampler.add(database, requests[position])
         return requests
+
+    def _next_database(self) -> int:
+        """Return the database of the next request; the client's first SELECT may still wait."""
+        session = self._client.session
+        if session.selected is not None:
+            return session.selected.database
+        return _database_after(self._client.stream.backlog[:_BACKLOG_MAX], session.database)
 
     def take(self) -> Traffic | None:
         """Return the traffic since the last call; None if there was none."""
@@ -136,6 +140,15 @@ class _Tap:
             return None
         self._before = now
         return Traffic(now[0] - before[0], now[1] - before[1], now[2] - before[2])
+
+
+def _database_after(requests: list[Request], database: int) -> int:
+    for args in requests:
+        # The test of the lengths saves a call for nearly every request.
+        may_select = len(args) <= 2 and len(args[0]) >= len(b"RESET")
+        if may_select and (chosen := database_chosen_by(args)) is not None:
+            database = chosen
+    return database
 
 
 class Activity:

@@ -110,7 +110,7 @@ class Monitors:
         self._show(_database_after(args, database), b"lua", args)
 
     def _report(self, client: Monitored, requests: list[Request]) -> list[Request]:
-        database, address = next_database(client), client.client_address.encode()
+        database, address = _next_database(client), client.client_address.encode()
         for request in requests:
             database = _database_after(request, database)
             self._show(database, address, inside(request))
@@ -128,7 +128,7 @@ class Monitors:
                 reader.mailbox.push(line)
 
 
-def next_database(client: Monitored) -> int:
+def _next_database(client: Monitored) -> int:
     """Return the database of a client's next request; an earlier SELECT may still be waiting."""
     if client.session.selected is not None:
         return client.session.selected.database

@@ -174,6 +174,14 @@ def test_a_database_that_was_selected_earlier_and_a_mistyped_password():
     assert "hunter2" not in repr(report)
 
 
+def test_a_select_that_waits_behind_a_blocking_command():
+    node = Node()
+    viewer, client = watching(node), node.client()
+    run(client, pipeline("BLPOP list 0", "SELECT 5"))
+    run(client, "GET a")
+    assert keys(measured(viewer)) == {(0, b"list"): (0, 1), (5, b"a"): (1, 0)}
+
+
 def test_names_are_shown_only_to_an_admin_who_may_read_them():
     node = Node()
     admin = node.client()
