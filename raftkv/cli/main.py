@@ -43,6 +43,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
         "Show the role, term, log and lag of each node.",
     ),
     "health": ("commands.health:health", "Cluster", "Check that the cluster takes writes."),
+    "top": ("top.command:top", "Cluster", "Show the busiest clients and the hottest keys."),
     "member": ("commands.member:member", "Cluster", "List and change the members."),
     "transfer": ("commands.cluster:transfer", "Cluster", "Transfer leadership to another node."),
     "gateway": (

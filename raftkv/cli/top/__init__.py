@@ -1,0 +1,1 @@
+"""`raftkv top`: the busiest clients and hottest keys of a cluster."""
