@@ -67,6 +67,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "disk_failed": logging.CRITICAL,
     "disk_full": logging.ERROR,
     "disk_nearly_full": logging.WARNING,
+    "disk_stalled": logging.ERROR,
     "entry_failed": logging.CRITICAL,
     "entry_skipped": logging.WARNING,
     "forward_malformed": logging.WARNING,

@@ -4,7 +4,7 @@
 timer, and passes peer frames on to the service. The event loop retries a failed accept(); such a
 failure never closes the listener.
 
-Called only on the event loop thread.
+Called only on the event loop thread, except for what it passes to the `DiskWatchdog`.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.net.accept_backlog import BacklogAcceptor
 from raftkv.server.net.connection import ClientConnection, ClientService
+from raftkv.server.net.disk_watchdog import DiskWatchdog
 from raftkv.server.net.tls_connection import TlsConnection
 from raftkv.server.net.tls_recheck import CertificateRecheck
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
@@ -97,6 +98,15 @@ class ClientListener:
             self._certificate_recheck = CertificateRecheck(tls, self._tls_clients)
         self._timer: asyncio.TimerHandle | None = None
         self._backlog = BacklogAcceptor(lambda: ClientConnection(self.service))
+        self._network = network
+        self._abandoned: list[ClientConnection] = []
+        self._disk_watchdog = DiskWatchdog(
+            patience_ms=self._disk_patience_ms,
+            abandon=self._abandon_connections,
+            plain=self._plain_descriptors,
+            encrypted=lambda: [] if self.encrypted is None else self.encrypted.descriptors,
+            observer=observer,
+        )
 
     @property
     def statistics(self) -> Statistics:
@@ -145,6 +155,7 @@ class ClientListener:
             )  # fmt: skip
             service.info.port = self.addresses[0][1]
         self._timer = loop.call_later(TICK_S, self._tick)
+        self._disk_watchdog.start()
 
     async def start_encrypted(self) -> None:
         """Listen on `listen.client_tls`, if it is set.
@@ -158,6 +169,9 @@ class ClientListener:
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
         seconds = self.service.clients.seconds
+        self._disk_watchdog.loop_ran()
+        while self._abandoned:
+            self._abandoned.pop().abort()
         self.service.tick()
         self._backlog.accept(self._plain_descriptors())
         if self._certificate_recheck is not None and self.service.clients.seconds != seconds:
@@ -166,6 +180,21 @@ class ClientListener:
     def _plain_descriptors(self) -> list[int]:
         server = self._server
         return [] if server is None else [socket.fileno() for socket in server.sockets or ()]
+
+    def _disk_patience_ms(self) -> int:
+        """Return how long clients wait for a disk that blocks the event loop."""
+        timing, replica = self.service.config.timing, self.service.replica
+        replaced_ms = 2 * timing.election_timeout_ms[1]
+        if replica.is_leader and len(replica.configuration.voters) > 1:
+            return replaced_ms
+        return max(replaced_ms, timing.request_timeout_ms)
+
+    def _abandon_connections(self) -> list[int]:
+        """Give up the present clients; return the descriptors of their and the peers' sockets."""
+        clients = self.service.clients.all()
+        descriptors = [client.abandon() for client in clients]
+        self._abandoned.extend(clients)
+        return [*self._network.descriptors(), *descriptors]
 
     def _tls_clients(self) -> list[TlsConnection]:
         return [one for one in self.service.clients.all() if isinstance(one, TlsConnection)]
@@ -186,6 +215,7 @@ class ClientListener:
 
     async def stop(self) -> None:
         """Close the sockets and every connection at once."""
+        self._disk_watchdog.stop()
         if self.encrypted is not None:
             self.encrypted.stop()
         if self._timer is not None:

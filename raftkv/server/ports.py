@@ -48,6 +48,10 @@ class PeerLinks(Network, Protocol):
         """Return the bytes queued for `node` that the operating system has not yet accepted."""
         ...
 
+    def descriptors(self) -> list[int]:
+        """Return the descriptors of the links' sockets. May be called on any thread."""
+        ...
+
     def verify_signature(self, text: bytes, proof: bytes) -> bool:
         """Whether `proof` is a valid signature of `text` under a peer secret."""
         ...

@@ -194,6 +194,13 @@ class PeerLink(asyncio.Protocol):
         return transport is not None and transport.get_extra_info("ssl_object") is not None
 
     @property
+    def descriptor(self) -> int:
+        """The descriptor of the socket; -1 if there is none."""
+        transport = self._transport
+        opened = None if transport is None else transport.get_extra_info("socket")
+        return -1 if opened is None else int(opened.fileno())
+
+    @property
     def has_connection(self) -> bool:
         """Whether the event loop still has a connection for this link."""
         return self._transport is not None

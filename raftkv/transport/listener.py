@@ -123,6 +123,11 @@ class SocketListener:
         """The bound addresses."""
         return [listening.getsockname()[:2] for listening in self._sockets]
 
+    @property
+    def descriptors(self) -> list[int]:
+        """The descriptors of the listening sockets."""
+        return [listening.fileno() for listening in list(self._sockets)]
+
     async def start(self) -> None:
         """Start accepting connections, binding first if necessary.
 

@@ -383,6 +383,10 @@ class PeerMesh:
         found = ((node, link.round_trip_s) for node, link in self._up.items())
         return {node: seconds for node, seconds in found if seconds is not None}
 
+    def descriptors(self) -> list[int]:
+        """Return the descriptors of the links' sockets. May be called on any thread."""
+        return [link.descriptor for link in list(self._open)]
+
     def queued_bytes(self, node: NodeId) -> int:
         """Bytes queued for `node` that the operating system has not accepted yet."""
         link = self._up.get(node)

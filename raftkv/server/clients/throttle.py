@@ -7,7 +7,8 @@ Above the limits, a client's input waits unparsed, and its socket is not read, s
 Waiting clients take turns. Nothing is rejected. A short request from a client that awaits no reply
 never comes here, so that operators, probes and light clients are served during an overload.
 
-Work is measured in *units*: one for each request, and one for each `UNIT_BYTES` of input.
+Work is measured in *units*: one for each request, or `SCRIPT_UNITS` for a script, and one for each
+`UNIT_BYTES` of input. Input that is not parsed yet counts like the client's earlier input.
 
 Runs only on the event loop thread. Design: docs/adr/0069-overload-and-hanging-disks.md.
 """
@@ -20,6 +21,7 @@ from typing import Final, Protocol
 from raftkv.server.clients.flush_queue import FlushQueue
 
 UNIT_BYTES: Final = 256
+SCRIPT_UNITS: Final = 8
 # Shorter input is executed at once, unless its client awaits replies.
 THROTTLED_BYTES_MIN: Final = 512
 # Limit: units admitted per pass of the event loop. One full batch, by either measure.
@@ -28,7 +30,7 @@ PASS_UNITS_MAX: Final = 4096
 IN_FLIGHT_UNITS_MAX: Final = 4 * PASS_UNITS_MAX
 # No client counts for more, so that a few slow ones cannot hold up the others.
 CLIENT_UNITS_MAX: Final = IN_FLIGHT_UNITS_MAX // 8
-# Nor does it count for longer: by then it waits for something other than this node's capacity.
+# Nor does it count for longer, unless it awaits writes: it may have asked for a snapshot.
 COUNTED_TICKS_MAX: Final = 100
 # The waiting clients share this many units in one round of turns, within the bounds below.
 _ROUND_UNITS: Final = 65_536
@@ -42,6 +44,16 @@ class ThrottledClient(Protocol):
     @property
     def request_bytes(self) -> int:
         """Average size of the client's requests; positive."""
+        ...
+
+    @property
+    def request_units(self) -> int:
+        """Units for each of its requests, apart from their size."""
+        ...
+
+    @property
+    def awaits_writes(self) -> bool:
+        """Whether it has requests in the log or on their way there, even if it has disconnected."""
         ...
 
     @property
@@ -86,9 +98,8 @@ class Throttle:
         self._schedule()
 
     def forget(self, client: ThrottledClient) -> None:
-        """Drop a closed connection."""
+        """Drop a closed connection's turn. Its writes in flight still count."""
         self.waiting.pop(client, None)
-        self._active.pop(client, None)
 
     def _schedule(self) -> None:
         """Schedule `give_turns` for the next pass of the event loop."""
@@ -109,8 +120,7 @@ class Throttle:
         while waiting and self._room > 0:
             units = max(_TURN_UNITS_MIN, min(_TURN_UNITS_MAX, _ROUND_UNITS // len(waiting)))
             client, _ = waiting.popitem(last=False)
-            average = client.request_bytes
-            size = client.take_waiting_input(units * UNIT_BYTES * average // (UNIT_BYTES + average))
+            size = client.take_waiting_input(int(units / _units_per_byte(client)))
             if size:
                 self._count(client, size)
                 self._schedule()
@@ -119,7 +129,7 @@ class Throttle:
             self._flush_queue.after_flush = self._schedule
 
     def _count(self, client: ThrottledClient, size: int) -> None:
-        self._room -= 1 + size // client.request_bytes + size // UNIT_BYTES
+        self._room -= 1 + int(size * _units_per_byte(client))
         self._active[client] = self._ticks
 
     def _count_in_flight(self) -> int:
@@ -128,9 +138,13 @@ class Throttle:
         oldest = self._ticks - COUNTED_TICKS_MAX
         for client, tick in list(self._active.items()):
             requests = client.requests_in_flight
-            if requests and tick >= oldest:
-                units = requests + requests * client.request_bytes // UNIT_BYTES
+            if requests and (tick >= oldest or client.awaits_writes):
+                units = int(requests * client.request_bytes * _units_per_byte(client))
                 total += min(units, CLIENT_UNITS_MAX)
             else:
                 del self._active[client]
         return total
+
+
+def _units_per_byte(client: ThrottledClient) -> float:
+    return client.request_units / client.request_bytes + 1 / UNIT_BYTES

@@ -27,7 +27,7 @@ from raftkv.server.clients.multi import Transaction
 from raftkv.server.clients.request_hooks import HookedParser, HookOrder, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.clients.throttle import THROTTLED_BYTES_MIN
+from raftkv.server.clients.throttle import SCRIPT_UNITS, THROTTLED_BYTES_MIN
 from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
@@ -44,6 +44,7 @@ _HELD_BYTES_MAX = 256 * 1024
 _SHOWN_BYTES = 64
 # Assumed size of a client's requests until it has sent some.
 _REQUEST_BYTES_MIN = 24
+_SCRIPT_COMMANDS = (b"eval", b"fcall")  # the beginnings of their names
 # Once an incomplete request reaches this size, the replica is warned of it.
 _LARGE_REQUEST_BYTES = 512 * 1024
 # Reading pauses when a client has this many unread reply bytes.
@@ -287,11 +288,22 @@ class ClientConnection(asyncio.Protocol):
         return max(_REQUEST_BYTES_MIN, self.bytes_received // (self.request_count or 1))
 
     @property
+    def request_units(self) -> int:
+        """What a request counts in the throttle, judging by the latest one."""
+        return SCRIPT_UNITS if self.last_command.lower().startswith(_SCRIPT_COMMANDS) else 1
+
+    @property
+    def awaits_writes(self) -> bool:
+        return self.stream.awaits_writes
+
+    @property
     def requests_in_flight(self) -> int:
         """Number of unanswered requests, unless they wait for a leader, a key or the client."""
         stream = self.stream
-        if stream.waits_long or not self.writable or self._transport is None:
+        if stream.waits_long:
             return 0
+        if not self.writable or self._transport is None:
+            return stream.replies.unanswered if stream.awaits_writes else 0
         return stream.replies.unanswered + len(stream.backlog)
 
     def _look_for_prefix(self, data: bytes) -> None:
@@ -602,6 +614,17 @@ class ClientConnection(asyncio.Protocol):
         self._release()
         if self._transport is not None:
             self._transport.abort()
+
+    def abandon(self) -> int:
+        """Start no further request, and return the socket's descriptor, or -1 if there is none.
+
+        Called by the disk watchdog's thread, which shuts the socket down. The client will retry
+        elsewhere, so what it has sent here should not be executed when the disk returns.
+        """
+        self.stream.quitting = True
+        transport = self._transport
+        opened = None if transport is None else transport.get_extra_info("socket")
+        return -1 if opened is None else int(opened.fileno())
 
     def _forget_input(self) -> None:
         self._parser.forget()

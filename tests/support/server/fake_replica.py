@@ -104,6 +104,9 @@ class FakeNetwork:
     def verify_signature(self, text: bytes, proof: bytes) -> bool:
         return proof == sign(PEER_SECRET, text)
 
+    def descriptors(self) -> list[int]:
+        return []
+
     def queued_bytes(self, node: NodeId) -> int:
         return sum(len(body) for target, _, body in self.frames if target == node)
 

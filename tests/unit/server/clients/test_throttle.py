@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftkv.config.schema import Limits
 from raftkv.server.clients.throttle import (
     CLIENT_UNITS_MAX,
     COUNTED_TICKS_MAX,
     IN_FLIGHT_UNITS_MAX,
     PASS_UNITS_MAX,
+    SCRIPT_UNITS,
     UNIT_BYTES,
 )
 from tests.support.server.harness import Client, Node, encode
@@ -105,18 +108,37 @@ def test_clients_that_wait_for_a_key_or_do_not_read_hold_up_nobody() -> None:
         deaf = node.client()
         deaf.send(encode("INCR", "n") * CLIENT_UNITS_MAX)
         deaf.connection.pause_writing()
+        node.replica.turn()
     node.wait(50)
     other = node.client()
     burst(other)
     assert parsed([other]) == BURST
 
 
-def test_requests_that_never_end_stop_counting() -> None:
+@pytest.mark.parametrize(("command", "is_admitted"), [("GET", True), ("INCR", False)])
+def test_only_writes_count_for_as_long_as_they_take(command: str, is_admitted: bool) -> None:
     node = Node()
-    clients = overload(node)
+    clients = [node.client() for _ in range(24)]
+    for client in clients:
+        client.send(encode(command, "n") * BURST)
     for _ in range(COUNTED_TICKS_MAX + 10):
         node.service.clients.tick()
-    assert parsed(clients) == BURST * len(clients)
+    assert (parsed(clients) == BURST * len(clients)) is is_admitted
+
+
+def test_clients_that_reconnect_gain_nothing_while_their_writes_are_in_flight() -> None:
+    node = Node()
+    for client in overload(node):
+        client.lose()
+    assert parsed(overload(node, 5)) <= BURST
+
+
+def test_scripts_count_for_more() -> None:
+    node = Node()
+    clients = [node.client() for _ in range(40)]
+    for client in clients:
+        client.send(encode("EVAL", "return 1", "0") * 100)
+    assert 0 < parsed(clients) <= IN_FLIGHT_UNITS_MAX // SCRIPT_UNITS + 200
 
 
 def test_a_client_that_stops_reading_loses_its_turn_but_not_its_input() -> None:
