@@ -307,6 +307,13 @@ def find_warnings(values: Mapping[str, Any], given: Container[str]) -> Iterator[
     if sync != "interval" and "durability.sync_interval_ms" in given:
         yield 'durability.sync_interval_ms: has no effect without durability.sync = "interval"'
     own = next(member for member in members if member.id == values["node.id"])
+    if not values["listen.client"] and not values["tls.client_address"]:
+        bound = values["listen.client_tls"]
+        if split_address(bound)[1] != split_address(own.client)[1]:
+            yield (
+                f"listen.client_tls: {bound} is the only client port, but {own.client} is "
+                "advertised; set tls.client_address"
+            )
     for name in ("client", "peer"):
         bound, advertised = values[f"listen.{name}"], getattr(own, name)
         if bound and is_loopback(bound) and not is_loopback(advertised):

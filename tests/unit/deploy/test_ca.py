@@ -244,6 +244,14 @@ def test_only_the_ca_that_signed_counts_and_its_renewal_ends_the_warning():
     assert warning_now() == ""
 
 
+def test_closing_the_plain_port_warns_if_it_is_still_advertised():
+    closed = [*settings("certs/r1"), "listen.client=", "listen.client_tls=0.0.0.0:7301"]
+    (warning,) = load_config(PRODUCTION, overrides=closed).warnings
+    assert f"{HOST}:7001 is advertised; set tls.client_address" in warning
+    closed.append(f"tls.client_address={HOST}:7301")
+    assert not load_config(PRODUCTION, overrides=closed).warnings
+
+
 INIT = ["init", "--hosts", "a.example,fd00::2,c.example", "--tls", "--dir", "new"]
 
 
