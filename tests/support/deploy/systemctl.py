@@ -1,0 +1,96 @@
+"""A stand-in for `systemctl` on the machines of `tests.support.deploy.hosts`.
+
+It runs the installed unit's `ExecStart` as its `User`, with its `Environment`, `UMask` and state
+directory, and waits for the start notification. It neither restarts nor confines the service.
+Uses only the standard library.
+"""
+
+import os
+import pwd
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+WAIT_S = 90
+# A typed command is not retried, so a busy machine must not cause elections.
+PATIENCE = {"RAFTKV_TIMING_ELECTION_TIMEOUT_MS": "[2000, 4000]"}
+
+
+class Service:
+    def __init__(self, name):
+        self._text = Path(f"/etc/systemd/system/{name}.service").read_text()
+        self._pid_file = Path(f"/run/{name}.pid")
+        self._log = Path(f"/var/log/{name}.log")
+
+    def _values(self, key):
+        return re.findall(rf"^{key}=(.*)$", self._text, re.MULTILINE)
+
+    def _value(self, key):
+        (value,) = self._values(key)
+        return value
+
+    def start(self):
+        assert not self._pid_file.exists()
+        assert self._value("Type") == "notify"
+        user = pwd.getpwnam(self._value("User"))
+        state = Path("/var/lib", self._value("StateDirectory"))
+        state.mkdir(int(self._value("StateDirectoryMode"), 8), exist_ok=True)
+        os.chown(state, user.pw_uid, user.pw_gid)
+        variables = dict(one.split("=", 1) for one in self._values("Environment"))
+        variables |= {
+            name: value for name, value in os.environ.items() if name.startswith("PYTHON")
+        }
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify, self._log.open("a") as log:
+            notify.bind("\0notify")
+            notify.settimeout(0.1)
+            process = subprocess.Popen(
+                shlex.split(self._value("ExecStart")), cwd="/",
+                env=variables | PATIENCE | {"NOTIFY_SOCKET": "@notify"},
+                user=user.pw_uid, group=user.pw_gid, extra_groups=[],
+                umask=int(self._value("UMask"), 8),
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
+            )  # fmt: skip
+            self._pid_file.write_text(str(process.pid))
+            end_s = time.monotonic() + WAIT_S
+            while process.poll() is None and time.monotonic() < end_s:
+                try:
+                    if b"READY=1" in notify.recv(4096):
+                        return
+                except TimeoutError:
+                    pass
+        raise SystemExit(f"the service has not started; exit code: {process.returncode}")
+
+    def restart(self):
+        pid = int(self._pid_file.read_text())
+        os.kill(pid, signal.SIGTERM)
+        end_s = time.monotonic() + WAIT_S
+        try:
+            while time.monotonic() < end_s:
+                os.kill(pid, 0)
+                time.sleep(0.02)
+        except ProcessLookupError:
+            self._pid_file.unlink()
+        self.start()
+
+    def reload(self):
+        command = self._value("ExecReload").replace("$MAINPID", self._pid_file.read_text())
+        subprocess.run(shlex.split(command), check=True)
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case ["daemon-reload"]:
+            pass
+        case ["enable", "--now", name]:
+            Service(name).start()
+        case ["restart", name]:
+            Service(name).restart()
+        case ["reload", name]:
+            Service(name).reload()
+        case words:
+            raise SystemExit(f"not played: systemctl {shlex.join(words)}")
