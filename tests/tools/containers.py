@@ -6,6 +6,7 @@ those of docs/howto/containers.md.
 """
 
 import argparse
+import compileall
 import contextlib
 import os
 import re
@@ -27,7 +28,7 @@ from tests.support.deploy.compose import Compose
 from tests.support.deploy.image import Image
 from tests.support.deploy.kubernetes import ADDRESSES, NAMESPACE, Kubernetes, documents
 from tests.support.deploy.sandbox import WAIT_S, Names, wait_until
-from tests.support.repo import ROOT
+from tests.support.repo import PACKAGE, ROOT
 
 GUIDE = (ROOT / "docs" / "howto" / "containers.md").read_text(encoding="utf-8")
 SERVICE = f"raftkv.{NAMESPACE}.svc:7001"
@@ -298,6 +299,8 @@ def main():
     # This script starts again in the private network, which reaches no package index.
     if not image.root.exists():
         image.build()
+        # A container cannot write bytecode, so each would compile the package again.
+        compileall.compile_dir(PACKAGE, quiet=1, rx=re.compile("node_modules"))
     network.enter()
     network.PacketLinks(ADDRESSES, directory)
     names = Names(directory)

@@ -74,8 +74,8 @@ def printed(option, output):
 
 
 def back_up(machines):
-    prepare, nightly, archive = blocks("Back up")
-    machines["vault"].type(prepare + nightly + archive)
+    prepare, by_hand, _timer, archive = blocks("Back up")
+    machines["vault"].type(prepare + by_hand + archive)
     wait_for_archive(machines)
 
 

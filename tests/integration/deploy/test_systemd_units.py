@@ -11,7 +11,9 @@ from raftkv.config.loader import SETTINGS
 from raftkv.observe.recovery_probes import STALL_S
 from raftkv.replica.runtime.stalls import APPLY_MS_MAX
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
+from tests.support.deploy.hosts import Hosts
 from tests.support.deploy.systemd import UNITS, NotifySocket, commands, values
+from tests.support.guides import blocks
 from tests.support.programs import require_tool
 
 pytestmark = [
@@ -147,3 +149,20 @@ def test_the_backup_service_keeps_the_newest_good_backups(tmp_path):
         assert not run_service(KEEP="0")
         assert {*kept, new} <= set(names())
     assert (backups / new).stat().st_size
+
+
+def test_the_runbook_lets_the_user_of_the_backup_service_reach_a_cluster_with_tls():
+    install, _, start, *_ = blocks("", page="deploy.md")
+    prepare, _, timer, _ = blocks("Back up")
+    with Hosts(nodes=1) as hosts:
+        vault, (node,) = hosts.admin, hosts.nodes
+        for host in (vault, node):
+            host.type(install)
+        vault.type(f"raftkv init --hosts {node.name} --tls --dir new")
+        vault.type(f"scp new/n1/* {node.name}:/etc/raftkv/")
+        node.type(start)
+        vault.type(f"scp -p {node.name}:/etc/raftkv/ca.pem /etc/raftkv/\n{prepare}{timer}")
+        (backup,) = vault.file("/var/backups/raftkv").iterdir()
+        assert backup.match("raftkv-*Z.backup")
+        assert backup.stat().st_uid == int(vault.type("id -u raftkv"))
+        assert backup.stat().st_mode & 0o777 == 0o600

@@ -34,6 +34,21 @@ class Service:
         (value,) = self._values(key)
         return value
 
+    def _variables(self):
+        python = {name: value for name, value in os.environ.items() if name.startswith("PYTHON")}
+        return dict(one.split("=", 1) for one in self._values("Environment")) | python
+
+    def run_once(self):
+        assert self._value("Type") == "oneshot"
+        user = pwd.getpwnam(self._value("User"))
+        for command in self._values("ExecStart"):
+            subprocess.run(
+                shlex.split(command.replace("$$", "$").replace("%%", "%")),
+                cwd=self._value("WorkingDirectory"), env=self._variables(),
+                user=user.pw_uid, group=user.pw_gid, extra_groups=[],
+                umask=int(self._value("UMask"), 8), check=True, timeout=WAIT_S,
+            )  # fmt: skip
+
     def start(self):
         assert not self._pid_file.exists()
         assert self._value("Type") == "notify"
@@ -41,16 +56,12 @@ class Service:
         state = Path("/var/lib", self._value("StateDirectory"))
         state.mkdir(int(self._value("StateDirectoryMode"), 8), exist_ok=True)
         os.chown(state, user.pw_uid, user.pw_gid)
-        variables = dict(one.split("=", 1) for one in self._values("Environment"))
-        variables |= {
-            name: value for name, value in os.environ.items() if name.startswith("PYTHON")
-        }
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify, self._log.open("a") as log:
             notify.bind("\0notify")
             notify.settimeout(0.1)
             process = subprocess.Popen(
                 shlex.split(self._value("ExecStart")), cwd="/",
-                env=variables | PATIENCE | {"NOTIFY_SOCKET": "@notify"},
+                env=self._variables() | PATIENCE | {"NOTIFY_SOCKET": "@notify"},
                 user=user.pw_uid, group=user.pw_gid, extra_groups=[],
                 umask=int(self._value("UMask"), 8),
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
@@ -86,6 +97,10 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["daemon-reload"]:
             pass
+        case ["enable", "--now", name] if name.endswith(".timer"):
+            assert Path("/etc/systemd/system", name).exists()
+        case ["start", name]:
+            Service(name).run_once()
         case ["enable", "--now", name]:
             Service(name).start()
         case ["restart", name]:
