@@ -115,7 +115,7 @@ def test_completion() -> None:
     assert complete("GETD") == ["GETDEL"]
     assert complete("getd") == ["getdel"]
     assert complete("new") == ["newcomer"]
-    assert complete("raft s") == ["status", "staleness", "snapshot"]
+    assert complete("raft s") == ["status", "staleness", "snapshot", "settings"]
     assert complete("CONFIG ") == ["GET", "SET", "RESETSTAT", "HELP"]
     assert complete("help exp") == ["expire", "expireat", "expiretime"]
     assert complete("GET k") == []
