@@ -48,7 +48,7 @@ def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page
         alarm = page.get_by_role("listitem").filter(has_text=f"{leader.id} is unreachable")
         alarm.get_by_text(re.compile("connection refused", re.IGNORECASE)).wait_for()
         go_to(page, "Now")
-        page.get_by_text(re.compile("No leader since")).wait_for()
+        page.get_by_text(re.compile("No leader .*since")).wait_for()
         go_to(page, "Data")
         page.get_by_text("No leader has confirmed this login").wait_for()
 

@@ -76,8 +76,8 @@ describe("alarms", () => {
   it("say why a node was not reached, where that is known", () => {
     const peers = [{ id: "n3", link: "[Errno 111] Connection refused", match_index: 0, silent_ms: 0 }];
     const [alarm] = assessHealth(cluster({ n1: { peers }, n3: { reach: "down" } })).alarms;
-    expect(alarm?.remedy).toMatch(/n1 could not connect: Connection refused\.$/);
-    expect(assessHealth(cluster({ n3: { reach: "down" } })).alarms[0]?.remedy).toMatch(/its peer port\.$/);
+    expect(alarm?.remedy).toMatch(/^n1 could not connect: Connection refused\. Unless/);
+    expect(assessHealth(cluster({ n3: { reach: "down" } })).alarms[0]?.remedy).toMatch(/^Unless/);
   });
 
   it("tell a cut between two nodes from a dead node", () => {

@@ -145,8 +145,8 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
       "down",
       "warning",
       since ? `${node.id} has been unreachable${since}` : `${node.id} is unreachable`,
-      "Unless you stopped it, check its log and restart it; it catches up automatically. " +
-        `If it is running, check the network to its peer port.${lastLinkError(cluster, node)}`,
+      `${lastLinkError(cluster, node)}Unless you stopped it, check its log and restart it; it catches up ` +
+        "automatically. If it is running, check the network to its peer port.",
     );
     return alarms;
   }
@@ -226,7 +226,7 @@ function lastLinkError(cluster: Cluster, node: Node): string {
   const reporter = cluster.nodes.find((one) => one.id === cluster.via);
   const link = reporter?.peers.find((peer) => peer.id === node.id)?.link ?? "";
   const error = link.replace(/^\[Errno -?\d+\] /, "");
-  return error && error !== "up" ? ` ${cluster.via} could not connect: ${error}.` : "";
+  return error && error !== "up" ? `${cluster.via} could not connect: ${error}. ` : "";
 }
 
 /** Alarms for pairs of nodes that are both up but cannot reach each other. */

@@ -96,3 +96,20 @@ describe("what several nodes notice", () => {
     ).toHaveLength(3);
   });
 });
+
+describe("a warning", () => {
+  it("is told once for all nodes, with its cause", () => {
+    const refused = { node: "n3", cause: "connection refused" };
+    expect(
+      texts(
+        event("n1", 1000, "peer_unreachable", refused),
+        event("n2", 1200, "peer_unreachable", refused),
+        event("n1", 2000, "maxmemory_reached"),
+        event("n2", 2100, "maxmemory_reached"),
+      ),
+    ).toEqual([
+      "The dataset reached maxmemory: writes that add data were refused",
+      "n1 and n2 could not reach n3: connection refused",
+    ]);
+  });
+});

@@ -151,7 +151,7 @@ function NodeRow({ cluster, node }: { cluster: Cluster; node: Node }) {
         <State cluster={cluster} node={node} />
       </td>
       {cells.map((cell, position) => (
-        <td key={position} data-name={COLUMNS[position + 2]?.[0]} className="number">
+        <td key={position} data-name={COLUMNS[position + 2]?.[0]} className="number" data-unknown={!cell}>
           {cell || <span aria-label="unknown">–</span>}
         </td>
       ))}

@@ -18,7 +18,7 @@ export function HealthBanner({ health, isBrief = false }: { health: Health; isBr
           <h1 id="headline">{health.headline}</h1>
         </div>
         <p>
-          {health.detail}
+          <span className="detail">{health.detail}</span>
           {isBrief && health.alarms.length > 0 && (
             <>
               {" "}

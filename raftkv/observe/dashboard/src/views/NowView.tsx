@@ -23,7 +23,8 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
   const span_ms = chosenSpan ?? spanOf(history.points, cluster.at_ms);
   const from_ms = cluster.at_ms - span_ms;
   const points = history.points.filter((one) => one.at_ms > from_ms - POINT_MS);
-  const gaps = gapsIn(points);
+  const isOngoing = points.at(-1)?.isLeaderless ?? false;
+  const gaps = gapsIn(points, cluster.at_ms);
   const shared = {
     times: points.map((one) => one.at_ms),
     gaps,
@@ -54,7 +55,7 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
           history.lackingUntil_ms > from_ms &&
           `Until ${clock(history.lackingUntil_ms, cluster.at_ms)}, the figures of ${list(history.lacking)} are missing.`}
       </p>
-      <Outages gaps={gaps} now_ms={cluster.at_ms} isOngoing={points.at(-1)?.isLeaderless ?? false} />
+      <Outages gaps={gaps} now_ms={cluster.at_ms} isOngoing={isOngoing} />
       <Chart
         {...shared}
         title="Commands"
@@ -128,16 +129,17 @@ function milliseconds(value: number): string {
   return value >= 1000 ? `${value / 1000} s` : `${value} ms`;
 }
 
-/** Return the intervals without a leader. */
-function gapsIn(points: Point[]): Mark[] {
+/** Return the intervals without a leader; one that has not ended lasts until now. */
+function gapsIn(points: Point[], now_ms: number): Mark[] {
   const gaps: Mark[] = [];
   for (const [place, one] of points.entries()) {
     if (!one.isLeaderless) continue;
     const before_ms = points[place - 1]?.at_ms ?? 0;
     const from_ms = one.at_ms - before_ms < JOINED_MS ? before_ms : one.at_ms - POINT_MS;
     const last = gaps[gaps.length - 1];
-    if (last !== undefined && last.to_ms === from_ms) last.to_ms = one.at_ms;
-    else gaps.push({ from_ms, to_ms: one.at_ms });
+    const to_ms = place === points.length - 1 ? now_ms : one.at_ms;
+    if (last !== undefined && last.to_ms === from_ms) last.to_ms = to_ms;
+    else gaps.push({ from_ms, to_ms });
   }
   return gaps;
 }

@@ -1,6 +1,6 @@
 // The keys scanned so far, as a tree.
 
-import { useEffect, useRef, useState } from "react";
+import { useEffect, useMemo, useRef, useState } from "react";
 
 import { count, plural } from "../format";
 import type { Channel } from "./channel";
@@ -137,7 +137,8 @@ function Tree({ channel, root, chosen, choose, isAll }: TreeProps) {
   }, [chosen]);
   const list = useRef<HTMLDivElement>(null);
   const isMoving = useRef(false);
-  const rows = rowsOf(root, open, ROWS, wanted);
+  // A scan adds keys to the same root.
+  const rows = useMemo(() => rowsOf(root, open, ROWS, wanted), [root, root.count, open, wanted]);
   const names = rows.filter((row) => row.kind === "key").map((row) => row.path);
   const types = useTypes(channel, names, root);
   const place = Math.max(

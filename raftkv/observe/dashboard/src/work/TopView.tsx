@@ -116,8 +116,7 @@ function Sources({ top }: { top: Top }) {
             <th scope="row">
               {one.name || one.host}
               <small>
-                {one.user}
-                {one.name && ` from ${one.host}`}, on {list(one.nodes)}
+                {one.name && `${one.host}, `}user {one.user}, on {list(one.nodes)}
               </small>
             </th>
             <td>

@@ -182,6 +182,19 @@ describe("the connection to a node", () => {
     expect(socket.sent).toContain("UNWATCH");
   });
 
+  it("repeats a login that could not be checked, but no wrong password", () => {
+    const channel = connect({ user: "ann", password: "pw" });
+    FakeSocket.newest().onopen?.();
+    FakeSocket.newest().say("-CLUSTERDOWN no leader elected\r\n");
+    expect(channel.state).toEqual({ phase: "refused", reason: "No leader elected" });
+    vi.advanceTimersByTime(2000);
+    FakeSocket.newest().onopen?.();
+    FakeSocket.newest().say("-CLUSTERDOWN invalid username-password pair\r\n");
+    vi.advanceTimersByTime(60_000);
+    expect(channel.state).toEqual({ phase: "login", reason: "Invalid username-password pair" });
+    expect(FakeSocket.all).toHaveLength(2);
+  });
+
   it("ends a connection that speaks nonsense, and begins a new one", () => {
     const channel = connect();
     const socket = FakeSocket.newest();

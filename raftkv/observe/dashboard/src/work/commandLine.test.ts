@@ -25,6 +25,7 @@ describe("a line of the console", () => {
   it("is dangerous by what it does, however it is written", () => {
     expect(dangerOf(["flushall", "ASYNC"])).toMatch(/every key/);
     expect(dangerOf(["raft", "member", "remove", "n1"])).not.toBe("");
+    expect(dangerOf(["raft", "on", "@leader", "raft", "member", "remove", "n1"])).toMatch(/membership/);
     expect(dangerOf(["KV", "FLUSHDB", "0"])).not.toBe("");
     expect(dangerOf(["GET", "FLUSHALL"])).toBe("");
     expect(dangerOf(["FLUSHALLS"])).toBe("");

@@ -126,7 +126,7 @@ const DANGERS: [RegExp, string][] = [
   [/^RAFT MEMBER\b/, "It changes the cluster's membership."],
   [/^RAFT TRANSFER\b/, "Another node becomes the leader. Writes pause briefly."],
   [/^ACL (SETUSER|DELUSER)\b/, "It changes users and permissions on all nodes."],
-  [/^CONFIG SET\b/, "It changes this node's settings until it restarts."],
+  [/^(CONFIG SET|RAFT CONFIG RESET)\b/, "It changes a setting of this node, or of the whole cluster."],
   [/^CLIENT KILL\b/, "It closes connections of other clients."],
   [/^CLIENT PAUSE\b/, "It pauses all clients of this node."],
   [/^KV LEASE REVOKE\b/, "All keys that are bound to the lease are deleted."],
@@ -138,6 +138,7 @@ const DANGERS: [RegExp, string][] = [
 
 /** Return the warning for a dangerous command; empty for other commands. */
 export function dangerOf(args: string[]): string {
+  if (/^RAFT ON$/i.test(args.slice(0, 2).join(" "))) return dangerOf(args.slice(3));
   const start = args.slice(0, 3).join(" ").toUpperCase();
   return DANGERS.find(([name]) => name.test(start))?.[1] ?? "";
 }

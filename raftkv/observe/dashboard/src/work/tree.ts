@@ -67,8 +67,11 @@ export function rowsOf(
   const rows: Row[] = [];
   const walk = (group: Group, level: number) => {
     const children: (Group | Binary)[] = [...group.groups.values(), ...group.keys];
-    const named = children.map((child) => ({ child, name: nameIn(group, child) }));
-    named.sort((a, b) => inOrder(a.name, b.name));
+    const named = children.map((child) => {
+      const name = nameIn(group, child);
+      return { child, name, number: /^\d{1,15}:?$/.test(name) ? Number.parseInt(name, 10) : Infinity };
+    });
+    named.sort(inOrder);
     const limit = wanted.get(group.path) ?? most;
     for (const { child, name } of named.slice(0, limit)) {
       // Show a group with a single key as that key.
@@ -93,12 +96,9 @@ export function rowsOf(
 }
 
 /** Sort numbers first, numerically: 9 comes before 10. */
-function inOrder(one: Binary, other: Binary): number {
-  const [first, second] = [one, other].map((name) =>
-    /^\d{1,15}:?$/.test(name) ? Number.parseInt(name, 10) : Infinity,
-  );
-  if (first !== second) return (first ?? 0) - (second ?? 0);
-  return one < other ? -1 : Number(one > other);
+function inOrder(one: { name: Binary; number: number }, other: typeof one): number {
+  if (one.number !== other.number) return one.number - other.number;
+  return one.name < other.name ? -1 : Number(one.name > other.name);
 }
 
 function nameIn(group: Group, child: Group | Binary): Binary {
