@@ -139,6 +139,7 @@ class Trial:
         self._cluster = cluster
         self._shape = shape
         self._ended_s = 0.0
+        self._processor = ""
         self.loads: list[CountedLoad] = []
 
     def _targets(self) -> list[ClusterNode]:
@@ -158,18 +159,29 @@ class Trial:
             assert node.is_running, f"{node.id} ended: {node.log_tail()}"
         return "/".join(f"{measure(node) // _MB}" for node in nodes) + " MB"
 
+    def _measure(self, offer: Callable[[], Figures]) -> Figures:
+        """Run a phase, and note the nodes' processor time, which tells if they were starved."""
+        nodes = self._cluster.nodes
+        before_s = [processor_s(node) for node in nodes]
+        figures = offer()
+        used_s = [processor_s(node) - one_s for node, one_s in zip(nodes, before_s, strict=True)]
+        shares = "/".join(f"{one_s / figures.seconds:.0%}" for one_s in used_s)
+        each_us = sum(used_s) / (figures.done or 1) * 1e6
+        self._processor = f"processor {shares}, {each_us:,.0f} us each"
+        return figures
+
     def peak(self, phase: str) -> Figures:
         def served() -> Figures | None:
             with self._load(_PEAK_CONNECTIONS) as load:
                 load.closed_loop(seconds / 4, self._shape.depth)
-                figures = load.closed_loop(seconds, self._shape.depth)
+                figures = self._measure(lambda: load.closed_loop(seconds, self._shape.depth))
             return figures if figures.done else None
 
         seconds = self._script.arguments.duration / 4
         figures = self._cluster.wait_until(served, "the cluster serves")
         assert figures is not None
         memory, term = self._memory(ClusterNode.memory_bytes), term_of(self._cluster)
-        self._script.say(f"  {phase}: {figures}; memory {memory}; term {term}")
+        self._script.say(f"  {phase}: {figures}; memory {memory}; {self._processor}; term {term}")
         return figures
 
     def recover(self) -> None:
@@ -186,21 +198,16 @@ class Trial:
     def overload(self, rate: float) -> Figures:
         cluster, say, arguments = self._cluster, self._script.say, self._script.arguments
         questions = questions_for(cluster, self._targets()[0])
-        used_s = [processor_s(node) for node in cluster.nodes]
         with (
             ThreadPoolExecutor(1) as thread,
             repeating(questions) as times,
             self._load(self._shape.connections) as load,
         ):
             command = thread.submit(status_command, cluster)
-            figures = load.open_loop(arguments.duration, rate)
+            figures = self._measure(lambda: load.open_loop(arguments.duration, rate))
             left, self._ended_s = load.unanswered, time.monotonic()
-            shares = "/".join(
-                f"{(processor_s(node) - before_s) / figures.seconds:.0%}"
-                for node, before_s in zip(cluster.nodes, used_s, strict=True)
-            )
         memory = self._memory(ClusterNode.memory_peak_bytes)
-        say(f"  during: {figures}; peak memory {memory}; processor {shares}")
+        say(f"  during: {figures}; peak memory {memory}; {self._processor}")
         say(
             f"    offered {figures.offered:,}, held back {figures.offered - figures.sent:,}, sent "
             f"{figures.sent:,}, acknowledged {figures.done:,}, unanswered at the end {left:,}"
@@ -236,7 +243,8 @@ def run_shape(script: Script, name: str) -> str:
         after = trial.peak("after")
         cluster.wait_until_converged()
         writes = check_all(lambda: cluster.wait_for_leader().client, trial.loads)
-    script.say(f"  all {writes:,} acknowledged writes are there, and no refused one")
+    if writes:
+        script.say(f"  all {writes:,} acknowledged writes are there, and no refused one")
     return (
         f"{name} {during.rate / before.rate:.0%} of the peak, {elections} elections, then "
         f"{after.rate / before.rate:.0%}"
