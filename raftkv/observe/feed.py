@@ -28,6 +28,8 @@ FORMAT: Final = 1
 EVENTS_MAX: Final = 1000
 # A connected node that has not responded for this long is shown as silent.
 SILENT_S: Final = 1.5
+# A page that has missed more views than this has a hole in its charts, and gets `opening` again.
+MISSED_BEATS_MAX: Final = 40
 
 _ENCODER = msgspec.json.Encoder()
 
@@ -76,6 +78,8 @@ class Feed:
         self._exchange = exchange
         self._samples = samples
         self._backfills = samples.backfills
+        # Snapshots up to this view have samples, for pages that missed the change with a backfill.
+        self._resend_beat = 0
         self._wall_ms = wall_ms
         self._monotonic_s = monotonic_s
         self._own: NodeReport | None = None
@@ -119,6 +123,8 @@ class Feed:
         # The first view is never sent as a change.
         is_backfilled = self._backfills != self._samples.backfills and self.beat > 1
         self._backfills = self._samples.backfills
+        if is_backfilled:
+            self._resend_beat = self.beat + MISSED_BEATS_MAX
         self.change = self._message("change", changes, events, with_samples=is_backfilled)
 
     def opening(self) -> bytes:
@@ -127,11 +133,13 @@ class Feed:
 
     def snapshot(self) -> bytes:
         """Return the latest cluster view in full, as one message."""
+        if self.beat <= self._resend_beat:
+            return self.opening()
         return self._message("snapshot", self._nodes, list(self._events))
 
     def clear(self) -> None:
         """Drop all state; called when the last browser disconnects."""
-        self.beat = 0
+        self.beat = self._resend_beat = 0
         self._own = None
         self._nodes = {}
         self._events.clear()

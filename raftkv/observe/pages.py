@@ -27,6 +27,7 @@ from typing import Final, NamedTuple, Protocol
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
+from raftkv.observe.feed import MISSED_BEATS_MAX
 from raftkv.observe.login import AdminAccess, AdminAuthenticator, let_in
 from raftkv.observe.origin_check import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
 from raftkv.observe.peer_reports import ORIGINS_MAX
@@ -35,8 +36,6 @@ from raftkv.observe.peer_reports import ORIGINS_MAX
 BEAT_S: Final = 0.25
 _ANSWERS_S: Final = 0.1
 _ANSWERS_STEP_S: Final = 0.005
-# A page that has missed more updates than this has a hole in its charts.
-MISSED_BEATS_MAX: Final = 40
 # A page that reads nothing for this long is closed; a suspended browser reconnects.
 SEND_S_MAX: Final = 20.0
 # Limit: a page sends only its login; a frame of this size closes the connection.

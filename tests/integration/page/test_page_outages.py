@@ -19,7 +19,7 @@ def go_to(page, view):
 
 
 def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page):
-    with Cluster(tmp_path, overrides=("limits.maxmemory=100000",)) as cluster:
+    with Cluster(tmp_path, overrides=(*PATIENT, "limits.maxmemory=100000")) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()

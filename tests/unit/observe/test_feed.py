@@ -121,6 +121,7 @@ def test_samples_are_sent_to_a_new_page_and_again_only_after_a_backfill() -> Non
     watched.network.sample()
     assert [len(one["samples"]) for one in watched.beat()["series"]] == [6, 6, 6]
     assert "series" not in watched.beat()
+    assert "series" in json.loads(watched.feed.snapshot())
 
 
 def test_the_warnings_of_every_node_are_passed_on() -> None:

@@ -44,6 +44,8 @@ describe("points from samples", () => {
     frozen.samples = [[0, 4000, true, 0, 0, 0, [], [], []]];
     expect(leaders(frozen, series("n2", 10_000, "L--L"))).toBe("L--L");
     expect(leaders(frozen)).toBe("LLLL");
+    frozen.samples = [[0, 4000, false, 0, 0, 0, [], [], []]];
+    expect(leaders(frozen)).toBe("LLL-");
   });
 
   it("leave out the time in which no node ran, and the second that is still arriving", () => {

@@ -65,9 +65,8 @@ export function pointsOf(series: Series[], now_ms: number, bounds: number[]): Po
             addTo(second.counts[kind], histograms[place] ?? [], isStall ? 1 : share, bounds.length);
           }
         }
-        if (isStall) continue;
-        if (hadLeader) second.led_ms.set(process[0], (second.led_ms.get(process[0]) ?? 0) + overlap_ms);
-        else second.isMissed = true;
+        if (!hadLeader) second.isMissed ||= isLast || !isStall;
+        else if (!isStall) second.led_ms.set(process[0], (second.led_ms.get(process[0]) ?? 0) + overlap_ms);
       }
     }
   }
