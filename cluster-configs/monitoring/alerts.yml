@@ -186,8 +186,9 @@ groups:
             or secret files.
           runbook: docs/howto/monitor.md#raftkvcredentialsrefused
 
+      # A stall can put the cluster's time a second or two behind, which it makes up slowly.
       - alert: RaftkvClockWrong
-        expr: abs(raftkv_clock_error_seconds) > 1
+        expr: abs(raftkv_clock_error_seconds) > 5
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -167,7 +167,11 @@ def flood(wires, count=16):
 def check_health(site):
     """No alert is even pending for a while, although both clusters work."""
     quiet = "count(count_over_time(up[4s]) >= 4) == 6 unless on () count_over_time(ALERTS[4s])"
-    site.wait(lambda: site.prometheus.query(quiet), "no alert is pending", site.work)
+    try:
+        site.wait(lambda: site.prometheus.query(quiet), "no alert is pending", site.work)
+    except AssertionError as error:
+        error.add_note(f"alerts: {site.prometheus.query('count by (alertname) (ALERTS)')}")
+        raise
 
 
 def check_panels(site):

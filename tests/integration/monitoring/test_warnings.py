@@ -54,8 +54,11 @@ def test_lost_peers_are_told_with_their_causes_and_again_when_they_return(tmp_pa
 @pytest.mark.skipif(sys.platform != "linux", reason="uses /proc and prlimit")
 def test_memory_is_told_before_writes_are_refused(tmp_path) -> None:
     with Cluster(tmp_path, size=1, overrides=["limits.maxmemory=100000"]) as cluster:
-        cluster.start()
         node = cluster["n1"]
+        node.module = "tests.support.cluster.node_with_limits"
+        node.environment = {"DATA_BYTES": str(1 << 30)}
+        cluster.start()
+        assert int(node.call("CONFIG", "GET", "maxmemory-clients")[1]) == (1 << 30) // 4
         set_all(cluster, {"a": b"v" * 92_000})
         expect_warning(node, "maxmemory", "maxmemory is near")
         wait_for_log(node, "WARNING maxmemory_near")
