@@ -1,8 +1,9 @@
 """Takes the docs' screenshots of the live page from real clusters.
 
-    python -m tests.tools.page_pictures [page] [data] [partition]
+    python -m tests.tools.page_pictures [page] [top] [data] [partition]
 
-* `page`: three nodes under load, whose leader is killed.
+* `page`: three nodes under load, whose leader was killed before the page is opened.
+* `top`: one client that sends far more than the others.
 * `data`: two users edit the same key.
 * `partition`: four moments of a partition in `raftkv lab --web`.
 
@@ -23,7 +24,7 @@ from playwright.sync_api import Browser, Page, sync_playwright
 
 from tests.support.cluster.browser import QUIET, WAIT_MS
 from tests.support.cluster.processes import Cluster
-from tests.support.cluster.writers import fill
+from tests.support.cluster.writers import fill, repeating
 from tests.support.lab.process import running_lab
 from tests.support.repo import ROOT
 
@@ -83,10 +84,11 @@ def take_page(browser: Browser) -> None:
         writing.start()
         try:
             page = browser.new_page(viewport=SIZE, color_scheme="light")
-            page.goto(f"http://{cluster.followers()[0].admin}/")
+            follower = cluster.followers()[0]
             page.wait_for_timeout(BEFORE_MS)
             cluster.wait_for_leader().kill()
             page.wait_for_timeout(AFTER_MS)
+            page.goto(f"http://{follower.admin}/")
             take(page, "Cluster", "live-page.png")
             take(page, "Now", "live-page-now.png")
             take_request(page, cluster)
@@ -104,6 +106,25 @@ def take_request(page: Page, cluster: Cluster) -> None:
     picture = PICTURES / "live-page-request.png"
     card.screenshot(path=picture)
     tell(picture)
+
+
+def take_top(browser: Browser) -> None:
+    """Capture the busiest clients and the hottest keys."""
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory)) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        leader = cluster.wait_for_leader()
+        polls = [("GET", "settings:greeting")] * 40 + [("GET", "settings:currency")] * 8
+        with (
+            repeating(leader.client, "price-poller", polls, 0.02),
+            repeating(leader.client, "web", [("HGETALL", "cart:7"), ("INCR", "visits")] * 4, 0.05),
+            repeating(leader.client, "mailer", [("LPOP", "outbox")], 0.1),
+        ):
+            page = browser.new_page(viewport=SIZE, color_scheme="light")
+            page.goto(f"http://{cluster.others(leader)[0].admin}/#top")
+            page.get_by_text("price-poller").wait_for(timeout=WAIT_MS)
+            page.wait_for_timeout(CALM_MS)
+            shoot(page, "live-page-top.png")
 
 
 SHOP = {
@@ -172,7 +193,7 @@ def take_partition(browser: Browser) -> None:
 
 
 def main() -> None:
-    takers = {"page": take_page, "data": take_data, "partition": take_partition}
+    takers = {"page": take_page, "top": take_top, "data": take_data, "partition": take_partition}
     chosen = sys.argv[1:] or list(takers)
     program = shutil.which("chromium")
     if program is None:
