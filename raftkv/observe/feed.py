@@ -80,6 +80,7 @@ class Feed:
         self._backfills = samples.backfills
         # Snapshots up to this view have samples, for pages that missed the change with a backfill.
         self._resend_beat = 0
+        self._opening = b""
         self._wall_ms = wall_ms
         self._monotonic_s = monotonic_s
         self._own: NodeReport | None = None
@@ -119,6 +120,7 @@ class Feed:
         changes = changes_between(self._nodes, nodes)
         self._nodes = nodes
         self.beat += 1
+        self._opening = b""
         events, self._new_events = self._new_events, []
         # The first view is never sent as a change.
         is_backfilled = self._backfills != self._samples.backfills and self.beat > 1
@@ -129,7 +131,11 @@ class Feed:
 
     def opening(self) -> bytes:
         """Return the latest cluster view in full, with the samples of the last minutes."""
-        return self._message("snapshot", self._nodes, list(self._events), with_samples=True)
+        # Encoded once per view, however many pages connect.
+        self._opening = self._opening or self._message(
+            "snapshot", self._nodes, list(self._events), with_samples=True
+        )
+        return self._opening
 
     def snapshot(self) -> bytes:
         """Return the latest cluster view in full, as one message."""
@@ -140,6 +146,7 @@ class Feed:
     def clear(self) -> None:
         """Drop all state; called when the last browser disconnects."""
         self.beat = self._resend_beat = 0
+        self._opening = b""
         self._own = None
         self._nodes = {}
         self._events.clear()

@@ -113,6 +113,7 @@ def test_samples_are_sent_to_a_new_page_and_again_only_after_a_backfill() -> Non
     watched.beat()
     series = json.loads(watched.feed.opening())["series"]
     assert {one["process"][0]: len(one["samples"]) for one in series} == {"n1": 3, "n2": 3, "n3": 3}
+    assert watched.feed.opening() is watched.feed.opening()
     assert "series" not in json.loads(watched.feed.snapshot())
     watched.network.cut.add("n1")
     watched.network.sample(2)
@@ -121,7 +122,7 @@ def test_samples_are_sent_to_a_new_page_and_again_only_after_a_backfill() -> Non
     watched.network.sample()
     assert [len(one["samples"]) for one in watched.beat()["series"]] == [6, 6, 6]
     assert "series" not in watched.beat()
-    assert "series" in json.loads(watched.feed.snapshot())
+    assert json.loads(watched.feed.snapshot())["series"][0]["age_ms"] > series[0]["age_ms"]
 
 
 def test_the_warnings_of_every_node_are_passed_on() -> None:
