@@ -33,7 +33,7 @@ from raftkv.client.protocol import (
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
 from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
 
-__all__ = ["NODES_DEFAULT", "Access", "Target", "ValueCommand", "target_options"]
+__all__ = ["NODES_DEFAULT", "Access", "Target", "ValueCommand", "offline_if", "target_options"]
 
 NODES_DEFAULT = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 _HOST_DEFAULT, _PORT_DEFAULT = "127.0.0.1", 7001
@@ -112,6 +112,9 @@ def _profile(named: str | None, addresses: tuple[str, ...], source: str) -> tupl
         addresses: The nodes according to the options and the environment.
         source: See `_source_of_nodes`.
     """
+    if named == "":
+        # An unset shell variable must not select the default profile.
+        raise click.UsageError(f"--profile must name a file or be `{profiles.NONE}`, got ''.")
     path = None if named == profiles.NONE else named or profiles.default_path()
     if path is None:
         return Profile(), ""
@@ -186,12 +189,20 @@ def _with_global_option(option: str, value: Any) -> Any:
     return own.process_value(context, given[option])
 
 
-def target_options(function: Function) -> Function:
+def offline_if(*parameters: str) -> Callable[[Function], Function]:
+    """Like `target_options`, for a command that needs no cluster if one of `parameters` is given.
+
+    It then reads no profile, whose files may have been lost with the cluster.
+    """
+    return functools.partial(target_options, offline=parameters)
+
+
+def target_options(function: Function, offline: tuple[str, ...] = ()) -> Function:
     """Add the shared options to a command, which receives them as `target`."""
 
     @click.option(
         "--nodes", "-n", envvar="RAFTKV_NODES", default=NODES_DEFAULT, callback=_read_nodes,
-        metavar="HOST:PORT,...", show_default="the local cluster: 7001, 7002, 7003",
+        metavar="HOST:PORT,...", show_default="the profile's, or local ports 7001 to 7003",
         help="One or more nodes of the cluster (RAFTKV_NODES).",
     )  # fmt: skip
     @click.option(
@@ -241,7 +252,10 @@ def target_options(function: Function) -> Function:
     ) -> Any:  # fmt: skip
         addresses = _addresses(nodes, host, port)
         source, meta = _source_of_nodes(), click.get_current_context().meta
-        saved, unused = _profile(_with_global_option("profile", profile), addresses, source)
+        is_offline = any(options[name] is not None for name in offline)
+        profile = profiles.NONE if is_offline else _with_global_option("profile", profile)
+        saved, unused = _profile(profile, addresses, source)
+        is_from_default_profile = bool(saved.nodes) and not (source or profile)
         if saved.nodes and not source:
             addresses, source = parse_addresses(saved.nodes), saved.path
             meta[_URLS] = saved.nodes
@@ -263,6 +277,7 @@ def target_options(function: Function) -> Function:
             ),
             source=source,
             unused_profile=unused,
+            is_from_default_profile=is_from_default_profile,
         )
         user = _with_global_option("user", user)
         password_file = _with_global_option("password-file", password_file)

@@ -2,7 +2,7 @@
 
 A profile is used as a whole or not at all. Its login goes only to its own nodes, unless both
 `--profile` and other nodes are on the command line. A profile in a default place yields to the
-cluster of `raftkv up`, so that trying things out never reaches a cluster in production.
+cluster of `raftkv up`, so that trying things out there does not reach a cluster in production.
 """
 
 from __future__ import annotations

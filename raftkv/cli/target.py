@@ -38,6 +38,7 @@ class Target:
     Attributes:
         source: Where the addresses come from, for messages; empty for the default.
         unused_profile: Why a profile that exists does not apply, for messages.
+        is_from_default_profile: The user named neither nodes nor a profile, and `source` was found.
     """
 
     addresses: tuple[str, ...]
@@ -46,6 +47,7 @@ class Target:
     access: Access = Access()
     source: str = ""
     unused_profile: str = ""
+    is_from_default_profile: bool = False
 
     def open(self, *, keep_state: bool = False, exactly_once: bool = False) -> Client[bytes]:
         """Return a client of the cluster.
@@ -83,6 +85,11 @@ class Target:
     def login(self) -> Login | None:
         """Return the credentials for connections made without `Client`, or None."""
         return parse_login((), self.access.user, self.access.password)
+
+    def announce_writes(self) -> None:
+        """Before many writes, name a cluster that the user may not have meant."""
+        if self.is_from_default_profile:
+            terminal.echo_warning(f"writing to the cluster of the profile {self.source}")
 
     def show(self, value: Any) -> None:
         """Print a result."""

@@ -122,6 +122,7 @@ def bench(workload: str, load: Load, fill: bool, clean: bool, target: Target) ->
     """
     from raftkv.cli.benchmark.load import run_load
 
+    target.announce_writes()
     with target.open() as client:
         addresses = find_leader(client)
         if fill:

@@ -23,7 +23,7 @@ import click
 
 from raftkv.cli import terminal
 from raftkv.cli.migrate.progress import shown_progress
-from raftkv.cli.options import Target, target_options
+from raftkv.cli.options import Target, offline_if, target_options
 from raftkv.errors import CommandError, ConfigError, IndefiniteError, RaftKvError
 from raftkv.file_writing import PRIVATE, create_file, link_target
 from raftkv.kv.catalog.databases import DATABASES
@@ -141,7 +141,7 @@ class _Output:
               help="Read the data directory of a stopped node instead of the cluster.")  # fmt: skip
 @click.option("--data-key-file", default="", metavar="KEYS",
               help="Encryption key file, if the data directory is encrypted.")  # fmt: skip
-@target_options
+@offline_if("data_dir")
 def export(
     file: str, format_: str | None, match: str | None, kind: str | None, force: bool,
     restart: bool, data_dir: str | None, data_key_file: str, target: Target,
@@ -277,6 +277,7 @@ def import_(
     Each key is replaced as a whole, so importing keys again is safe. RESP commands are sent
     unchanged, and each is executed exactly once.
     """
+    target.announce_writes()
     began_s = time.monotonic()
     with contextlib.ExitStack() as stack:
         stack.enter_context(_file_errors(file))

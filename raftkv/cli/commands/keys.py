@@ -186,7 +186,14 @@ def flushall(yes: bool, target: Target) -> None:
     if not yes:
         if not sys.stdin.isatty():
             raise click.UsageError("This deletes all keys of the cluster. In a script, add --yes.")
-        click.confirm("Delete all keys of the cluster?", abort=True, err=True)
+        where = ", ".join(target.addresses) + (f" ({target.source})" if target.source else "")
+        click.confirm(f"Delete all keys of the cluster at {where}?", abort=True, err=True)
+    elif target.is_from_default_profile:
+        # A script that names no nodes was probably written for a cluster on this machine.
+        raise click.UsageError(
+            f"With --yes, name the cluster: --profile {target.source} for the one at "
+            f"{target.addresses[0]}, or --nodes."
+        )
     with target.open() as client:
         client.flushall()
     target.show("OK")

@@ -17,7 +17,7 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.commands.backup_reading import key_file_option
 from raftkv.cli.commands.node import OBSERVERS, OVERRIDES, WITNESSES, load_file
-from raftkv.cli.options import Target, target_options
+from raftkv.cli.options import Target, offline_if
 from raftkv.config.schema import MEMBERS_MAX, split_address
 from raftkv.errors import CommandError, ConfigError, IndefiniteError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
@@ -76,7 +76,7 @@ _FIRST_START_ONLY: Final = (
 @click.option("--db", "database", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
               help="With --keys: only this database. [default: all]")  # fmt: skip
 @click.option("--replace", is_flag=True, help="With --keys: overwrite keys that exist.")
-@target_options
+@offline_if("directory", "config_path")
 def restore(
     source: str, at: str | None, keep_ttl: bool, keys: DataKeys, directory: Path | None,
     size: int | None, base_port: int | None, data_key_file: str, config_path: str | None,
@@ -93,6 +93,8 @@ def restore(
     from raftkv.backup.restore import Changes
 
     _check_options()
+    if patterns:
+        target.announce_writes()
     load = _loader(source, at, keys)
     if patterns:
         _copy_keys(load, patterns, database, target, keeps_ttls=keep_ttl, replaces=replace)

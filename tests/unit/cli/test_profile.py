@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
 
 from raftkv.cli import profile
-from raftkv.cli.commands import up_down
+from raftkv.cli.commands import keys, up_down
 from raftkv.cli.commands.local_cluster import LocalCluster, LocalNode
 from raftkv.cli.options import NODES_DEFAULT, Access, Target, target_options
 from raftkv.deploy.processes import ProcessRecord, identity_of, save_record
@@ -40,6 +41,12 @@ def target_of(*words: str) -> Target:
     """Return what a command with these options would connect to."""
     command = click.command()(target_options(lambda target: target))
     return command.main(list(words), standalone_mode=False)
+
+
+def point_at(cluster: FakeCluster, saved: Path) -> None:
+    """Make `cluster` the default, and stop the test before it could write anywhere else."""
+    saved.write_text(f"nodes = {cluster.addresses}")
+    assert target_of().addresses == tuple(cluster.addresses)
 
 
 def test_the_profile_gives_nodes_ca_and_login(saved: Path) -> None:
@@ -128,6 +135,54 @@ def test_up_writes_nothing_without_a_profile(saved: Path, tmp_path: Path) -> Non
     saved.unlink()
     assert profile.prefer_local_cluster(tmp_path) is None
     assert not (tmp_path / ".local").exists()
+
+
+def test_an_empty_option_does_not_select_the_default_profile() -> None:
+    with pytest.raises(click.UsageError, match="--profile must name a file"):
+        target_of("--profile", "")
+
+
+def test_flushall_in_a_script_refuses_a_profile_that_nobody_named(
+    cluster: FakeCluster, saved: Path
+) -> None:
+    point_at(cluster, saved)
+    cluster.keys[b"a"] = b"1"
+    refused = run_command(["flushall", "--yes"])
+    assert (refused.exit_code, cluster.executed) == (2, [])
+    assert f"--profile {saved}" in refused.stderr
+    assert run_command(["flushall", "--yes", "--profile", str(saved)]).stdout == "OK\n"
+
+
+def test_flushall_names_the_cluster_when_it_asks(
+    cluster: FakeCluster, saved: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    point_at(cluster, saved)
+    monkeypatch.setattr(keys, "sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    asked = run_command(["flushall"], input="n\n")
+    assert f"at {', '.join(cluster.addresses)} ({saved})?" in asked.stderr
+    assert (asked.exit_code, cluster.executed) == (1, [])
+
+
+@pytest.mark.parametrize("words", ["import -", "bench --requests 1", "restore - --keys *"])
+def test_bulk_writes_mention_a_profile_that_nobody_named(
+    words: str, cluster: FakeCluster, saved: Path
+) -> None:
+    point_at(cluster, saved)
+    warning = f"writing to the cluster of the profile {saved}"
+    assert warning in run_command(words.split(), input="").stderr
+    assert warning not in run_command([*words.split(), "--profile", str(saved)], input="").stderr
+
+
+@pytest.mark.parametrize(
+    "words", ["restore - --dir new", "restore - --config none", "export --data-dir ."]
+)
+def test_work_on_files_needs_no_profile(
+    words: str, saved: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    expected = run_command([*words.split(), "--profile", "none"]).stderr
+    saved.with_name("password").unlink()
+    assert run_command(words.split()).stderr == expected
 
 
 def test_the_option_works_before_the_command(cluster: FakeCluster, tmp_path: Path) -> None:
