@@ -22,7 +22,7 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
 # Where the command table of 0.2.0 differs: the arity that it had, or None for a later command.
 LEGACY_ARITIES: Final[dict[bytes, int | None]] = {
     **dict.fromkeys((b"CLUSTER|MYSHARDID", b"RAFT|BACKUP", b"RAFT|CONFIG", b"WAITAOF")),
-    **dict.fromkeys((b"RAFT|ON", b"RAFT|SETTINGS", b"RAFT|TOP")),
+    **dict.fromkeys((b"KV|LEASED", b"RAFT|ON", b"RAFT|SETTINGS", b"RAFT|TOP")),
     **dict.fromkeys((b"ZRANK", b"ZREVRANK"), 3),
 }
 _LATER_COMMANDS: Final = frozenset(name for name, arity in LEGACY_ARITIES.items() if arity is None)

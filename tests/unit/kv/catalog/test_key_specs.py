@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from raftkv.kv.algorithms.hash_slots import key_slot
@@ -9,9 +11,11 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.catalog.request_keys import qualify
+from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.store import KvStore
 from tests.support.differential.redis_process import running_redis
 from tests.support.kv.driver import apply, words
+from tests.support.repo import GOLDEN
 from tests.support.server.command_table import PARSED, request_for
 from tests.support.server.harness import Node, encode
 from tests.tools.absent_commands import is_newer
@@ -123,6 +127,7 @@ def test_a_dryrun_in_the_log_changes_its_answer_only_with_version_4(line, before
         ("CLUSTER MYSHARDID", "ERR Command 'CLUSTER' not found"),
         ("RAFT BACKUP BEGIN", "ERR Command 'RAFT' not found"),
         ("RAFT CONFIG RESET name", "ERR Command 'RAFT' not found"),
+        ("KV LEASED k", "ERR Command 'KV' not found"),
         ("ZRANK k m WITHSCORE", "ERR wrong number of arguments for 'zrank' command"),
         ("ZREVRANK k m WITHSCORE", "ERR wrong number of arguments for 'zrevrank' command"),
         ("KV EXEC 0 1 1 WAITAOF", b"This user has no permissions to run the 'waitaof' command"),
@@ -134,3 +139,16 @@ def test_a_dryrun_in_the_log_knows_new_commands_only_from_version_4(line, before
         dry_run = (int(Opcode.ACL_DRYRUN), b"default", *words(line))
         _, result = apply(store, [(int(Opcode.SET_LEVEL), level), dry_run])
         assert getattr(result, "message", result) == expected
+
+
+def test_a_dryrun_before_version_4_knows_exactly_the_commands_of_release_0_2_0():
+    released = json.loads((GOLDEN / "surface" / "0.2.0.json").read_text("utf-8"))["commands"]
+    names = [row.name.lower() for row in ROWS if not row.is_container]
+    dry_runs = [(int(Opcode.ACL_DRYRUN), b"default", *name.encode().split(b"|")) for name in names]
+    _, *results = apply(KvStore(), [(int(Opcode.SET_LEVEL), cluster_version.VERSION_3), *dry_runs])
+    unknown = {
+        name
+        for name, result in zip(names, results, strict=True)
+        if getattr(result, "message", "").endswith("not found")
+    }
+    assert unknown == set(names) - set(released)
