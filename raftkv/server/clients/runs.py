@@ -114,6 +114,12 @@ class Run:
         self.replies = replies
         self.asker.run_finished(self)
 
+    def relay_reply(self, parts: list[bytes]) -> None:
+        """Complete one request with the reply from another pipeline, which may be UNKNOWN."""
+        if parts[0].startswith(b"-UNKNOWN "):
+            self.asker.poison()
+        self.relay(parts)
+
     def fail(self, failure: Failure) -> None:
         """Fail all requests of this group."""
         self.failure = failure

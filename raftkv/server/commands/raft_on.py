@@ -59,9 +59,7 @@ def handle_on(context: CommandContext, arguments: list[bytes]) -> object:
                 if wants_leader
                 else f"ERR {node} is not the leader; use RAFT ON @leader"
             )
-        elif reply.startswith(b"-UNKNOWN "):
-            run.asker.poison()
-        run.relay([reply])
+        run.relay_reply([reply])
 
     calls = context.node.remote_calls
     return DeferredResult(

@@ -57,7 +57,7 @@ class SharedSettings:
                 # A member of an earlier release has appeared meanwhile.
                 run.resolve([then(False)])
             else:
-                run.relay(parts)
+                run.relay_reply(parts)
 
         pairs = (text.encode() for pair in values.items() for text in pair)
         request = [b"RAFT", b"CONFIG", b"SET", *pairs]

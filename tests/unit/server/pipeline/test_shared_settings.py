@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Opcode
 from raftkv.seams import TIMEOUT
-from tests.support.server.harness import Cluster, Node
+from tests.support.server.harness import Cluster, Node, pipeline
 from tests.support.server.requests import audit_lines
 
 NAME = "notify-keyspace-events"
@@ -57,6 +57,18 @@ def test_no_parameter_changes_if_the_entry_fails():
     node.replica.turn()
     assert client.replies()[0].startswith("UNKNOWN")
     assert node.client().ask("CONFIG GET timeout")[1] == b"0"
+
+
+def test_nothing_runs_after_an_unknown_outcome():
+    node = Node()
+    client = node.client()
+    client.send(pipeline("CONFIG SET maxmemory 1gb", "SET a 1"))
+    node.replica.proposed.pop()[1].fail(TIMEOUT)
+    for _ in range(3):
+        node.replica.turn()
+    unknown, later = client.replies()
+    assert unknown.startswith("UNKNOWN")
+    assert (later, client.transport.closed) == ("NOTAPPLIED earlier command unknown", True)
 
 
 def test_before_cluster_version_4_it_holds_for_one_node():
