@@ -197,6 +197,37 @@ def test_random_revisions_of_a_history_under_load_have_the_models_state(tmp_path
 
 
 @pytest.mark.long
+def test_a_limit_set_at_run_time_outlasts_recover_and_restore(tmp_path):
+    (tmp_path / "cluster").mkdir()
+    with Cluster(tmp_path / "cluster", size=1, overrides=PATIENT) as cluster:
+        (node,) = cluster.nodes
+
+        def start_with(configured):
+            node.start(f"limits.maxmemory={configured}")
+            cluster.wait_until_upgraded()
+            shown = [b"maxmemory", b"2000", b"cluster", b"run time", b"%d" % configured]
+            cluster.wait_until(
+                lambda: node.call("RAFT", "SETTINGS", "maxmemory")[0][1::2] == shown, "both values"
+            )
+            assert str(node.call("SET", "more", "1")).startswith("OOM")
+
+        cluster.start()
+        cluster.wait_until_upgraded()
+        assert node.call("SET", "key", "v" * 5000) == b"OK"
+        assert node.call("CONFIG", "SET", "maxmemory", "2000") == b"OK"
+        run("backup", "create", tmp_path / "backup", nodes_of(cluster))
+        node.kill()
+        token = json.loads(run("recover", "--json", node.data_dir))["plan"]["token"]
+        run("recover", "--json", node.data_dir, "--token", token)
+        start_with(20_000)
+        node.kill()
+        restore_node(node, tmp_path / "backup")
+        start_with(30_000)
+        assert node.call("RAFT", "CONFIG", "RESET", "maxmemory") == b"OK"
+        assert (node.info("memory")["maxmemory"], node.call("SET", "more", "1")) == ("30000", b"OK")
+
+
+@pytest.mark.long
 def test_back_to_the_second_before_a_flushall(tmp_path):
     archive, restored = tmp_path / "archive", tmp_path / "restored"
     with Cluster(tmp_path / "old", size=1) as cluster:
