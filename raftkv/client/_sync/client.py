@@ -433,14 +433,19 @@ class Client(Methods[V], Recipes[V]):
         return merge_statuses(list(statuses.values()))
 
     def node_status(self, address: str) -> NodeStatus:
-        """Return the status of one node, waiting at most one second."""
-        client = self.node(address).within(min(self._deadline_s, 1.0))
-        try:
-            return client.run(
-                commands.make_call(partial(status_from_reply, address), "RAFT", "STATUS")
-            )
-        except RequestError as error:
-            return NodeStatus(address=address, error=str(error))
+        """Return the status of one node, waiting at most one second, or three with a password."""
+        call = commands.make_call(partial(status_from_reply, address), "RAFT", "STATUS")
+        # A node that has just lost its leader answers no login for two seconds.
+        tries = 1 if self._route.login is None else 3
+        left_s = self._deadline_s
+        end_s = time.monotonic() + left_s
+        while True:
+            try:
+                return self.node(address).within(min(left_s, 1.0)).run(call)
+            except RequestError as error:
+                tries, left_s = tries - 1, end_s - time.monotonic()
+                if not tries or left_s <= 0 or not isinstance(error, ConnectFailedError):
+                    return NodeStatus(address=address, error=str(error))
 
     def run(self, call: Call[T]) -> T:
         """Send a `Call` built by `client.commands` and return its result."""

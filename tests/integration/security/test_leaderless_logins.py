@@ -2,15 +2,24 @@
 
 import base64
 import json
+import time
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.support.cluster.processes import Cluster
+from raftkv import Client
+from raftkv.deploy.cluster_files import RoleCounts
+from tests.support.cli.runner import run_command
+from tests.support.cluster import tls
+from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+# The default of `timing.leader_wait_ms`.
+LEADER_WAIT_S = 2.0
 
 
 def http_status(node, password):
@@ -50,4 +59,69 @@ def test_a_node_that_restarts_alone_knows_the_last_password_in_its_log(tmp_path)
             assert wire.call("RAFT", "READS", "STALE") == b"OK"
             assert str(wire.call("GET", "key")).startswith("CLUSTERDOWN no leader has confirmed")
             other.spawn()
+            cluster.wait_until(lambda: wire.call("GET", "key") == b"value", "the second check")
+
+
+def test_a_node_that_holds_logins_for_a_leader_is_not_reported_as_down(tmp_path):
+    with Cluster(tmp_path, size=2, overrides=("writes.on_follower=proxy",)) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        node, other = cluster.nodes
+        rules = ("ACL", "SETUSER", "ann", "on", ">pw", "+@all")
+        cluster.wait_until(lambda: node.call(*rules) == b"OK", "the user")
+        cluster.wait_until_converged()
+        other.kill()
+        words = ["status", "--json", "--nodes", node.client, "--user", "ann"]
+        environment = {"RAFTKV_PROFILE": "none", "RAFTKV_PASSWORD": "pw"}
+
+        def by_command():
+            return json.loads(run_command(words, env=environment).stdout)[0]["error"]
+
+        def by_client():
+            with Client([node.client], user="ann", password="pw") as client:
+                return client.node_status(node.client).error
+
+        def gives_up_early(ask):
+            # On a stalled machine the node may really be too slow.
+            end_s = time.monotonic() + LEADER_WAIT_S
+            return bool(ask()) and time.monotonic() < end_s
+
+        with ThreadPoolExecutor() as threads:
+            assert [*threads.map(gives_up_early, (by_command, by_client))] == [False, False]
+        cluster.wait_until(lambda: not by_command() and not by_client(), "a status")
+
+
+def test_every_role_answers_over_tls_and_a_certificate_is_provisional_without_a_leader(tmp_path):
+    certificates = tls.make_certificates(tmp_path / "certificates")
+    context = tls.client_context(certificates, name=tls.CLIENT)
+    overrides = (*PATIENT, "writes.on_follower=proxy")
+    (tmp_path / "cluster").mkdir()
+    with Cluster(
+        tmp_path / "cluster", size=4, roles=RoleCounts(1, 1), overrides=overrides
+    ) as cluster:
+        *_, observer, witness = cluster.nodes
+        tls.encrypt(cluster, certificates, "tls.client_certificates=optional")
+        # Clients verify only the address, which all nodes share.
+        witness.overrides += tls.certificate_settings(observer, certificates)
+        cluster.start()
+        cluster.wait_until_upgraded()
+        rules = ("ACL", "SETUSER", tls.CLIENT, "on", "~*", "+@all")
+        cluster.wait_until(lambda: observer.call(*rules) == b"OK", "the user")
+        cluster.wait_until(lambda: observer.call("SET", "key", "value") == b"OK", "the key")
+        cluster.wait_until_converged()
+
+        def all_report_to(node):
+            with tls.EncryptedWire(tls.address_of(node), context) as wire:
+                reply = wire.call("RAFT", "ON", "*", "RAFT", "TOP")
+            return isinstance(reply, list) and [*map(type, reply[1::2])] == [list] * 4
+
+        cluster.wait_until(lambda: all_report_to(observer) and all_report_to(witness), "reports")
+        for node in cluster.nodes:
+            node.kill()
+        observer.start()
+        with tls.EncryptedWire(tls.address_of(observer), context) as wire:
+            assert wire.call("ACL", "WHOAMI") == tls.CLIENT.encode()
+            assert wire.call("RAFT", "READS", "STALE") == b"OK"
+            assert str(wire.call("GET", "key")).startswith("CLUSTERDOWN no leader has confirmed")
+            cluster.start()
             cluster.wait_until(lambda: wire.call("GET", "key") == b"value", "the second check")
