@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from raftkv.backup.new_file import PARTIAL_SUFFIX
 from raftkv.config.loader import SETTINGS
 from raftkv.observe.recovery_probes import STALL_S
 from raftkv.replica.runtime.stalls import APPLY_MS_MAX
@@ -113,7 +114,8 @@ def test_the_backup_service_keeps_the_newest_good_backups(tmp_path):
     etc.mkdir()
     backups.mkdir()
     old = [f"raftkv-200101{day:02}T030000Z.backup" for day in range(1, 16)]
-    for name in (*old, "before-upgrade.backup"):
+    left_by_a_kill = backups / f".raftkv-0123{PARTIAL_SUFFIX}"
+    for name in (*old, "before-upgrade.backup", left_by_a_kill):
         (backups / name).touch()
 
     def local(text):
@@ -144,6 +146,7 @@ def test_the_backup_service_keeps_the_newest_good_backups(tmp_path):
         assert names() == ["before-upgrade.backup", *old]
         run_raftkv("data-key", "add", str(etc / "backup.keys"), directory=tmp_path)
         assert run_service()
+        assert not left_by_a_kill.exists()
         *kept, new = names()
         assert kept == ["before-upgrade.backup", *old[2:]]
         assert not run_service(KEEP="0")
