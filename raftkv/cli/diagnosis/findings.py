@@ -97,6 +97,8 @@ def node_remedy(node: Report, survey: Survey, target: Target) -> str:
         return _NO_LOCAL_CLUSTER
     if cause is Cause.UNKNOWN_HOST and node.status.address not in target.addresses:
         return "Check this machine's DNS, or correct the address with `raftkv member move`."
+    if cause.role == "down" and target.is_from_default_profile and not survey.members:
+        return f"{cause.remedy} The addresses are those of the profile {target.source}."
     return remedy(node.failure, target)
 
 

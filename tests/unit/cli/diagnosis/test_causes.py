@@ -106,6 +106,14 @@ def test_a_node_that_its_peers_reach_is_not_called_stopped() -> None:
     assert note.startswith("n2: connection refused | The node runs, since other nodes reach it")
 
 
+def test_a_silent_cluster_names_a_profile_that_the_user_did_not() -> None:
+    target = Target(
+        addresses=("a:1",), json=False, deadline_s=1, source="p.toml", is_from_default_profile=True
+    )
+    (note,) = findings.notes(arrange([failed("a:1", REFUSED)], ["a:1"]), target)
+    assert note.remedy.endswith("The addresses are those of the profile p.toml.")
+
+
 def test_default_addresses_suggest_up_and_are_never_stale() -> None:
     assert "`raftkv up`" in notes([failed("a:1", REFUSED)], "a:1", source="")[0]
     assert notes([report("n1", "a"), failed("b:1", REFUSED)], "a:1", "b:1", source="") == []
