@@ -57,6 +57,18 @@ def _slow_path_pattern(arguments_max: int) -> re.Pattern[bytes]:
     )
 
 
+def cut_position(data: bytes | bytearray, bytes_max: int) -> int:
+    """Return where to cut input so that the first piece has at most `bytes_max` bytes.
+
+    Any position is correct, but only a piece that ends with a request takes the fast path. This
+    guesses where one ends, and may be misled by a value.
+    """
+    if len(data) <= bytes_max:
+        return len(data)
+    position = data.rfind(b"\r\n*", bytes_max // 2, bytes_max)
+    return bytes_max if position < 0 else position + 2
+
+
 class RequestParser:
     """Incremental parser of one connection's input.
 

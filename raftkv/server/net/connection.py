@@ -21,7 +21,7 @@ from typing import TypeAlias, cast
 
 from raftkv.kv.catalog.databases import MARK
 from raftkv.resp.encoder import encode_error
-from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser
+from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser, cut_position
 from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.clients.multi import Transaction
 from raftkv.server.clients.request_hooks import HookedParser, HookOrder, RequestHook, with_hook
@@ -275,12 +275,13 @@ class ClientConnection(asyncio.Protocol):
         return size
 
     def _execute_waiting_input(self, bytes_max: int) -> int:
-        data = bytes(self._waiting_input[:bytes_max])
-        del self._waiting_input[:bytes_max]
+        size = cut_position(self._waiting_input, bytes_max)
+        data = bytes(self._waiting_input[:size])
+        del self._waiting_input[:size]
         self.data_received(data, is_admitted=True)
         if not self._waiting_input:
             self._throttled_from = THROTTLED_BYTES_MIN
-        return len(data)
+        return size
 
     @property
     def request_bytes(self) -> int:

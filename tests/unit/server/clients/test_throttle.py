@@ -172,3 +172,15 @@ def test_input_that_waits_counts_as_client_memory_and_ends_with_its_client() -> 
     work_off(node)
     assert large.transport.closed
     assert parsed([large, gone]) == 0
+
+
+def test_a_turn_ends_between_two_requests() -> None:
+    """Input that ends within a request takes several times as long to parse."""
+    node = Node()
+    overload(node)
+    client = node.client()
+    request = encode("INCR", "counter")
+    client.connection.data_received(request * BURST)
+    for bytes_max in range(100, 100 + len(request)):
+        size = client.connection.take_waiting_input(bytes_max)
+        assert size == (bytes_max - 1) // len(request) * len(request)
