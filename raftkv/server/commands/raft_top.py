@@ -15,6 +15,7 @@ from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.diagnostics.activity import NAME_BYTES_MAX, ROWS_MAX, Source, Traffic
 from raftkv.server.diagnostics.hot_keys import KeyCount, KeyName
+from raftkv.types import MemberRole, Status
 
 _COUNT: Final = 20
 
@@ -40,7 +41,7 @@ def handle_top(context: CommandContext, arguments: list[bytes]) -> object:
         b"span_ms": report.span_ms,
         **_traffic(report.total),
         b"connections": node.info.client_gauges().connected,
-        b"role": node.replica.status().role.value.encode(),
+        b"role": _role(node.replica.status()).encode(),
         b"clients": list(islice(clients, count)),
         b"sources": [_source(*row) for row in report.sources[:count]],
         b"keys": [_key(*row, acl_checker) for row in report.keys[:count]],
@@ -54,6 +55,12 @@ def _traffic(traffic: Traffic) -> Fields:
         b"bytes_in": traffic.bytes_in,
         b"bytes_out": traffic.bytes_out,
     }
+
+
+def _role(status: Status) -> str:
+    """Return the role as `raftkv status` shows it."""
+    is_special = status.member_role in (MemberRole.OBSERVER, MemberRole.WITNESS)
+    return status.member_role.value if is_special else status.role.value
 
 
 def _client(client: ClientHandle, traffic: Traffic) -> Fields:

@@ -116,6 +116,10 @@ def test_every_role_answers_over_tls_and_a_certificate_is_provisional_without_a_
             return isinstance(reply, list) and [*map(type, reply[1::2])] == [list] * 4
 
         cluster.wait_until(lambda: all_report_to(observer) and all_report_to(witness), "reports")
+        for node, role in ((observer, b"observer"), (witness, b"witness")):
+            with tls.EncryptedWire(tls.address_of(node), context) as wire:
+                fields = wire.call("RAFT", "TOP")
+            assert fields[fields.index(b"role") + 1] == role
         for node in cluster.nodes:
             node.kill()
         observer.start()
