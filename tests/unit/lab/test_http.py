@@ -31,6 +31,8 @@ class FakePicture:
     def snapshot(self) -> bytes:
         return b"{}"
 
+    opening = snapshot
+
     def clear(self) -> None:
         pass
 

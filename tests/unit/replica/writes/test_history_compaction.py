@@ -22,7 +22,7 @@ def grown(history: History, revisions: int) -> None:
 
 
 def proposed(limits: Limits, history: History) -> Command | None:
-    store: Any = SimpleNamespace(history=history)
+    store: Any = SimpleNamespace(history=history, settings={})
     return HistoryCompaction(limits).take(store, Configuration("", ()), 0)
 
 
