@@ -17,7 +17,7 @@ from tests.support.sweep.contexts import Context
 _NEVER = re.compile(
     r"internal error|^(UNKNOWN (?!session expired)|CLUSTERDOWN|MOVED|NOTAPPLIED not)"
 )
-_QUOTE_EARLIER_REQUESTS = ("SLOWLOG|GET", "ACL|LOG")
+_QUOTE_EARLIER_REQUESTS = ("SLOWLOG|GET", "ACL|LOG", "RAFT|TOP")
 # The two servers may reply up to a whole pipeline apart.
 _TOLERANCE = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
 
