@@ -90,13 +90,13 @@ class _Watch:
         """Wrap `work` to record its CPU time, unless it is nested in other timed work."""
 
         @functools.wraps(work)
-        def watched(*arguments: Any) -> Any:
+        def watched(*arguments: Any, **keywords: Any) -> Any:
             if self._depth:
-                return work(*arguments)
+                return work(*arguments, **keywords)
             self._depth = 1
             begin_s = time.thread_time()
             try:
-                return work(*arguments)
+                return work(*arguments, **keywords)
             finally:
                 took_ms = (time.thread_time() - begin_s) * 1000
                 self._depth = 0
