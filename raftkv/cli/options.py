@@ -155,7 +155,7 @@ def _login(
             user, path = user or profile.user, profile.password_file
             option = f"{profile.path}: password_file"
     elif not _source_of_nodes():
-        # Whoever gives both nodes and a password means the user that they meant without a profile.
+        # With explicit nodes and password, existing scripts must keep logging in as the same user.
         user = user or profile.user
     if path:
         from raftkv.cli.password_file import choose_password
