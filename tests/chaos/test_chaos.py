@@ -22,6 +22,7 @@ from tests.chaos import (
     watch_marathon,
     wrong_clocks,
 )
+from tests.support.programs import require_commit
 
 pytestmark = [pytest.mark.chaos, pytest.mark.slow]
 
@@ -99,8 +100,7 @@ def test_locks_finds_a_holder_that_believes_too_long(
 @pytest.mark.long
 @pytest.mark.parametrize("earlier", upgrade.EARLIER)
 def test_upgrade(earlier: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    if not upgrade.has_commit(earlier):
-        pytest.skip("this copy of the repository does not have the commit")
+    require_commit(earlier)
     code = upgrade.main(f"--dir {tmp_path} --from {earlier} --seed 1".split())
     assert_ok(code, capsys.readouterr().out)
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Upgrades a cluster of an earlier version node by node while clients write.
 
-    python tests/chaos/upgrade.py --from 0f19fb9 --seed 1
+    python tests/chaos/upgrade.py --from 9d04597 --seed 1
 
 The earlier version is checked out from git. At every step, leadership moves to the restarted node,
 and then away from it by kill -9. An upgraded node receives a snapshot from an old leader and vice
@@ -16,7 +16,6 @@ Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 from __future__ import annotations
 
 import contextlib
-import subprocess
 import sys
 from pathlib import Path
 
@@ -29,33 +28,18 @@ from tests.support.chaos.script_writers import ScriptWriter, add_script_writers
 from tests.support.chaos.verdict import Witnesses, add_report_option
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
 from tests.support.cluster.writers import Load
-from tests.support.repo import ROOT
+from tests.support.releases import FIRST_FORMATS, RELEASES, check_out
 
-# 0.2.0, 0.1.0, and the last commit with version 1 of the log and snapshot formats.
-EARLIER = ("0f19fb9", "789b236", "18492b0")
-WITHOUT_SCRIPTS = EARLIER[1:]
+# Newest first.
+EARLIER = [release.commit for release in (*reversed(RELEASES.values()), FIRST_FORMATS)]
+WITHOUT_SCRIPTS = (RELEASES["0.1.0"].commit, FIRST_FORMATS.commit)
+# These read everything that this version writes, so a node can be rolled back at any time.
+WITH_SAME_FORMATS = [
+    release.commit
+    for release in RELEASES.values()
+    if release.cluster_version == cluster_version.NEWEST
+]
 FLOWING_WRITES = 50
-
-
-def has_commit(commit: str) -> bool:
-    """Whether this clone contains the commit."""
-    command = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode == 0
-
-
-def check_out(commit: str, directory: Path) -> Path:
-    """Write the source of a commit to a directory and return it.
-
-    Raises:
-        AssertionError: This repository does not have the commit.
-    """
-    archive = subprocess.run(
-        ["git", "archive", commit, "raftkv"], cwd=ROOT, capture_output=True, check=False
-    )
-    assert archive.returncode == 0, archive.stderr.decode()
-    directory.mkdir(parents=True)
-    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
-    return directory
 
 
 class Upgrade:
@@ -115,7 +99,10 @@ class Upgrade:
             self._restart(second, upgraded=True, misses_log=True)
             self._fail_over()
         with witnesses.watching("roll a node back after the switch"):
-            self._take_back_too_late(second)
+            if self._script.arguments.earlier in WITH_SAME_FORMATS:
+                self._restart(second, upgraded=False)
+            else:
+                self._take_back_too_late(second)
 
     def _restart(self, node: ClusterNode, *, upgraded: bool, misses_log: bool = False) -> None:
         """Stop a node gracefully and restart it in the given version."""

@@ -15,6 +15,9 @@ from typing import NoReturn
 
 import pytest
 
+from tests.support.releases import RELEASES, check_out
+from tests.support.repo import ROOT
+
 
 def require_tool(name: str) -> str:
     """Return the path of a program, or skip the test; fail it if tools are required."""
@@ -31,6 +34,20 @@ def require_redis_7_4() -> str:
         pytest.skip("REDIS_7_4_OF_TESTS does not name a redis-server 7.4 or later")
     assert shutil.which(path), f"REDIS_7_4_OF_TESTS must name a program, not {path!r}"
     return path
+
+
+def require_commit(commit: str) -> None:
+    """Skip the test unless git has the commit; shallow clones and the sdist do not."""
+    command = [require_tool("git"), "cat-file", "-e", f"{commit}^{{commit}}"]
+    if subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode != 0:
+        pytest.skip(f"this copy of the repository lacks commit {commit}")
+
+
+def require_release(version: str, directory: Path) -> Path:
+    """Write the source of a release to a directory and return it, or skip the test."""
+    commit = RELEASES[version].commit
+    require_commit(commit)
+    return check_out(commit, directory)
 
 
 def report_absence(name: str) -> NoReturn:

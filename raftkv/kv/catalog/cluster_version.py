@@ -6,9 +6,8 @@ formats of entries and snapshots, and which commands may enter the log. It never
 implicitly with the formats that older releases wrote, and explicitly with the SET_LEVEL entry,
 which the leader proposes once every member has been upgraded (`replica.cluster.version_upgrade`).
 
-A new opcode belongs to the newest version by default. Once that version is released, any new
-opcode, changed result or changed format needs a new version, and the opcodes of the released one
-must be listed here. The last released version is 3.
+A released version never changes: a new opcode, changed result or changed format needs the version
+after `LAST_RELEASED`. Opcodes that are not listed here belong to that version.
 
 Docs: docs/reference/store-formats.md, docs/howto/upgrade.md.
 """
@@ -30,6 +29,7 @@ VERSION_3: Final = 3
 # Release 0.3.0, with snapshot format 4. docs/reference/store-formats.md lists the changes.
 VERSION_4: Final = 4
 
+LAST_RELEASED: Final = VERSION_4
 NEWEST: Final = VERSION_4
 
 # The opcodes that each released version introduced.
@@ -61,13 +61,18 @@ EVAL EVAL_RO SCRIPTED SCRIPT_LOAD SCRIPT_EXISTS SCRIPT_FLUSH FUNCTION_LOAD FUNCT
 FUNCTION_FLUSH FUNCTION_LIST FUNCTION_DUMP FUNCTION_STATS ACL_SETUSER ACL_DELUSER ACL_GETUSER
 ACL_LIST ACL_USERS ACL_DRYRUN PART WHOLE MARK
 """
-_RELEASED: Final = dict.fromkeys(_OPCODES_V2.split(), VERSION_2) | dict.fromkeys(
-    _OPCODES_V3.split(), VERSION_3
-)
+_OPCODES_V4: Final = """
+CONFIGURE EXEC_TIME EXEC_KEYS EXEC_SCAN HSCAN_NOVALUES ZRANK_WITHSCORE XREAD_LAST LEASED
+"""
+_RELEASED: Final = {
+    **dict.fromkeys(_OPCODES_V2.split(), VERSION_2),
+    **dict.fromkeys(_OPCODES_V3.split(), VERSION_3),
+    **dict.fromkeys(_OPCODES_V4.split(), VERSION_4),
+}
 
-# The version that introduced each opcode, the newest by default. Version 1 opcodes are omitted.
+# The version that introduced each opcode. Version 1 opcodes are omitted.
 INTRODUCED_IN: Final[dict[int, int]] = {
-    int(opcode): _RELEASED.get(opcode.name, NEWEST)
+    int(opcode): _RELEASED.get(opcode.name, LAST_RELEASED + 1)
     for opcode in Opcode
     if opcode.name not in _OPCODES_V1.split()
 }

@@ -20,12 +20,12 @@ from raftkv.errors import CommandError
 from raftkv.replica.offline.replay import Moment
 from raftkv.storage.encryption_keys import NO_KEYS, add_data_key, load_data_keys
 from raftkv.testing import LocalCluster
-from tests.chaos.upgrade import EARLIER, check_out, has_commit
 from tests.support.backups import command_of
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
 from tests.support.cluster.wire import Wire
+from tests.support.programs import require_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 LIBRARY = "#!lua name=tools\nredis.register_function('one', function() return 1 end)"
@@ -247,9 +247,7 @@ def test_a_witness_refuses_and_the_command_finds_a_data_node(tmp_path):
 
 
 def test_the_first_upgraded_node_serves_backups_before_the_cluster_version_rises(tmp_path):
-    if not has_commit(EARLIER[0]):
-        pytest.skip("the clone lacks release 0.2.0")
-    source, archive = check_out(EARLIER[0], tmp_path / "source"), tmp_path / "archive"
+    source, archive = require_release("0.2.0", tmp_path / "source"), tmp_path / "archive"
     with Cluster(tmp_path, size=2) as mixed:
         old, new = mixed.nodes
         old.environment = {"PYTHONPATH": str(source)}

@@ -6,12 +6,11 @@ import sys
 import pytest
 
 from raftkv import Client
-from tests.chaos.upgrade import check_out, has_commit
 from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment, run_raftkv
+from tests.support.programs import require_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-RELEASE_0_2_0 = "0f19fb9"
 WRITES = [
     ("SET", "string", "v", "EX", 9000),
     ("HSET", "hash", "f", "v"),
@@ -25,11 +24,9 @@ WRITES = [
 
 
 def test_the_old_export_is_complete_and_the_old_import_fails_openly(tmp_path):
-    if not has_commit(RELEASE_0_2_0):
-        pytest.skip("this copy of the repository does not have the commit")
     environment = {
         **node_environment(),
-        "PYTHONPATH": str(check_out(RELEASE_0_2_0, tmp_path / "source")),
+        "PYTHONPATH": str(require_release("0.2.0", tmp_path / "source")),
     }
 
     def run_old(*arguments):

@@ -13,14 +13,12 @@ import threading
 import pytest
 
 from raftkv import Client
-from tests.chaos.upgrade import check_out, has_commit
 from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment
 from tests.support.cluster.wire import Wire
+from tests.support.programs import require_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-
-RELEASE_0_2_0 = "0f19fb9"
 
 
 @pytest.fixture(scope="module")
@@ -173,9 +171,7 @@ def test_a_node_that_is_down_is_named_and_the_others_are_shown(cluster):
 
 
 def test_during_an_upgrade_the_old_node_is_named_and_gets_no_new_frame(tmp_path):
-    if not has_commit(RELEASE_0_2_0):
-        pytest.skip("this copy of the repository does not have the commit")
-    source = check_out(RELEASE_0_2_0, tmp_path / "source")
+    source = require_release("0.2.0", tmp_path / "source")
     with Cluster(tmp_path / "cluster", size=2, overrides=PATIENT) as cluster:
         new, old = cluster.nodes
         old.environment = {"PYTHONPATH": str(source)}

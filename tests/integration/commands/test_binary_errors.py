@@ -6,13 +6,12 @@ import pytest
 
 from raftkv import Client
 from raftkv.errors import CommandError
-from tests.chaos.upgrade import check_out, has_commit
 from tests.support.cluster.processes import PATIENT, Cluster, run_raftkv
 from tests.support.cluster.wire import Wire
+from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 
-RELEASE_0_2_0 = "0f19fb9"
 INTERNAL_ERROR_EXIT = 6
 READ = ("XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">")
 CLAIM = ("XAUTOCLAIM", "s", "g", "c", 0, 0)
@@ -58,9 +57,7 @@ def test_every_node_answers_nogroup_and_replays_the_entries(tmp_path):
 
 @pytest.mark.long
 def test_a_cluster_of_0_2_0_that_such_an_entry_stopped_starts_with_all_its_data(tmp_path):
-    if not has_commit(RELEASE_0_2_0):
-        pytest.skip("this copy of the repository does not have the commit")
-    source = check_out(RELEASE_0_2_0, tmp_path / "source")
+    source = require_release("0.2.0", tmp_path / "source")
     values = {f"key:{number}": f"value:{number}" for number in range(100)}
     with Cluster(tmp_path / "cluster", overrides=PATIENT) as cluster:
         for node in cluster.nodes:

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.chaos.upgrade import EARLIER, check_out, has_commit
 from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.programs import require_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -31,14 +31,12 @@ def recover(cluster, *nodes):
     return plan
 
 
-@pytest.mark.parametrize("release", ["", EARLIER[0]])
+@pytest.mark.parametrize("release", ["", "0.2.0", "0.3.0"])
 def test_the_survivor_serves_and_an_old_node_is_told_why_it_cannot_join(tmp_path, release):
-    if release and not has_commit(release):
-        pytest.skip(f"this clone does not have {release}")
     (tmp_path / "cluster").mkdir()
     with Cluster(tmp_path / "cluster", overrides=PROXY) as cluster:
         survivor, old = cluster.nodes[:2]
-        source = {"PYTHONPATH": str(check_out(release, tmp_path / "old"))} if release else {}
+        source = {"PYTHONPATH": str(require_release(release, tmp_path / "old"))} if release else {}
         for node in cluster.nodes:
             node.environment = source
         cluster.start()

@@ -6,10 +6,10 @@ import re
 
 import pytest
 
-from tests.chaos.upgrade import EARLIER, check_out, has_commit
 from tests.support.cluster.browser import headline, log_in
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
+from tests.support.programs import require_release
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -58,10 +58,8 @@ def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page
         page.get_by_role("alert").get_by_text("The node is not responding").wait_for()
 
 
-def test_the_page_works_beside_nodes_of_the_last_release(tmp_path, page):
-    if not has_commit(EARLIER[0]):
-        pytest.skip(f"this clone lacks the commit {EARLIER[0]}")
-    source = check_out(EARLIER[0], tmp_path / "source")
+def test_the_page_works_beside_nodes_of_0_2_0(tmp_path, page):
+    source = require_release("0.2.0", tmp_path / "source")
     with Cluster(tmp_path, overrides=PATIENT) as cluster:
         new, *old = cluster.nodes
         for node in old:

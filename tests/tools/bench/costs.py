@@ -21,9 +21,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from tests.chaos.upgrade import check_out
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
+from tests.support.releases import check_out
 from tests.tools.bench.harness import report
 from tests.tools.bench.harness.contenders import Contender, Etcd, RaftKv, Redis, running
 from tests.tools.bench.harness.cost_workloads import SHAPES, WORKS, Shape, Timing, Work, checked

@@ -6,8 +6,6 @@ Run it in a checkout of the release:
 
     PYTHONPATH=. python write_command_logs.py log-3-commands.bin
 
-Names of logs after the file select them; `log-4-commands.bin` holds only `new_in_version_4`.
-
 File format: a zlib-compressed MessagePack map from the name of a log to `[[[payload, state hash],
 ...], hash of the final snapshot, [index, snapshot at that index]]`.
 """
@@ -318,6 +316,5 @@ LOGS = (
 )  # fmt: skip
 
 if __name__ == "__main__":
-    names = sys.argv[2:] or [make.__name__ for make in LOGS]
-    logs = {make.__name__: make().finish() for make in LOGS if make.__name__ in names}
+    logs = {make.__name__: make().finish() for make in LOGS}
     Path(sys.argv[1]).write_bytes(zlib.compress(msgspec.msgpack.encode(logs), 9))

@@ -162,6 +162,18 @@ ACL DELUSER gone missing
 ACL USERS
 ACL LIST
 """
+# Commands and options added in 0.3.0.
+ADDED_IN_0_3_0 = """
+HSCAN h 0 NOVALUES
+ZRANK geo b WITHSCORE
+ZREVRANK geo missing WITHSCORE
+XREAD STREAMS s +
+KV EXEC 0 3 1 TIME 2 KEYS ge* 4 SCAN 0 MATCH ge*
+KV LEASE GRANT 60000 ID 77
+KV SET leased v LEASE 77
+KV LEASED leased
+KV LEASED geo
+"""
 LIBRARY = (
     b"#!lua name=counters\n"
     b"redis.register_function('bump', function(keys) return redis.call('INCR', keys[1]) end)"
@@ -194,6 +206,8 @@ def requests(store):
         yield line.encode().split()
     yield [b"FLUSHALL"]
     yield from later_requests()
+    for line in ADDED_IN_0_3_0.strip().splitlines():
+        yield line.encode().split()
 
 
 def replies(asked=None):

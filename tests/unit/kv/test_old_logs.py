@@ -15,11 +15,10 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from tests.support.cases import first_short
 from tests.support.kv.driver import reload
 from tests.support.repo import GOLDEN_KV
 
-RELEASED = [cluster_version.VERSION_1, cluster_version.VERSION_2, cluster_version.VERSION_3]
+RELEASED = range(cluster_version.VERSION_1, cluster_version.LAST_RELEASED + 1)
 
 
 def logs(level):
@@ -61,9 +60,14 @@ def test_an_image_keeps_the_level(level):
 
 
 # Written by tests/tools/golden/write_command_logs.py.
-COMMAND_LOGS = logs("3-commands")
-# The last one has large collections.
-NAMES = first_short(COMMAND_LOGS, len(COMMAND_LOGS) - 1)
+COMMAND_LOGS = {
+    level: logs(f"{level}-commands") for level in RELEASED if level >= cluster_version.VERSION_3
+}
+NAMES = [
+    pytest.param(level, name, marks=[pytest.mark.long] if name == "large_collections" else [])
+    for level, named in COMMAND_LOGS.items()
+    for name in named
+]
 
 
 def replay(store, entries):
@@ -75,54 +79,34 @@ def replay(store, entries):
         )
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_every_command_of_version_3_has_the_effects_it_had_there(name):
-    entries, image_hash, _ = COMMAND_LOGS[name]
+@pytest.mark.parametrize(("level", "name"), NAMES)
+def test_every_command_of_a_release_has_the_effects_it_had_there(level, name):
+    entries, image_hash, _ = COMMAND_LOGS[level][name]
     store = KvStore()
     replay(store, entries)
     assert snapshot_hash(store) == image_hash
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_a_snapshot_of_version_3_and_the_rest_of_its_log_give_the_same_state(name):
-    entries, image_hash, (index, snapshot) = COMMAND_LOGS[name]
+@pytest.mark.parametrize(("level", "name"), NAMES)
+def test_a_snapshot_of_a_release_and_the_rest_of_its_log_give_the_same_state(level, name):
+    entries, image_hash, (index, snapshot) = COMMAND_LOGS[level][name]
     loader = SnapshotLoader()
     loader.feed(snapshot)
     store = loader.finish()
-    assert (store.applied_index, store.cluster_version) == (index, cluster_version.VERSION_3)
+    assert (store.applied_index, store.cluster_version) == (index, level)
     replay(store, entries)
     assert snapshot_hash(store) == image_hash
 
 
-def test_the_logs_of_version_3_use_every_opcode_of_that_version():
+@pytest.mark.parametrize("level", COMMAND_LOGS)
+def test_the_logs_of_a_release_use_all_its_opcodes(level):
     used = set()
-    for entries, *_ in COMMAND_LOGS.values():
+    for entries, *_ in COMMAND_LOGS[level].values():
         for payload, _ in entries:
             for command in decode_batch(payload).commands:
-                inner = commands_inside(command) if command[0] == Opcode.EXEC else []
+                is_nested = command[0] in (Opcode.EXEC, Opcode.SCRIPTED)
+                inner = commands_inside(command) if is_nested else []
                 used |= {one[0] for one in (command, *inner)}
-    known = {
-        opcode
-        for opcode in Opcode
-        if cluster_version.INTRODUCED_IN.get(opcode, 0) <= cluster_version.VERSION_3
-    }
+    known = {opcode for opcode in Opcode if cluster_version.INTRODUCED_IN.get(opcode, 0) <= level}
     # The log holds the effects of a script, never the script.
     assert known - used == {Opcode.EVAL, Opcode.EVAL_RO}
-
-
-def test_the_opcodes_of_version_4_keep_their_encoding_and_effects():
-    entries, final_hash, (_, snapshot) = logs("4-commands")["new_in_version_4"]
-    loader = SnapshotLoader()
-    loader.feed(snapshot)
-    for store in (KvStore(), loader.finish()):
-        replay(store, entries)
-        assert snapshot_hash(store) == final_hash
-    commands = [one for payload, _ in entries for one in decode_batch(payload).commands]
-    inner = [one for outer in commands if outer[0] == Opcode.EXEC for one in commands_inside(outer)]
-    added = {
-        opcode
-        for opcode, version in cluster_version.INTRODUCED_IN.items()
-        if version == cluster_version.VERSION_4
-    }
-    assert added
-    assert added <= {one[0] for one in (*commands, *inner)}

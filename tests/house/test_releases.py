@@ -1,0 +1,45 @@
+"""Every release is recorded, so that later versions are tested against it."""
+
+import re
+
+import pytest
+from packaging.version import Version
+
+import raftkv
+from raftkv.kv.catalog import cluster_version
+from tests.support.releases import RELEASES
+from tests.support.repo import GOLDEN, ROOT
+
+ADVICE = 'follow "Record a release" in docs/contributing.md'
+
+
+def test_the_version_is_recorded_or_in_development():
+    version = Version(raftkv.__version__)
+    assert (version.base_version in RELEASES) != version.is_devrelease, ADVICE
+
+
+def test_every_release_in_the_changelog_is_recorded():
+    changelog = (ROOT / "docs" / "changelog.md").read_text(encoding="utf-8")
+    assert re.findall(r"^## ([\d.]+)$", changelog, re.MULTILINE) == [*reversed(RELEASES)], ADVICE
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_a_release_has_its_golden_files(version):
+    level = RELEASES[version].cluster_version
+    names = [
+        f"surface/{version}.json",
+        f"surface/replies-{version}.bin",
+        f"fields-{version}.json",
+        f"kv/log-{level}.bin",
+    ]
+    if level >= cluster_version.VERSION_3:
+        names.append(f"kv/log-{level}-commands.bin")
+    assert not [name for name in names if not (GOLDEN / name).is_file()], ADVICE
+
+
+def test_released_cluster_versions_are_closed_to_new_opcodes():
+    released = max(release.cluster_version for release in RELEASES.values())
+    assert released == cluster_version.LAST_RELEASED, ADVICE
+    assert max(cluster_version.INTRODUCED_IN.values()) <= cluster_version.NEWEST, (
+        "a new opcode needs a new cluster version"
+    )

@@ -1,0 +1,39 @@
+"""The releases that later versions must stay compatible with, and their source from git."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.support.repo import ROOT
+
+
+class Release(NamedTuple):
+    commit: str
+    cluster_version: int
+
+
+# Oldest first.
+RELEASES = {
+    "0.1.0": Release("789b236", 2),
+    "0.2.0": Release("0f19fb9", 3),
+    "0.3.0": Release("9d04597", 4),
+}
+# The last commit with cluster version 1. It has no release number, but its data must still open.
+FIRST_FORMATS = Release("18492b0", 1)
+
+
+def check_out(commit: str, directory: Path) -> Path:
+    """Write the source of a commit to a directory and return it.
+
+    Raises:
+        AssertionError: This repository does not have the commit.
+    """
+    archive = subprocess.run(
+        ["git", "archive", commit, "raftkv"], cwd=ROOT, capture_output=True, check=False
+    )
+    assert archive.returncode == 0, archive.stderr.decode()
+    directory.mkdir(parents=True)
+    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
+    return directory
