@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from raftkv.errors import RaftKvError as RaftKvError
     from raftkv.errors import RequestError as RequestError
 
-__version__ = "0.3.0"
+__version__ = "0.4.0.dev0"
 
 __all__ = [
     "AsyncBarrier",

@@ -139,7 +139,8 @@ def test_every_page_can_be_reached_from_the_index() -> None:
 
 def test_the_version_is_in_the_changelog() -> None:
     changelog = (DOCS / "changelog.md").read_text(encoding="utf-8")
-    assert f"\n## {raftkv.__version__}\n" in changelog
+    heading = raftkv.__version__.replace(".dev0", " (unreleased)")
+    assert f"\n## {heading}\n" in changelog
 
 
 def test_the_guide_says_what_a_node_keeps_for_itself() -> None:
