@@ -14,8 +14,8 @@ local ceil, floor, min = math.ceil, math.floor, math.min
 local error, gcinfo, pcall, rawget, rawset = error, gcinfo, pcall, rawget, rawset
 local select, tonumber, type = select, tonumber, type
 
--- While Lua uses at most this much memory, no string or table can be large.
-local LITTLE_KB = 1024
+-- While Lua uses at most this much memory, no string or table can be large. Idle, it uses 530.
+local LITTLE_KB = 1280
 -- Work limits for one native call.
 local MOVED_UNCHECKED = 1000
 local MOVED_AT_ONCE = 1000000

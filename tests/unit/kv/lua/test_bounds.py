@@ -130,6 +130,12 @@ end
         "r = show(unpack({1, 2, 3}, -1, '2.5'))",
         "local s = ('a'):rep(3e5) .. 'bc' r = show(s:find('abc', 7, true)) .. show(s:find('ac'))",
         "r = show(loadstring('return 0' .. (' + 1'):rep(2000))())",
+        "local f = coroutine.wrap(function(...) return show(coroutine.yield(...)) end) "
+        "r = show(f(1, nil, 3, nil)) .. f(nil, 5, nil)",
+        "local c = coroutine.create(show) "
+        "r = show(coroutine.resume(c)) .. show(coroutine.resume(c))",
+        "r = show(coroutine.wrap(function() return coroutine.resume(coroutine.running()) end)())",
+        "r = coroutine.wrap(show)(unpack(numbers(500)))",
         pytest.param(
             "local t = {1, [-3] = 2} table.insert(t, -1e6, 3) r = show(t[2], t[-2], t[-1e6])",
             marks=pytest.mark.long,

@@ -1,0 +1,147 @@
+"""A script at Lua's memory limit gets an answer or an error, and its node keeps running.
+
+These run on real nodes, because the failures that they look for abort or hang the process.
+"""
+
+import bisect
+
+import pytest
+
+from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.wire import Wire
+
+pytestmark = pytest.mark.slow
+
+MB = 1_000_000
+NO_MEMORY = "ERR script needs more than 64 MiB of memory: nothing of it was done"
+SETTINGS = (*PATIENT, "timing.script_timeout_ms=8000")
+KEYS = [f"key:{number}" for number in range(70)]
+# Executes a statement when Lua holds exactly ARGV[1] bytes.
+WHEN_FULL = """
+local ballast, held, tables = redis.call('get', 'ballast'), {}, {}
+for i = 1, 7000 do tables[i] = held end
+local function count(...) return select('#', ...) end
+local fresh = coroutine.create(count)
+local waiting, dead = coroutine.create(function() coroutine.yield() end), coroutine.create(count)
+coroutine.resume(waiting) coroutine.resume(dead)
+for i = 1, 15 do held[i] = ballast:sub(i + 1) end
+local function last(...)
+  collectgarbage()
+  count(count(...), pcall(count, ...))
+  held[16] = ballast:sub(1, ARGV[1] - collectgarbage('count') * 1024)
+  %s
+end
+return (last(unpack(tables)))
+"""
+STATEMENTS = [
+    "redis.call('get', 'string')",
+    "redis.call('lrange', 'list', 0, -1)",
+    "redis.call('ping')",
+    "redis.setresp(3) redis.call('hgetall', 'hash')",
+    "redis.call('incr', 'list')",
+    "redis.pcall('incr', 'list')",
+    "pcall(redis.call, 'unknown')",
+    "redis.call(...)",
+    "redis.sha1hex('a')",
+    "redis.acl_check_cmd('get', held)",
+    "return redis.call.name",
+    "cjson.null.name = 1",
+    "return {map = tables}",
+    "return {{{}}, {}}",
+    "coroutine.resume(fresh, ...)",
+    "coroutine.resume(waiting, ...)",
+    "coroutine.resume(dead, ...)",
+]
+DISTANCES = [0, 20, 60, 150, 1000, 50_000, 200_000, 500_000]
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("scripts"), overrides=SETTINGS) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        with Wire(cluster.wait_for_leader().client, timeout_s=30) as wire:
+            for key in KEYS:
+                assert wire.call("SET", key, key.rjust(MB)) == b"OK"
+            wire.call("SETRANGE", "ballast", 4 * MB, "x")
+            wire.call("SET", "string", "x" * 500)
+            wire.call("RPUSH", "list", *range(3000))
+            wire.call("HSET", "hash", *range(3000))
+        yield cluster
+
+
+@pytest.fixture
+def wire(cluster):
+    leader = cluster.wait_for_leader()
+    with Wire(leader.client, timeout_s=30) as wire:
+        yield wire
+        try:
+            assert wire.call("EVAL", "return redis.call('llen', 'list')", 0) == 3000
+        except OSError:
+            # A node that hangs ignores SIGTERM.
+            leader.kill()
+            raise
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        "return #redis.call('mget', unpack(KEYS))",
+        "return #redis.pcall('mget', unpack(KEYS))",
+        "pcall(redis.call, 'mget', unpack(KEYS))",
+        "coroutine.resume(coroutine.create(function() redis.call('mget', unpack(KEYS)) end))",
+        "local t = {} for i, key in ipairs(KEYS) do t[i] = redis.call('get', key) end",
+    ],
+)
+def test_a_script_that_reads_too_much_fails_without_effect(cluster, wire, read):
+    request = ("EVAL", "redis.call('set', 'written', 1) " + read, len(KEYS), *KEYS)
+    assert str(wire.call(*request)) == NO_MEMORY
+    assert str(wire.pipeline([("MULTI",), request, ("EXEC",)])[-1][0]) == NO_MEMORY
+    assert str(wire.call("EVAL_RO", read, len(KEYS), *KEYS)) == NO_MEMORY
+    assert wire.call("EXISTS", "written") == 0
+    cluster.wait_until_converged()
+
+
+@pytest.mark.parametrize("keys", [KEYS[:65], KEYS[:1] * 70], ids=["65 MB", "1 MB repeated"])
+def test_a_script_may_read_what_fits(wire, keys):
+    script = "return #redis.call('mget', unpack(KEYS))"
+    assert wire.pipeline([("EVAL", script, len(keys), *keys)] * 3) == [len(keys)] * 3
+
+
+def test_arguments_of_earlier_scripts_take_no_memory(wire):
+    for letter in "abcd":
+        assert wire.call("EVAL", "return #ARGV[1]", 0, letter * 30 * MB) == 30 * MB
+
+
+def test_a_million_arguments_are_refused(wire):
+    arguments = (b"%30d" % number for number in range(1_000_000))
+    assert str(wire.call("EVAL", "return #ARGV", 0, *arguments)) == NO_MEMORY
+
+
+def test_cached_scripts_leave_memory_for_new_ones(wire):
+    for number in range(150):
+        assert wire.call("EVAL_RO", f"return #'{number:500000}'", 0) == 500_000
+
+
+@pytest.fixture(scope="module")
+def full_bytes(running):
+    """The most that a script can hold, as Lua counts it."""
+    running.heal()
+    sizes = range(64 << 20, (64 << 20) + 500_000)
+    with Wire(running.wait_for_leader().client) as wire:
+        first_refused = bisect.bisect(
+            sizes, False, key=lambda size: wire.call("EVAL_RO", WHEN_FULL % "", 0, size) is not None
+        )
+    assert 0 < first_refused < len(sizes)
+    return sizes[first_refused - 1]
+
+
+@pytest.mark.parametrize("statement", STATEMENTS)
+def test_a_statement_near_the_limit_gives_its_result_or_the_error(wire, full_bytes, statement):
+    script = WHEN_FULL % statement
+    expected = str(wire.call("EVAL", script, 0, full_bytes - 2 * MB))
+    assert expected != NO_MEMORY
+    for distance in DISTANCES:
+        reply = wire.call("EVAL", script, 0, full_bytes - distance)
+        assert str(reply) in (expected, NO_MEMORY), distance
+    assert "internal" not in expected
