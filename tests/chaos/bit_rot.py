@@ -30,7 +30,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
-from tests.support.chaos.verdict import Witnesses, add_report_option
+from tests.support.chaos.verdict import HistoryRecorder, add_report_option
 from tests.support.cluster.damage import (
     Place,
     covered_by_sync,
@@ -166,22 +166,22 @@ def run(script: Script) -> str:
         wait_for_snapshots(cluster)
         load = Load(cluster.addresses, writers=2, random_source=script.random, think_s=0.05)
         rot = BitRot(script, cluster, load)
-        witnesses = Witnesses(script, cluster)
-        with load, witnesses:
+        recorder = HistoryRecorder(script, cluster)
+        with load, recorder:
             while not rot.noticed or not script.is_over:
                 for ending in ("stop", "kill"):
-                    with witnesses.watching(f"flips after {ending}"):
+                    with recorder.watching(f"flips after {ending}"):
                         _flip_everywhere(script, cluster, rot, places, ending)
             for number in range(arguments.repairs):
                 victim = script.random.choice(cluster.followers())
                 victim.stop()
                 where, choose, _ = places[number % len(places)]
-                with witnesses.watching(f"advice, {where}"):
+                with recorder.watching(f"advice, {where}"):
                     rot.follow_the_advice(victim, where, choose)
             acknowledged = load.acknowledged
         status = cluster.wait_until_converged()
         load.check(cluster.addresses)
-        verdict = witnesses.judge()
+        verdict = recorder.judge()
         kinds = ", ".join(f"{count} in {where}" for where, count in sorted(rot.noticed.items()))
         total = rot.noticed.total()
         return (

@@ -10,6 +10,6 @@ from tests.support.cluster import fork_server
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _nodes_from_a_nursery() -> Iterator[None]:
+def _nodes_from_a_fork_server() -> Iterator[None]:
     with fork_server.in_use():
         yield

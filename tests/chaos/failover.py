@@ -55,7 +55,9 @@ def wait_for_writes(cluster: Cluster, load: Load) -> None:
     cluster.wait_until(flowing, "writes are acknowledged")
 
 
-def kill_leader(script: Script, cluster: Cluster, load: Load) -> tuple[float, timeline_page.Blow]:
+def kill_leader(
+    script: Script, cluster: Cluster, load: Load
+) -> tuple[float, timeline_page.FaultSpan]:
     """Kill the leader once; return the gap in milliseconds and the data for the timeline."""
     leader = cluster.wait_for_leader()
     wait_for_writes(cluster, load)
@@ -69,7 +71,7 @@ def kill_leader(script: Script, cluster: Cluster, load: Load) -> tuple[float, ti
     script.say(f"{leader.id} killed with {in_flight} operations in flight: {gap:.0f} ms")
     leader.start()
     cluster.wait_until_caught_up(leader)
-    return gap, timeline_page.Blow("kill -9", killed_us, end_us)
+    return gap, timeline_page.FaultSpan("kill -9", killed_us, end_us)
 
 
 def run(script: Script) -> str:
@@ -80,13 +82,13 @@ def run(script: Script) -> str:
             cluster.addresses, clients=arguments.clients, dice=script.random,
             think_s=arguments.think_ms / 1000,
         )  # fmt: skip
-        kills: list[tuple[float, timeline_page.Blow]] = []
+        kills: list[tuple[float, timeline_page.FaultSpan]] = []
         with load:
             while len(kills) < arguments.kills or not script.is_over:
                 kills.append(kill_leader(script, cluster, load))
         status = cluster.wait_until_converged()
     result, verdict = judge(script, load)
-    write_course(script, load, [blow for _, blow in kills], verdict)
+    write_course(script, load, [fault for _, fault in kills], verdict)
     require_ok(script, result, verdict)
     gaps = [gap for gap, _ in kills]
     median_s, most_s = statistics.median(gaps) / 1000, max(gaps) / 1000

@@ -22,7 +22,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.script import Script
-from tests.support.chaos.verdict import Witnesses, add_report_option
+from tests.support.chaos.verdict import HistoryRecorder, add_report_option
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
 from tests.support.cluster.writers import Load
 
@@ -110,19 +110,19 @@ def run(script: Script) -> str:
         storm = Storm(script, cluster, load)
         started_s = time.monotonic()
         end_s = started_s + script.arguments.duration
-        witnesses = Witnesses(script, cluster)
-        with load, witnesses:
+        recorder = HistoryRecorder(script, cluster)
+        with load, recorder:
             modes: list[str] = []
             while storm.rounds.total() < rounds or time.monotonic() < end_s:
                 modes = modes or script.random.sample(MODES, len(MODES))
                 mode = modes.pop()
-                with witnesses.watching(mode):
+                with recorder.watching(mode):
                     storm.round(mode)
             load_s = time.monotonic() - started_s
         cluster.heal()
         status = cluster.wait_until_converged()
         load.check(cluster.addresses)
-        verdict = witnesses.judge()
+        verdict = recorder.judge()
         kinds = ", ".join(f"{count} x {mode}" for mode, count in sorted(storm.rounds.items()))
         waiting = storm.in_flight
         return (

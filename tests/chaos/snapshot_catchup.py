@@ -27,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
-from tests.support.chaos.verdict import Witnesses, add_report_option
+from tests.support.chaos.verdict import HistoryRecorder, add_report_option
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
 from tests.support.cluster.writers import Load
 
@@ -117,16 +117,16 @@ def run(script: Script) -> str:
             think_s=0.02,
         )  # fmt: skip
         catch_up = CatchUp(script, cluster, load)
-        witnesses = Witnesses(script, cluster)
-        with load, witnesses:
+        recorder = HistoryRecorder(script, cluster)
+        with load, recorder:
             while catch_up.rounds.total() < len(DISTURBANCES) or not script.is_over:
                 disturbance = DISTURBANCES[catch_up.rounds.total() % len(DISTURBANCES)]
-                with witnesses.watching(disturbance):
+                with recorder.watching(disturbance):
                     catch_up.round(disturbance)
         cluster.heal()
         status = cluster.wait_until_converged()
         load.check(cluster.addresses)
-        verdict = witnesses.judge()
+        verdict = recorder.judge()
         kinds = ", ".join(f"{count} x {kind}" for kind, count in sorted(catch_up.rounds.items()))
         times = catch_up.catch_up_s
         return (

@@ -25,7 +25,7 @@ from raftkv.kv.catalog import cluster_version
 from tests.support.chaos.retries import fill
 from tests.support.chaos.script import Script
 from tests.support.chaos.script_writers import ScriptWriter, add_script_writers
-from tests.support.chaos.verdict import Witnesses, add_report_option
+from tests.support.chaos.verdict import HistoryRecorder, add_report_option
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, ClusterNode
 from tests.support.cluster.writers import Load
 from tests.support.releases import FIRST_FORMATS, RELEASES, check_out
@@ -73,32 +73,32 @@ class Upgrade:
         leader = cluster.wait_for_leader().client
         add_script_writers(self._load, cluster.addresses, leader, self._script.random)
 
-    def course(self, witnesses: Witnesses) -> None:
+    def course(self, recorder: HistoryRecorder) -> None:
         """Upgrade the nodes one by one, passing through every mix of versions."""
         first, second, third = self._script.random.sample(self._cluster.nodes, 3)
-        with witnesses.watching("upgrade one node from a snapshot"):
+        with recorder.watching("upgrade one node from a snapshot"):
             self._restart(first, upgraded=True, misses_log=True)
             self._lead(first)
-        with witnesses.watching("send a snapshot to an old node"):
+        with recorder.watching("send a snapshot to an old node"):
             self._restart(second, upgraded=False, misses_log=True)
             self._fail_over()
-        with witnesses.watching("roll the upgraded node back"):
+        with recorder.watching("roll the upgraded node back"):
             self._restart(first, upgraded=False)
             self._lead(first)
             self._fail_over()
-        with witnesses.watching("upgrade all"):
+        with recorder.watching("upgrade all"):
             for node in (first, second, third):
                 self._restart(node, upgraded=True)
                 self._lead(node)
                 self._fail_over()
-        with witnesses.watching("use the new formats"):
+        with recorder.watching("use the new formats"):
             self._wait_for_switch()
             self._let_writes_flow()
             for node in (first, second, third):
                 self._lead(node)
             self._restart(second, upgraded=True, misses_log=True)
             self._fail_over()
-        with witnesses.watching("roll a node back after the switch"):
+        with recorder.watching("roll a node back after the switch"):
             if self._script.arguments.earlier in WITH_SAME_FORMATS:
                 self._restart(second, upgraded=False)
             else:
@@ -204,14 +204,14 @@ def run(script: Script) -> str:
         upgrade.start_old()
         if commit not in WITHOUT_SCRIPTS:
             upgrade.add_scripts()
-        witnesses = Witnesses(script, cluster)
-        with load, witnesses:
-            upgrade.course(witnesses)
+        recorder = HistoryRecorder(script, cluster)
+        with load, recorder:
+            upgrade.course(recorder)
         status = cluster.wait_until_converged()
         load.check(cluster.addresses)
         scripted = [one.counted.acknowledged for one in load.writers if type(one) is ScriptWriter]
         assert all(scripted), "a client executed no script"
-        verdict = witnesses.judge()
+        verdict = recorder.judge()
         return (
             f"from {commit} in {upgrade.steps} steps, {upgrade.snapshots} snapshots between "
             f"versions; {load.totals()}; {sum(scripted)} writes by scripts; "

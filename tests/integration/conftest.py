@@ -36,7 +36,7 @@ def pytest_runtest_makereport(
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _nodes_from_a_nursery() -> Iterator[None]:
+def _nodes_from_a_fork_server() -> Iterator[None]:
     """Processes of nodes are forked, with everything imported."""
     with fork_server.in_use():
         yield

@@ -58,7 +58,7 @@ def test_a_wait_that_times_out_says_how_to_go_on(alone):
 
 def test_a_node_joins_in_one_step(alone, tmp_path):
     node = ClusterNode(alone, 2, tmp_path / "n2.toml")
-    node.nursery = 1
+    node.fork_server = 1
     words = ("member", "add", "n2", node.client, node.peer, "--promote", "--json")
     options = ("--write-config", str(node.config), "--nodes", alone.nodes[0].client)
     with subprocess.Popen(

@@ -69,7 +69,7 @@ def encrypted_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]
 
 
 def judge(run: Run, kind: str) -> None:
-    if kind not in run.diaries:
+    if kind not in run.records:
         report_absence(f"the library of {kind}")
     run.check(kind)
 

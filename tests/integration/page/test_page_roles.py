@@ -14,7 +14,7 @@ def test_the_page_of_a_witness_shows_the_roles_and_the_clusters_keys(tmp_path, p
     overrides = (*STEADY, "reads.level=stale")
     with Cluster(tmp_path, size=4, roles=RoleCounts(1, 1), overrides=overrides) as cluster:
         for node in cluster.nodes:
-            node.nursery = 1
+            node.fork_server = 1
         cluster.start()
         set_all(cluster, {"greeting": b"hello", "other": b"value"})
         page.goto(f"http://{cluster['n4'].admin}/")

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
-from tests.support.chaos.faulty_cluster import HurtCluster, HurtNode
+from tests.support.chaos.faulty_cluster import FaultyCluster, HurtNode
 from tests.support.chaos.load import Load
 from tests.support.cluster.wire import ReplyError, Wire
 
@@ -37,7 +37,7 @@ class Field:
         facts: Other counters for the report.
     """
 
-    cluster: HurtCluster
+    cluster: FaultyCluster
     load: Load
     dice: random.Random
     say: Callable[[str], None]

@@ -21,7 +21,7 @@ from raftkv.lab.nodes import Process
 from raftkv.types import Member, NodeId
 from tests.support.chaos.network import PacketLinks, node_address
 from tests.support.chaos.synced_state import BALLAST, clear_directory, cut_power, forget_platter
-from tests.support.cluster.fork_server import Nursery
+from tests.support.cluster.fork_server import ForkServer
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 
@@ -38,7 +38,7 @@ class HurtNode(ClusterNode):
         expected_exits: Exit codes that are currently expected of its process.
     """
 
-    def __init__(self, cluster: HurtCluster, number: int, config: Path) -> None:
+    def __init__(self, cluster: FaultyCluster, number: int, config: Path) -> None:
         super().__init__(cluster, number, config)
         self.number = number
         address = node_address(number)
@@ -47,8 +47,8 @@ class HurtNode(ClusterNode):
         )
         self.platter = cluster.directory / "platter" / self.id
         self.expected_exits: tuple[int, ...] = ()
-        self._nursery = Nursery(
-            number, cluster.directory / "nursery.log", inside=PacketLinks.inside(number)
+        self._fork_server = ForkServer(
+            number, cluster.directory / "fork-server.log", inside=PacketLinks.inside(number)
         )
         self.data_dir.mkdir(parents=True, mode=0o700)
         subprocess.run(
@@ -57,7 +57,7 @@ class HurtNode(ClusterNode):
         )  # fmt: skip
 
     def _launch(self, arguments: Sequence[str]) -> Process:
-        return self._nursery.start(
+        return self._fork_server.start(
             arguments, directory=self.directory, log=self.log,
             plant=("tests.support.chaos.synced_state", str(self.fault_flags_path),
             str(self.platter)),
@@ -73,7 +73,7 @@ class HurtNode(ClusterNode):
         """End the process and unmount its file system."""
         with contextlib.suppress(ProcessLookupError):
             self.kill()
-        self._nursery.close()
+        self._fork_server.close()
         subprocess.run(["umount", str(self.data_dir)], check=False)
 
     def cut_power(self, torn: random.Random | None) -> int:
@@ -98,7 +98,7 @@ class HurtNode(ClusterNode):
         (self.data_dir / BALLAST).unlink(missing_ok=True)
 
 
-class HurtCluster(Cluster):
+class FaultyCluster(Cluster):
     """Nodes on a private network; usable only after `network.enter`.
 
     Args:

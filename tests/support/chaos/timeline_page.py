@@ -24,12 +24,12 @@ _PAGE = """<!doctype html>
 body {{ font: 13px/1.4 system-ui, sans-serif; margin: 1.5em; color: #222; background: #fff; }}
 svg {{ display: block; }} div {{ overflow-x: auto; }} p {{ max-width: 60em; }}
 .rate {{ fill: #3b7dd8; }} .gap {{ fill: #d8423b; fill-opacity: .18; }}
-.blow {{ fill: #d88a3b; }} .grid {{ stroke: #ddd; }} text {{ font-size: 11px; fill: #444; }}
+.fault {{ fill: #d88a3b; }} .grid {{ stroke: #ddd; }} text {{ font-size: 11px; fill: #444; }}
 </style></head><body><h1>{title}</h1><p>{summary}</p><div>{picture}</div></body></html>
 """
 
 
-class Blow(NamedTuple):
+class FaultSpan(NamedTuple):
     """One fault, from injection to recovery, in microseconds."""
 
     name: str
@@ -39,7 +39,7 @@ class Blow(NamedTuple):
 
 def write(
     path: Path, *, title: str, summary: str, span_us: tuple[int, int], returned_us: Sequence[int],
-    written_us: Sequence[int], blows: Sequence[Blow],
+    written_us: Sequence[int], fault_spans: Sequence[FaultSpan],
 ) -> None:  # fmt: skip
     """Write the HTML page of a run.
 
@@ -50,10 +50,10 @@ def write(
         span_us: Start and end of the load.
         returned_us: Acknowledgement time of each operation.
         written_us: Acknowledgement time of each write, ascending.
-        blows: The injected faults.
+        fault_spans: The injected faults.
     """
     began_us, ended_us = span_us
-    names = sorted({one.name for one in blows})
+    names = sorted({one.name for one in fault_spans})
     height_px = _RATE_PX + _ROW_PX * (len(names) + 2)
     width_px = _LEFT_PX + round((ended_us - began_us) / 1e6 * _SECOND_PX) + 20
 
@@ -77,10 +77,10 @@ def write(
     rows = {name: _RATE_PX + _ROW_PX * (place + 1) for place, name in enumerate(names)}
     for name, top_px in rows.items():
         shapes.append(f'<text x="4" y="{top_px + 12}">{html.escape(name)}</text>')
-    for one in blows:
+    for one in fault_spans:
         width = max(2.0, x_px(one.ended_us) - x_px(one.began_us))
         hint = f"{one.name}, {(one.ended_us - one.began_us) / 1e6:.1f} s"
-        shapes.append(_box("blow", x_px(one.began_us), rows[one.name] + 2, width, 13, hint))
+        shapes.append(_box("fault", x_px(one.began_us), rows[one.name] + 2, width, 13, hint))
     picture = f'<svg width="{width_px}" height="{height_px}">{"".join(shapes)}</svg>'
     page = _PAGE.format(title=html.escape(title), summary=html.escape(summary), picture=picture)
     path.write_text(page, encoding="utf-8")

@@ -26,7 +26,7 @@ from typing import NoReturn
 
 from tests.support.chaos import network, timeline_page
 from tests.support.chaos.context import EXIT_REFUSED, Field
-from tests.support.chaos.faulty_cluster import HurtCluster
+from tests.support.chaos.faulty_cluster import FaultyCluster
 from tests.support.chaos.load import PLANTS, Load, is_read, now_us
 from tests.support.chaos.nemeses import NEMESES
 from tests.support.chaos.retries import ask_leader
@@ -167,7 +167,7 @@ class Trial:
         self._names = list(names)
         self._bag: list[str] = []
         self._facts: Counter[str] = Counter()
-        self._blows: list[timeline_page.Blow] = []
+        self._fault_spans: list[timeline_page.FaultSpan] = []
         self.figures = Figures()
         self.result: CheckResult | None = None
 
@@ -184,7 +184,7 @@ class Trial:
         arguments = script.arguments
         directory = script.directory
         overrides = (*SMALL_LOG, *SMALL_SEGMENTS, *SMALL_CHUNKS, *arguments.overrides)
-        with HurtCluster(directory, size=arguments.nodes, overrides=overrides) as cluster:
+        with FaultyCluster(directory, size=arguments.nodes, overrides=overrides) as cluster:
             self._set_sync_delay(cluster)
             cluster.start()
             self._write_bulk(cluster)
@@ -206,11 +206,11 @@ class Trial:
         self._judge(load)
         return str(self.figures)
 
-    def _set_sync_delay(self, cluster: HurtCluster) -> None:
+    def _set_sync_delay(self, cluster: FaultyCluster) -> None:
         for node in cluster.nodes:
             node.fault_flags.sync_delay_us = SYNC_DELAY_US
 
-    def _write_bulk(self, cluster: HurtCluster) -> None:
+    def _write_bulk(self, cluster: FaultyCluster) -> None:
         """Write permanent, incompressible values to make snapshots larger."""
         count = self._script.arguments.bulk // _BULK_VALUE_BYTES
         draw = self._script.random.randbytes
@@ -219,7 +219,7 @@ class Trial:
 
     # ------------------------------------------------------------- fault injection
 
-    def _hurt(self, cluster: HurtCluster, load: Load, field: Field) -> None:
+    def _hurt(self, cluster: FaultyCluster, load: Load, field: Field) -> None:
         started_s = time.monotonic()
         end_s = started_s + self._script.arguments.duration
         with load:
@@ -255,20 +255,20 @@ class Trial:
                     self._bag.insert(0, name)
                 yield
         finally:
-            self._blows.append(timeline_page.Blow(name, began_us, now_us()))
+            self._fault_spans.append(timeline_page.FaultSpan(name, began_us, now_us()))
 
     def _next_name(self) -> str:
         self._bag = self._bag or self._script.random.sample(self._names, len(self._names))
         return self._bag.pop()
 
-    def _restore(self, cluster: HurtCluster, load: Load) -> None:
+    def _restore(self, cluster: FaultyCluster, load: Load) -> None:
         """Remove all faults, and wait until writes are acknowledged and every node is a voter."""
         cluster.relieve()
         self._set_sync_delay(cluster)
         self._wait_for_flow(cluster, load)
         self._make_all_voters(cluster)
 
-    def _wait_for_flow(self, cluster: HurtCluster, load: Load) -> None:
+    def _wait_for_flow(self, cluster: FaultyCluster, load: Load) -> None:
         started_s = time.monotonic()
         goal = load.acknowledged + 10
 
@@ -282,7 +282,7 @@ class Trial:
         if waited_s > 3:
             self._script.say(f"  writes resumed after {waited_s:.1f} s")
 
-    def _make_all_voters(self, cluster: HurtCluster) -> None:
+    def _make_all_voters(self, cluster: FaultyCluster) -> None:
         """Add and promote until every node is a voter, as an administrator would."""
         started_s = time.monotonic()
 
@@ -308,7 +308,7 @@ class Trial:
             self._script.say(f"  every node votes again after {waited_s:.1f} s")
 
     @staticmethod
-    def _missing_voters(cluster: HurtCluster, leader: ClusterNode) -> int:
+    def _missing_voters(cluster: FaultyCluster, leader: ClusterNode) -> int:
         """Request the next membership step for every non-voter; return their number."""
         members = cluster.members(leader)
         missing = [node for node in cluster.nodes if not members.get(node.id)]
@@ -320,7 +320,7 @@ class Trial:
                     wire.call("RAFT", "MEMBER", "ADD", node.id, node.client, node.peer)
             return len(missing)
 
-    def _keep_running(self, cluster: HurtCluster) -> None:
+    def _keep_running(self, cluster: FaultyCluster) -> None:
         """Restart stopped nodes; an unexpected exit fails the run."""
         for node in cluster.nodes:
             if node.is_running:
@@ -339,7 +339,7 @@ class Trial:
 
     # ---------------------------------------------------------------- final checks
 
-    def _agree(self, cluster: HurtCluster, load: Load) -> None:
+    def _agree(self, cluster: FaultyCluster, load: Load) -> None:
         """Remove all faults, compare state hashes, and read every key once more."""
         cluster.relieve()
 
@@ -374,7 +374,7 @@ class Trial:
         (directory / "summary.txt").write_text(f"{self.figures}\n", encoding="utf-8")
         with contextlib.suppress(FileNotFoundError):
             shutil.copy(self._script.directory / "shaper.log", directory)
-        write_course(self._script, load, self._blows, str(self.figures))
+        write_course(self._script, load, self._fault_spans, str(self.figures))
 
 
 _OF_EVERY_SCRIPT = """

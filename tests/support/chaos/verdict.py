@@ -58,7 +58,7 @@ def history_of(script: Script, load: Load) -> History:
 
 
 def write_course(
-    script: Script, load: Load, blows: Sequence[timeline_page.Blow], summary: str
+    script: Script, load: Load, fault_spans: Sequence[timeline_page.FaultSpan], summary: str
 ) -> None:
     """Write the history, and plot faults and acknowledged operations over time."""
     directory = report_directory(script)
@@ -66,7 +66,7 @@ def write_course(
     recorder = load.recorder
     timeline_page.write(
         directory / "course.html", title=script.title, summary=summary,
-        span_us=(load.started_us, load.ended_us), blows=blows,
+        span_us=(load.started_us, load.ended_us), fault_spans=fault_spans,
         returned_us=[one.returned_us or 0 for one in recorder.operations
                      if one.outcome is Outcome.OK],
         written_us=recorder.acknowledged_us,
@@ -98,7 +98,7 @@ def require_ok(script: Script, result: CheckResult, summary: str) -> None:
         )
 
 
-class Witnesses:
+class HistoryRecorder:
     """A few recording clients that run alongside a script's own load, as a context manager.
 
     Args:
@@ -110,13 +110,13 @@ class Witnesses:
     def __init__(self, script: Script, cluster: Cluster, *, clients: int = 5) -> None:
         self._script = script
         self._cluster = cluster
-        self._blows: list[timeline_page.Blow] = []
+        self._fault_spans: list[timeline_page.FaultSpan] = []
         self._load = Load(
             cluster.addresses, clients=clients, dice=random.Random(script.random.getrandbits(64)),
             think_s=0.01,
         )  # fmt: skip
 
-    def __enter__(self) -> Witnesses:
+    def __enter__(self) -> HistoryRecorder:
         self._load.__enter__()
         return self
 
@@ -129,7 +129,7 @@ class Witnesses:
         try:
             self._load.__exit__(kind, error, trace)
         finally:
-            write_course(self._script, self._load, self._blows, "not checked")
+            write_course(self._script, self._load, self._fault_spans, "not checked")
 
     @contextlib.contextmanager
     def watching(self, name: str) -> Iterator[None]:
@@ -138,7 +138,7 @@ class Witnesses:
         try:
             yield
         finally:
-            self._blows.append(timeline_page.Blow(name, began_us, now_us()))
+            self._fault_spans.append(timeline_page.FaultSpan(name, began_us, now_us()))
         self._load.check()
 
     def judge(self) -> str:
@@ -149,6 +149,6 @@ class Witnesses:
         """
         read_everything(self._cluster, self._load)
         result, verdict = judge(self._script, self._load)
-        write_course(self._script, self._load, self._blows, verdict)
+        write_course(self._script, self._load, self._fault_spans, verdict)
         require_ok(self._script, result, verdict)
         return verdict

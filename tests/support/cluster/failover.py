@@ -75,7 +75,7 @@ def knows_one_node(kind: str) -> bool:
     return "cluster" not in kind and "sentinel" not in kind
 
 
-class Diary:
+class ClientRecord:
     """One client's results; written by its reader thread and read by the run.
 
     Attributes:
@@ -124,15 +124,15 @@ class Client:
     """A client's subprocess, and the thread that reads its output."""
 
     def __init__(
-        self, diary: Diary, addresses: Sequence[str], certificates: Path | None = None
+        self, record: ClientRecord, addresses: Sequence[str], certificates: Path | None = None
     ) -> None:
-        self.diary = diary
+        self.record = record
         self._process = subprocess.Popen(
-            [*program(diary.kind), diary.kind, diary.counter, *addresses],
+            [*program(record.kind), record.kind, record.counter, *addresses],
             cwd=ROOT, env=environment(certificates), text=True,
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         )  # fmt: skip
-        self._thread = threading.Thread(target=self._hear, name=diary.kind, daemon=True)
+        self._thread = threading.Thread(target=self._hear, name=record.kind, daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
@@ -150,21 +150,21 @@ class Client:
             pipe.close()
 
     def _hear(self) -> None:
-        diary = self.diary
+        record = self.record
         assert self._process.stdout is not None
         assert self._process.stderr is not None
         for line in self._process.stdout:
             word, _, rest = line.strip().partition(" ")
             if word == "ok":
-                diary.answer(int(rest))
+                record.answer(int(rest))
             elif word == "error":
-                diary.fail(rest)
+                record.fail(rest)
             elif word == "types":
-                diary.used_types = True
+                record.used_types = True
             elif word == "read":
-                diary.read = rest
-        if diary.read is None:
-            diary.defect = self._process.stderr.read() or "it did not end"
+                record.read = rest
+        if record.read is None:
+            record.defect = self._process.stderr.read() or "it did not end"
 
 
 def program(kind: str) -> list[str]:
@@ -195,7 +195,7 @@ class Run:
     """One cluster, its clients, and a sequence of faults.
 
     Attributes:
-        diaries: Results, by kind of client.
+        records: Results, by kind of client.
         done_s: Fault -> when it was injected.
         spans: Fault -> when it began and when all clients had recovered.
         counters: Kind of client -> final counter value in the cluster.
@@ -206,7 +206,7 @@ class Run:
     ) -> None:
         self.cluster = cluster
         self._certificates = certificates
-        self.diaries = {kind: Diary(kind) for kind in kinds}
+        self.records = {kind: ClientRecord(kind) for kind in kinds}
         self.done_s: dict[str, float] = {}
         self.spans: dict[str, tuple[float, float]] = {}
         self.counters: dict[str, int] = {}
@@ -223,12 +223,12 @@ class Run:
         addresses = [
             node.client if self._certificates is None else address_of(node) for node in nodes
         ]
-        clients = [Client(one, addresses, self._certificates) for one in self.diaries.values()]
+        clients = [Client(one, addresses, self._certificates) for one in self.records.values()]
         try:
             self._wait_for_answers(time.monotonic(), START_LIMIT_S)
             if self._certificates is not None:
                 # By now a cluster client may be connected only to the leader.
-                is_asked = any(map(knows_one_node, self.diaries))
+                is_asked = any(map(knows_one_node, self.records))
                 serving = asked if is_asked else self.cluster.wait_for_leader()
                 assert b"user=app" in serving.call("CLIENT", "LIST")
             # Look the leader up late: on a busy machine it may have changed.
@@ -236,7 +236,7 @@ class Run:
             self._fault("leader killed", leader.kill)
             self._fault("killed node returns", leader.start)
             self._fault("leadership handed over", self._hand_over)
-            if any(map(knows_one_node, self.diaries)):
+            if any(map(knows_one_node, self.records)):
                 self._fault("asked node killed and started", lambda: self._replace(asked))
         finally:
             for client in clients:
@@ -244,8 +244,8 @@ class Run:
             for client in clients:
                 client.join()
         leader = self.cluster.wait_for_leader()
-        for kind, diary in self.diaries.items():
-            self.counters[kind] = int(leader.call("GET", diary.counter) or 0)
+        for kind, record in self.records.items():
+            self.counters[kind] = int(leader.call("GET", record.counter) or 0)
 
     def _fault(self, name: str, do: Callable[[], None]) -> None:
         start_s = time.monotonic()
@@ -280,8 +280,8 @@ class Run:
     def _wait_for_answers(self, start_s: float, limit_s: float = BRIDGE_LIMIT_S) -> None:
         def all_answered() -> bool:
             return all(
-                diary.defect is not None or diary.answers_since(start_s) >= CALLS
-                for diary in self.diaries.values()
+                record.defect is not None or record.answers_since(start_s) >= CALLS
+                for record in self.records.values()
             )
 
         end_s = start_s + limit_s
@@ -296,21 +296,21 @@ class Run:
             AssertionError: An acknowledged call was lost, a call was counted twice, an error was
                 unexpected, or the client did not recover from a fault.
         """
-        diary = self.diaries[kind]
-        assert diary.defect is None, diary.defect
-        assert diary.used_types
+        record = self.records[kind]
+        assert record.defect is None, record.defect
+        assert record.used_types
         for fault, done_s in self.done_s.items():
-            assert diary.answers_since(done_s) >= CALLS, (
-                f"not answered after: {fault}; {diary.failures[-3:]}"
+            assert record.answers_since(done_s) >= CALLS, (
+                f"not answered after: {fault}; {record.failures[-3:]}"
             )
-        strange = [text for _, text in diary.failures if not EXPECTED_ERROR.match(text)]
+        strange = [text for _, text in record.failures if not EXPECTED_ERROR.match(text)]
         assert not strange, strange[:3]
-        numbers = [number for _, number in diary.answers]
+        numbers = [number for _, number in record.answers]
         assert numbers == sorted(set(numbers)), "the numbers do not grow"
         counted = self.counters[kind]
-        assert len(numbers) <= counted <= len(numbers) + len(diary.failures)
+        assert len(numbers) <= counted <= len(numbers) + len(record.failures)
         assert counted >= numbers[-1]
-        assert diary.read == str(counted)
+        assert record.read == str(counted)
 
 
 @contextmanager
@@ -337,11 +337,11 @@ PATIENT = ("timing.election_timeout_ms=[1000,2000]",)
 
 def _report(run: Run) -> list[str]:
     lines = []
-    for kind, diary in run.diaries.items():
-        lines.append(kind + ("" if diary.defect is None else f"  DEFECT {diary.defect}"))
+    for kind, record in run.records.items():
+        lines.append(kind + ("" if record.defect is None else f"  DEFECT {record.defect}"))
         for fault, span in run.spans.items():
-            errors = ", ".join(f"{count} x {text}" for text, count in diary.errors(*span).items())
-            lines.append(f"  {fault}: gap {diary.longest_gap_s(*span):.2f} s; {errors or '-'}")
+            errors = ", ".join(f"{count} x {text}" for text, count in record.errors(*span).items())
+            lines.append(f"  {fault}: gap {record.longest_gap_s(*span):.2f} s; {errors or '-'}")
     return lines
 
 
@@ -354,7 +354,7 @@ def main() -> None:
             finished_run(Path(directory), kinds, overrides) as run,
         ):
             sys.stdout.write("\n".join(_report(run)) + "\n")
-            for kind in run.diaries:
+            for kind in run.records:
                 try:
                     run.check(kind)
                 except AssertionError as error:

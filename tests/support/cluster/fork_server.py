@@ -1,7 +1,7 @@
 """Starts nodes by forking a process that has already imported raftkv.
 
 Imports cost over half a second of CPU time per start, and the tests start nodes hundreds of times.
-So each node has a fork server ("nursery") with its own hash seed. The child runs `raftkv` as if
+So each node has a fork server with its own hash seed. The child runs `raftkv` as if
 freshly started.
 
 The protocol is JSON lines: `start` returns a pid, and `poll` its exit code or null. Only `poll`
@@ -42,14 +42,14 @@ _IMPORTED = (
 class BornProcess:
     """A forked node process, with the methods of `subprocess.Popen` that clusters use."""
 
-    def __init__(self, nursery: Nursery, pid: int) -> None:
-        self._nursery = nursery
+    def __init__(self, fork_server: ForkServer, pid: int) -> None:
+        self._fork_server = fork_server
         self.pid = pid
         self.returncode: int | None = None
 
     def poll(self) -> int | None:
         if self.returncode is None:
-            self.returncode = self._nursery.poll(self.pid)
+            self.returncode = self._fork_server.poll(self.pid)
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
@@ -68,7 +68,7 @@ class BornProcess:
         self.send_signal(signal.SIGKILL)
 
 
-class Nursery:
+class ForkServer:
     """A handle to one fork server.
 
     Args:
@@ -130,11 +130,11 @@ class Nursery:
 
 
 @cache
-def nursery_of(number: int) -> Nursery:
+def fork_server_of(number: int) -> ForkServer:
     """Return this process's fork server for nodes with the given number."""
-    nursery = Nursery(number)
-    atexit.register(nursery.close)
-    return nursery
+    fork_server = ForkServer(number)
+    atexit.register(fork_server.close)
+    return fork_server
 
 
 class _Switch:

@@ -21,7 +21,7 @@ from http.client import HTTPConnection
 import pytest
 
 from raftkv.errors import RaftKvError
-from tests.support.cluster.fork_server import nursery_of
+from tests.support.cluster.fork_server import fork_server_of
 from tests.support.cluster.processes import LOG_TAIL_LINES, WAIT_S, node_environment
 from tests.support.deploy.systemd import UNITS
 from tests.support.free_ports import free_base_port
@@ -162,7 +162,7 @@ class Machine:
             text = self._local(*blocks("Back up", "ini"))
         (command,) = re.findall(r"^ExecStart=/opt/raftkv/bin/raftkv (.*)", text, re.M)
         variables = dict(re.findall(r"^Environment=(\w+)=(.*)", text, re.M))
-        self.services[unit] = nursery_of(1).start(
+        self.services[unit] = fork_server_of(1).start(
             shlex.split(command), directory=self.root, log=self.root / f"{unit}.log",
             environment=node_environment() | self.settings | variables,
         )  # fmt: skip

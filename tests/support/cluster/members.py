@@ -38,7 +38,7 @@ def join(cluster: Cluster, number: int, role: str, *, client_port: int) -> Clust
         f"127.0.0.1:{client_port + step}" for step in (0, 100, 200)
     )
     # Starting another fork server takes seconds.
-    node.nursery = 1 + number % 3
+    node.fork_server = 1 + number % 3
     added_as = "learner" if role == "voter" else role
     change_until(
         cluster, node.id, lambda it: it.member_add(node.id, node.client, node.peer, role=added_as),

@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts, write_cluster
 from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.lab.nodes import ManagedNode, Process
-from tests.support.cluster.fork_server import is_in_use, nursery_of
+from tests.support.cluster.fork_server import fork_server_of, is_in_use
 from tests.support.cluster.wire import Wire, call
 from tests.support.free_ports import can_listen
 from tests.support.repo import ROOT
@@ -60,7 +60,7 @@ class ClusterNode(ManagedNode):
     Attributes:
         client: `host:port` for the Redis protocol; likewise `peer` and `admin`.
         module: The module to run; tests replace it to plant a bug.
-        nursery: Number of the fork server that starts it.
+        fork_server: Number of the fork server that starts it.
         environment: Extra environment variables for this node.
     """
 
@@ -72,7 +72,7 @@ class ClusterNode(ManagedNode):
         )
         self.overrides: tuple[str, ...] = ()
         self.module = "raftkv"
-        self.nursery = number
+        self.fork_server = number
         self.environment: dict[str, str] = {}
         self._log_start = 0
 
@@ -89,7 +89,7 @@ class ClusterNode(ManagedNode):
 
     def _launch(self, arguments: Sequence[str]) -> Process:
         if is_in_use() and self.module == "raftkv" and not self.environment:
-            return nursery_of(self.nursery).start(
+            return fork_server_of(self.fork_server).start(
                 arguments, directory=self.directory, log=self.log, environment=node_environment()
             )
         with self.log.open("ab") as log:

@@ -74,7 +74,7 @@ def test_lost_answers_are_outlived() -> None:
     assert tenure.remaining_s(world.now_s) > 0
 
 
-def test_belief_ends_before_the_lease_does() -> None:
+def test_client_expires_lease_early() -> None:
     world = World()
     tenure = granted(world)
     world.start(tenure.keep(world.env), lambda _: None)
