@@ -296,13 +296,14 @@ def test_refused_commands_get_the_texts_of_redis_on_every_node(cluster: Cluster)
 
 
 def test_limits_of_sizes_are_errors_and_not_failures(cluster: Cluster) -> None:
+    largest = b"v" * Limits().value_bytes_max
+    # On a busy machine the write may time out, which closes its connection.
+    cluster.wait_until(
+        lambda: cluster.wait_for_leader().call("SET", "largest value", largest) == b"OK",
+        "the largest value is set",
+    )
     leader = cluster.wait_for_leader()
     with Wire(leader.client) as wire:
-        largest = b"v" * Limits().value_bytes_max
-        # A busy machine may not get through with all of it in time, and then says so.
-        cluster.wait_until(
-            lambda: wire.call("SET", "largest value", largest) == b"OK", "the largest value is set"
-        )
         assert wire.call("GET", "largest value") == largest
         assert isinstance(wire.call("SET", "too large", largest + b"v"), ReplyError)
         assert isinstance(wire.call("APPEND", "largest value", "v"), ReplyError)

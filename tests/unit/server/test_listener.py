@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import resource
 import select
 import socket
 import subprocess
@@ -28,6 +27,7 @@ from redis.retry import Retry
 
 from raftkv import Client
 from raftkv.config.schema import Limits, TimingConfig, WritesConfig
+from raftkv.server.diagnostics.process_memory import resident_bytes
 from raftkv.server.listener import ClientListener
 from raftkv.types import Configuration, NodeId
 from tests.support.free_ports import free_port
@@ -404,20 +404,21 @@ class TestBadInput:
             assert client.ask("GET", "large") == value
 
     def test_declared_but_unsent_bytes_take_no_memory(self, cluster: LiveCluster) -> None:
-        before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        before = resident_bytes()
         clients = [Raw(cluster.ports[0]) for _ in range(50)]
         for client in clients:
             client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\nx")
         with Raw(cluster.ports[0]) as other:
             assert other.ask("PING") == b"PONG"
-        after = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        after = resident_bytes()
         for client in clients:
             client.socket.close()
-        assert after - before < 20_000  # kilobytes; the requests declared 200 million bytes
+        assert after - before < 20_000_000  # the requests declared ten times as much
 
     def test_clients_that_come_at_once_need_not_try_again(self, cluster: LiveCluster) -> None:
         """As after a leader change. Clients beyond the backlog would each wait for a second."""
-        if int(Path("/proc/sys/net/core/somaxconn").read_text()) < 1000:
+        backlog = Path("/proc/sys/net/core/somaxconn")
+        if not backlog.exists() or int(backlog.read_text()) < 1000:
             pytest.skip("this system lets fewer wait")
         release = threading.Event()
         cluster.loop.call_soon_threadsafe(release.wait, WAIT_S)
