@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
-from tests.support.chaos.faulty_cluster import FaultyCluster, HurtNode
+from tests.support.chaos.faulty_cluster import FaultyCluster, FaultyNode
 from tests.support.chaos.load import Load
 from tests.support.cluster.wire import ReplyError, Wire
 
@@ -53,17 +53,17 @@ class Field:
             self.in_flight_by_name[self.name] += 1
 
     @property
-    def leader(self) -> HurtNode:
+    def leader(self) -> FaultyNode:
         return self.cluster.leader_or_any(self.dice)
 
-    def minority(self) -> list[HurtNode]:
+    def minority(self) -> list[FaultyNode]:
         """Return at least one node and fewer than half."""
         return self.dice.sample(
             self.cluster.nodes,
             self.dice.randint(1, len(self.cluster.nodes) - self.cluster.majority),
         )
 
-    def leader_or_random(self) -> HurtNode:
+    def leader_or_random(self) -> FaultyNode:
         """Return the leader half of the time."""
         return self.leader if self.dice.random() < 0.5 else self.dice.choice(self.cluster.nodes)
 
@@ -94,7 +94,7 @@ class Field:
             return all(members.get(node.id) for node in self.cluster.nodes)
         return False
 
-    def ask(self, node: HurtNode, *words: str) -> None:
+    def ask(self, node: FaultyNode, *words: str) -> None:
         """Send a RAFT command; its reply or failure is only counted, not checked."""
         answer = "no answer"
         with contextlib.suppress(OSError):
@@ -119,7 +119,7 @@ def nemesis(function: Callable[[Field], Iterator[None]]) -> Nemesis:
 
 
 @contextlib.contextmanager
-def may_end(node: HurtNode, code: int) -> Iterator[None]:
+def may_end(node: FaultyNode, code: int) -> Iterator[None]:
     """Declare an exit code as expected, so that other nemeses on the node accept it."""
     node.expected_exits = (*node.expected_exits, code)
     try:

@@ -21,7 +21,7 @@ from tests.support.chaos.context import (
     may_end,
     nemesis,
 )
-from tests.support.chaos.faulty_cluster import HurtNode
+from tests.support.chaos.faulty_cluster import FaultyNode
 from tests.support.cluster.damage import Place, covered_by_sync, flip_bit, snapshots
 
 # A wiped node must be accepted by the cluster before the transfer starts.
@@ -98,7 +98,7 @@ def full_disk(field: Field) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _without_power(field: Field, nodes: list[HurtNode]) -> Iterator[None]:
+def _without_power(field: Field, nodes: list[FaultyNode]) -> Iterator[None]:
     field.strikes()
     for node in nodes:
         if node.is_running:

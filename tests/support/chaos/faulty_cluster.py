@@ -2,7 +2,7 @@
 
 Each node has the substitute clock of `raftkv.lab`, a disk that tracks what was synced
 (`synced_state`), its own network namespace (`network`), and a small file system that can fill up.
-Only `HurtNode` modifies a data directory.
+Only `FaultyNode` modifies a data directory.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _CLIENT_PORT, _PEER_PORT, _ADMIN_PORT = 7001, 7101, 7201
 DISK_BYTES = 64 * 1024 * 1024
 
 
-class HurtNode(ClusterNode):
+class FaultyNode(ClusterNode):
     """A cluster member with fault injection.
 
     Attributes:
@@ -107,7 +107,7 @@ class FaultyCluster(Cluster):
         overrides: `section.key=value` for every node.
     """
 
-    nodes: list[HurtNode]  # type: ignore[assignment]
+    nodes: list[FaultyNode]  # type: ignore[assignment]
 
     def __init__(self, directory: Path, *, size: int = 3, overrides: Sequence[str] = ()) -> None:
         self.directory = directory
@@ -141,7 +141,7 @@ class FaultyCluster(Cluster):
                 ),
                 encoding="utf-8",
             )
-            self.nodes.append(HurtNode(self, number, config))
+            self.nodes.append(FaultyNode(self, number, config))
 
     def close(self) -> None:
         """End every process and unmount the file systems."""
@@ -162,10 +162,10 @@ class FaultyCluster(Cluster):
     def majority(self) -> int:
         return len(self.nodes) // 2 + 1
 
-    def leader_or_any(self, dice: random.Random) -> HurtNode:
+    def leader_or_any(self, dice: random.Random) -> FaultyNode:
         """Return the leader, or any running node if there is none."""
         leader = self.leader()
-        if isinstance(leader, HurtNode):
+        if isinstance(leader, FaultyNode):
             return leader
         return dice.choice([node for node in self.nodes if node.is_running] or self.nodes)
 

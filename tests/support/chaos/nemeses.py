@@ -17,7 +17,7 @@ from raftkv.lab.faults import restart_nodes
 from raftkv.lab.links import Direction
 from tests.support.chaos import disk_nemeses
 from tests.support.chaos.context import EXIT_REFUSED, NEMESES, Field, may_end, nemesis
-from tests.support.chaos.faulty_cluster import HurtNode
+from tests.support.chaos.faulty_cluster import FaultyNode
 from tests.support.cluster.wire import ReplyError, Wire, encode
 
 # Longer than any request may take, so that a missing reply is detected.
@@ -135,7 +135,7 @@ def bad_links(field: Field) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _down(field: Field, nodes: list[HurtNode]) -> Iterator[None]:
+def _down(field: Field, nodes: list[FaultyNode]) -> Iterator[None]:
     field.strikes()
     with faults.killed(nodes):
         yield
@@ -297,7 +297,7 @@ class _Lifetime:
     SLEW = 0.1
     SLACK_MS = 1_500
 
-    def __init__(self, leader: HurtNode, key: str) -> None:
+    def __init__(self, leader: FaultyNode, key: str) -> None:
         self._leader = leader
         self._key = key
         self._term = self._ask_term()
