@@ -123,6 +123,12 @@ def test_cached_scripts_leave_memory_for_new_ones(wire):
         assert wire.call("EVAL_RO", f"return #'{number:500000}'", 0) == 500_000
 
 
+def execute_when_holding(wire, size, statement=""):
+    # A stopped script restarts Lua, whose internal tables are then at their smallest.
+    assert str(wire.call("EVAL_RO", "string.rep('x', 1e9)", 0)) == NO_MEMORY
+    return str(wire.call("EVAL", WHEN_FULL % statement, 0, size))
+
+
 @pytest.fixture(scope="module")
 def full_bytes(running):
     """The most that a script can hold, as Lua counts it."""
@@ -130,7 +136,7 @@ def full_bytes(running):
     sizes = range(64 << 20, (64 << 20) + 500_000)
     with Wire(running.wait_for_leader().client) as wire:
         first_refused = bisect.bisect(
-            sizes, False, key=lambda size: wire.call("EVAL_RO", WHEN_FULL % "", 0, size) is not None
+            sizes, False, key=lambda size: execute_when_holding(wire, size) == NO_MEMORY
         )
     assert 0 < first_refused < len(sizes)
     return sizes[first_refused - 1]
@@ -138,10 +144,9 @@ def full_bytes(running):
 
 @pytest.mark.parametrize("statement", STATEMENTS)
 def test_a_statement_near_the_limit_gives_its_result_or_the_error(wire, full_bytes, statement):
-    script = WHEN_FULL % statement
-    expected = str(wire.call("EVAL", script, 0, full_bytes - 2 * MB))
+    expected = execute_when_holding(wire, full_bytes - 2 * MB, statement)
     assert expected != NO_MEMORY
     for distance in DISTANCES:
-        reply = wire.call("EVAL", script, 0, full_bytes - distance)
-        assert str(reply) in (expected, NO_MEMORY), distance
+        reply = execute_when_holding(wire, full_bytes - distance, statement)
+        assert reply in (expected, NO_MEMORY), distance
     assert "internal" not in expected
