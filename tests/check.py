@@ -1,8 +1,8 @@
 """Runs the checks that every change must pass.
 
-    python tests/check.py            format, lint, imports, types and quick tests
+    python tests/check.py            format, lint, imports, types and the default tests
     python tests/check.py --static   the same without tests
-    python tests/check.py --full     the same with all tests, long ones too, except benchmarks
+    python tests/check.py --full     the same with the slow and long tests too
     python tests/check.py --fix      apply ruff's fixes and formatting; no checks
 
 Only `--fix` changes files. All checks run even if one fails; the exit code is 1 if any failed.
@@ -31,10 +31,9 @@ STATIC_CHECKS = {
     ],
     "types": [PYTHON, "-m", "mypy"],
 }
-# `-m` replaces the default selection in pyproject.toml, so it must exclude `long` again.
-QUICK = "not long and not slow and not chaos and not bench"
-QUICK_TESTS = {"quick tests": [PYTHON, "-m", "pytest", "-q", "-m", QUICK]}
-ALL_TESTS = {"tests": [PYTHON, "-m", "pytest", "-q", "-m", "not bench"]}
+QUICK_TESTS = {"tests": [PYTHON, "-m", "pytest", "-q"]}
+# More workers would starve the tests that load real clusters.
+ALL_TESTS = {"tests": [PYTHON, "-m", "pytest", "-q", "-n", "2", "-m", ""]}
 REPAIRS = {
     "lint": [PYTHON, "-m", "ruff", "check", "--fix", "."],
     "format": [PYTHON, "-m", "ruff", "format", "."],
@@ -61,7 +60,7 @@ def main() -> int:
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--fix", action="store_true", help="apply ruff's fixes and formatting")
     choice.add_argument("--static", action="store_true", help="no tests")
-    choice.add_argument("--full", action="store_true", help="all tests except benchmarks")
+    choice.add_argument("--full", action="store_true", help="the slow and long tests too")
     arguments = parser.parse_args()
     if arguments.fix:
         steps = REPAIRS

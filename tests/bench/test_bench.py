@@ -98,6 +98,7 @@ def test_a_tree_is_compared_with_itself() -> None:
     assert 0.2 < turns.ratio_of_pair(ROOT, 1) < 5
 
 
+@pytest.mark.slow
 def test_the_turns_of_a_batch_are_measured(tmp_path: Path) -> None:
     group = turns.Group(tmp_path)
     leader = group.leader()
@@ -106,7 +107,6 @@ def test_the_turns_of_a_batch_are_measured(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_short_run(tmp_path: Path) -> None:
     require_tool("redis-benchmark")
     names = "raftkv-3,redis-always,redis-wait,pysyncobj-tuned,echo"
@@ -127,7 +127,6 @@ def test_a_cost_is_compared_within_a_round() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
     require_tool("redis-benchmark")
     facts = run_bench("costs", tmp_path)
@@ -139,7 +138,6 @@ def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_short_start_up(tmp_path: Path) -> None:
     facts = run_bench("startup", tmp_path)
     assert len(facts["goals"]) == 6
@@ -147,7 +145,6 @@ def test_a_short_start_up(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_short_growth(tmp_path: Path) -> None:
     facts = run_bench("growth", tmp_path, "--only", "keys", "--seconds", "0.2")
     lines = [points for one in facts["series"] for points in one["lines"].values()]
@@ -161,7 +158,6 @@ def test_a_load_program_that_fails_is_told() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_short_long_tail(tmp_path: Path) -> None:
     facts = run_bench("tail", tmp_path)
     assert len(facts["turns"]) == 10
@@ -170,7 +166,6 @@ def test_a_short_long_tail(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_short_crowd_of_watchers() -> None:
     options = ["--watchers", "40", "--idle", "40", "--rounds", "1", "--tellings", "3"]
     result = subprocess.run(

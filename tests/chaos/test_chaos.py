@@ -1,7 +1,6 @@
 """The chaos scripts, each for a short time; run them as scripts for longer.
 
-`python -m pytest -m chaos` runs only these. What each does, and its options:
-`python tests/chaos/<name>.py --help`.
+What each does, and its options: `python tests/chaos/<name>.py --help`.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from tests.chaos import (
 )
 from tests.support.programs import require_commit
 
-pytestmark = [pytest.mark.chaos, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 def assert_ok(code: int, output: str) -> None:
@@ -33,13 +32,11 @@ def assert_ok(code: int, output: str) -> None:
     assert last.startswith("ok ")
 
 
-@pytest.mark.long
 def test_kill_storm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = kill_storm.main(f"--dir {tmp_path} --duration 10 --rounds 4".split())
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_kill_storm_of_five_nodes_that_take_snapshots(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -49,13 +46,11 @@ def test_kill_storm_of_five_nodes_that_take_snapshots(
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_lost_majority(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = lost_majority.main(f"--dir {tmp_path} --rounds 2".split())
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_bit_rot(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = bit_rot.main(
         f"--dir {tmp_path} --flips 6 --snapshot-flips 2 --identity-flips 0 --repairs 1".split()
@@ -63,32 +58,27 @@ def test_bit_rot(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_exactly_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     # So few calls that none may raise.
     code = exactly_once.main(f"--dir {tmp_path} --duration 8 --calls 500 --kills 3".split())
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_snapshot_catchup(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = snapshot_catchup.main(f"--dir {tmp_path} --duration 8".split())
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_watch_marathon(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = watch_marathon.main(f"--dir {tmp_path} --events 6000 --kills 2".split())
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_locks(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = locks.main(f"--dir {tmp_path} --duration 12 --seed 5".split())
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_locks_finds_a_holder_that_believes_too_long(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -97,7 +87,6 @@ def test_locks_finds_a_holder_that_believes_too_long(
     assert "two holders overlap" in capsys.readouterr().out
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("earlier", upgrade.EARLIER)
 def test_upgrade(earlier: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     require_commit(earlier)
@@ -105,7 +94,6 @@ def test_upgrade(earlier: str, tmp_path: Path, capsys: pytest.CaptureFixture[str
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_wrong_clocks(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     # Real processes can stall, so this only shows that the clocks' error of 30 s does not reach
     # the TTL. tests/sim/test_clocks.py checks the promised 0.5 % on a simulated clock.
@@ -113,7 +101,6 @@ def test_wrong_clocks(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
     assert_ok(code, capsys.readouterr().out)
 
 
-@pytest.mark.long
 def test_scripted_limits_and_locks(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = scripted.main(f"--dir {tmp_path} --kills 2 --threads 8 --seed 1".split())
     assert_ok(code, capsys.readouterr().out)

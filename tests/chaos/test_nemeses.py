@@ -18,7 +18,7 @@ from tests.chaos import failover
 from tests.support.chaos import network
 from tests.support.chaos.load import PLANTS
 
-pytestmark = [pytest.mark.chaos, pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 DIRECTORY = Path(__file__).resolve().parent
 LIMIT_S = 180
 

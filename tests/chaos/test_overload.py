@@ -10,7 +10,7 @@ import pytest
 from tests.chaos import hanging_disk, overload
 from tests.support.programs import report_absence, require_tool
 
-pytestmark = [pytest.mark.chaos, pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("shape", ["connections", "scripts"])

@@ -29,7 +29,6 @@ def test_a_sample_of_random_requests_gets_the_replies_of_redis(redis_server: str
     assert outcome.numbered > 0
 
 
-@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_random_requests_get_the_replies_of_redis(redis_server: str, seed: int) -> None:
@@ -41,7 +40,6 @@ def test_random_requests_get_the_replies_of_redis(redis_server: str, seed: int) 
     assert set(outcome.calls) == EVERYWHERE
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_places_are_found_as_redis_finds_them(redis_server: str) -> None:
     with both_protocols(redis_server) as sides:

@@ -6,7 +6,6 @@ import socket
 import hiredis
 import pytest
 
-from tests.support.cases import first_short
 from tests.support.server.harness import Node, encode
 
 # Each `k` becomes a key, and each `d` a database.
@@ -23,7 +22,8 @@ FORMS = (
 CHOICES = {"k": ("a", "b", "c", "e"), "d": ("0", "1", "15")}
 
 
-@pytest.mark.parametrize("seed", first_short(range(3)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
 def test_random_requests(redis_connection, seed):
     redis_connection.call(b"FLUSHALL")
     chance, client, reader = random.Random(seed), Node().client(), hiredis.Reader(replyError=str)

@@ -11,7 +11,7 @@ from tests.support.differential.pair import Pair
 KEYS = [b"a", b"b", b"c"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_counts_are_those_of_redis(pair: Pair) -> None:
     source = random.Random(1)
     for round_ in range(300):

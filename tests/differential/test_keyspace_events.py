@@ -104,7 +104,7 @@ def test_chosen_requests(redis_server):
         assert {"incrby", "xtrim", "georadiusstore", "move_to", "spop"} <= sides.seen
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_random_requests_alone_and_in_transactions(redis_server):
     with listening(redis_server) as sides:
         stream = Stream(1, sides, CATALOG)

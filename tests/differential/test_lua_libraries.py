@@ -149,7 +149,6 @@ def test_json_is_read_and_written_alike(sides: Sides, source: random.Random) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.long
 def test_broken_json_is_refused_alike(sides: Sides, source: random.Random) -> None:
     broken = [broken_document(source) for _ in range(3000)]
     sides.check(b"local value = cjson.decode(a) return value", broken)
@@ -255,7 +254,6 @@ def subject(source: random.Random) -> bytes:
     return bytes(source.choices(letters, k=source.randrange(14)))
 
 
-@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("has_native", [True, False])
 def test_patterns_match_alike(sides: Sides, source: random.Random, has_native: bool) -> None:
@@ -317,7 +315,6 @@ def test_structures_are_packed_and_unpacked_alike(sides: Sides, source: random.R
     sides.check(CALL, [call.encode() for call in calls])
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_bits_are_changed_alike(sides: Sides, source: random.Random) -> None:
     calls = []

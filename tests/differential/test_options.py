@@ -7,7 +7,6 @@ import re
 
 import pytest
 
-from tests.support.cases import first_short
 from tests.support.differential.pair import Pair, words
 from tests.support.differential.redis_process import Failed
 
@@ -187,7 +186,8 @@ SET_OPTIONS = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("before", first_short(["set k old EX 500", "set k old", ""]))
+@pytest.mark.slow
+@pytest.mark.parametrize("before", ["set k old EX 500", "set k old", ""])
 def test_all_combinations_of_up_to_three_options_of_set(pair: Pair, before: str) -> None:
     for count in (1, 2, 3):
         for options in itertools.product(SET_OPTIONS, repeat=count):
@@ -208,7 +208,7 @@ EXPIRE_TIMES = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", list(EXPIRE_TIMES))
 @pytest.mark.parametrize("before", ["", "set k v", "set k v EX 500", "set k v EXAT 99999999999"])
 def test_all_conditions_of_the_expire_commands(pair: Pair, name: bytes, before: str) -> None:

@@ -78,7 +78,7 @@ def without_times(reply, name=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", first_short(range(3)))
+@pytest.mark.parametrize("seed", range(3))
 def test_random_requests_on_streams(check, seed, is_later):
     if is_later:
         pytest.skip("Redis 8 has more fields in XINFO")
@@ -112,7 +112,6 @@ def by_value(reply):
     return b"%.17g" % float(reply) if is_number else reply
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_random_requests_on_the_other_types(is_later):
     if is_later:

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.cases import first_short
 from tests.support.differential.draw import Draw, Words
 from tests.support.differential.pair import Pair
 from tests.support.differential.replies import Failed
@@ -33,7 +32,7 @@ def without_times(request: Words, reply: Any) -> Any:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", first_short(range(3)))
+@pytest.mark.parametrize("seed", range(3))
 def test_replies_are_those_of_redis(pair: Pair, seed: int) -> None:
     draw = Draw(seed, lambda _: "stream")
     failures = 0

@@ -12,7 +12,6 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.cases import first_short
 from tests.support.differential.pair import Pair
 
 STREAM_REQUESTS = 2500
@@ -106,7 +105,7 @@ class Stream:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", first_short(SEEDS))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_a_random_stream_gets_the_same_replies(pair: Pair, seed: int) -> None:
     stream = Stream(seed)
     for _ in range(STREAM_REQUESTS):
@@ -117,7 +116,6 @@ def test_a_random_stream_gets_the_same_replies(pair: Pair, seed: int) -> None:
 PATTERN_ALPHABET = [b"a", b"b", b"-", b"*", b"?", b"[", b"]", b"^", b"\\", b"c"]
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_random_patterns_match_the_same_keys(pair: Pair) -> None:
     chooser = random.Random(7)
@@ -130,7 +128,6 @@ def test_random_patterns_match_the_same_keys(pair: Pair) -> None:
         pair.check(b"KEYS", pattern)
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_random_floats_add_up_to_the_same_digits(pair: Pair) -> None:
     chooser = random.Random(11)

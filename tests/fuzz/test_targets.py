@@ -75,7 +75,7 @@ def test_any_input(name: str, data: st.DataObject) -> None:
     TARGETS[name].run(data.draw(inputs(name)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 @settings(max_examples=15)
 @given(data=st.data())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import os
 import re
 import subprocess
 import sys
@@ -10,12 +11,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests import check
 from tests.support.repo import ROOT, parsed
 
 PROMISE = re.compile(r"^\| \*\*.*", re.MULTILINE)
 TEST_ID = re.compile(r"`(tests/[\w/]+\.py)::(?:\w+::)?(\w+)`")
-DESELECTED = re.compile(r"\bmark\.(long|bench)\b")
+DESELECTED = re.compile(r"\bmark\.(slow|long)\b")
 
 
 def source_of_mark(decorator: ast.expr) -> str:
@@ -52,19 +52,54 @@ def test_each_promise_names_a_test_of_the_default_run() -> None:
             assert not DESELECTED.search(marks[name]), f"{file}::{name} is not in the default run"
 
 
-def test_quick_selections_exclude_the_long_tests() -> None:
-    page = (ROOT / "docs" / "contributing.md").read_text(encoding="utf-8")
-    for selection in (check.QUICK, *re.findall(r'-m "(not [^"]*)"', page)):
-        assert "not long" in selection
+def test_the_workflows_run_every_step_of_ci() -> None:
+    script = (ROOT / ".ci" / "run").read_text(encoding="utf-8")
+    for variable, workflow in (("every_change", "ci.yml"), ("nightly", "nightly.yml")):
+        steps = re.search(rf"^{variable}=\((.*)\)$", script, re.MULTILINE)[1].split()
+        text = (ROOT / ".github" / "workflows" / workflow).read_text(encoding="utf-8")
+        assert f"step: [{', '.join(steps)}]" in text
+
+
+def run_pytest(directory, source, *options, in_ci=True):
+    (directory / "test_it.py").write_text(f"import pytest, time\n{source}\n")
+    (directory / "test_other.py").write_text("def test_other(): pass\n")
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "tests.support.selection", *options],
+        cwd=directory, capture_output=True, text=True, timeout=120, check=False,
+        env={**os.environ, "PYTHONPATH": str(ROOT), "RAFTKV_REQUIRE_TOOLS": str(int(in_ci))},
+    )  # fmt: skip
 
 
 @pytest.mark.slow
-@pytest.mark.long
-@pytest.mark.parametrize("workers", [[], ["-n", "1"]])
-def test_a_run_that_is_out_of_time_ends_with_the_number_of_skipped_tests(
-    workers: list[str],
-) -> None:
-    tests = f"{__file__}::test_quick_selections_exclude_the_long_tests"
-    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--minutes", "0"]
-    output = subprocess.check_output([*command, *workers, tests], cwd=ROOT, text=True, timeout=120)
-    assert output.splitlines()[-2].startswith("INCOMPLETE: 1 test(s) skipped for lack of time")
+@pytest.mark.parametrize("workers", ["0", "1"])
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def test_it(): pytest.skip('no commit')",
+        "@pytest.mark.skipif(True, reason='no commit')\ndef test_it(): pass",
+        "pytest.skip('no commit', allow_module_level=True)",
+    ],
+    ids=["call", "mark", "module"],
+)
+def test_an_unexpected_skip_fails_in_ci(tmp_path, source, workers):
+    result = run_pytest(tmp_path, source, "-n", workers)
+    assert result.returncode != 0
+    assert "unexpected skip: no commit" in result.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("reason", "in_ci"), [("no commit", False), ("no IPv6 loopback on this machine", True)]
+)
+def test_other_skips_pass(tmp_path, reason, in_ci):
+    result = run_pytest(tmp_path, f"def test_it(): pytest.skip({reason!r})", in_ci=in_ci)
+    assert result.returncode == 0
+    assert "1 passed, 1 skipped" in result.stdout
+
+
+@pytest.mark.slow
+def test_an_unmarked_slow_test_is_listed_and_passes(tmp_path):
+    source = "def test_it():\n end = time.process_time() + 0.3\n while time.process_time() < end: 0"
+    result = run_pytest(tmp_path, source, "-n", "1")
+    assert result.returncode == 0
+    assert re.findall(r"^[\d.]+ s (\S+)$", result.stdout, re.MULTILINE) == ["test_it.py::test_it"]

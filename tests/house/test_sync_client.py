@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import importlib.util
 
+import pytest
+
 from tests.support.programs import report_absence
 from tests.tools.sync_client import BY_HAND, SOURCE, TARGET, converted, modules
 
 
+@pytest.mark.slow
 def test_the_blocking_client_is_the_asyncio_one_without_its_tasks() -> None:
     if importlib.util.find_spec("ruff") is None:
         report_absence("ruff")

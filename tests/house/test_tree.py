@@ -24,6 +24,7 @@ OWN_ROOT = re.compile(r"(?<!sys\.path\.insert\(0, str\()Path\(__file__\)(\.resol
 
 def test_the_top_level_is_what_the_manual_says() -> None:
     names = {path.relative_to(ROOT).parts[0] for path in tracked_files()}
+    names.discard("PKG-INFO")  # added to the sdist
     assert {name for name in names if not name.startswith(".")} == TOP_LEVEL
 
 

@@ -94,7 +94,7 @@ def operations(draw: st.DrawFn, kinds: tuple[str, ...], keys: tuple[str, ...]) -
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kinds", "keys"),
     [
@@ -230,13 +230,7 @@ def test_a_retired_key_is_decided_early(mix: str, seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "mix",
-    [
-        mix if mix in ("register", "mixed") else pytest.param(mix, marks=pytest.mark.long)
-        for mix in MIXES
-    ],
-)
+@pytest.mark.parametrize("mix", MIXES)
 def test_a_stale_read_late_in_a_retired_key_is_found(mix: str) -> None:
     """Illegal is the costly answer: every order up to the offence must be refuted."""
     workload = Workload(kinds=MIXES[mix])

@@ -96,6 +96,7 @@ def after_a_jump(jump_ms: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_a_new_leader_changes_no_time_to_live() -> None:
     assert_accurate(started(WRONG), 20_000, 3)
 
@@ -105,7 +106,7 @@ def test_wall_clocks_change_a_ttl_by_at_most_half_a_percent(jump_ms: int) -> Non
     assert_accurate(after_a_jump(jump_ms), 30_000, 0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("jump_ms", [HOUR_MS, -HOUR_MS])
 def test_faster_steering_is_noticed(jump_ms: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_time, "SLEW_RATE", 2 * PROMISED)
@@ -114,13 +115,13 @@ def test_faster_steering_is_noticed(jump_ms: int, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.slow
-@pytest.mark.long
 def test_leader_changes_add_at_most_a_heartbeat_each_to_the_steering() -> None:
     """A new leader knows log time from messages that were already old when they arrived."""
     error_ms = life_of_a_lock_ms(after_a_jump(-HOUR_MS), 120_000, 10) - 120_000
     assert 0 < error_ms <= PROMISED * 120_000 + 10 * HEARTBEAT_MS
 
 
+@pytest.mark.slow
 def test_a_node_that_was_refilled_does_not_take_old_stamps_for_the_present() -> None:
     cluster = started([0, 0, 0])
     ask(cluster, lock(1000))
@@ -137,7 +138,6 @@ def test_a_node_that_was_refilled_does_not_take_old_stamps_for_the_present() -> 
 
 
 @pytest.mark.slow
-@pytest.mark.long
 @pytest.mark.parametrize("wrong", [WRONG, [-HOUR_MS, 0, 0, 0, HOUR_MS]])
 def test_two_wrong_clocks_of_five_and_ten_leaders_change_no_time_to_live(wrong: list[int]) -> None:
     assert_accurate(started(wrong), 600_000, 10)
@@ -152,6 +152,7 @@ def test_a_new_cluster_begins_at_the_median_of_all_clocks() -> None:
         assert error_ms == pytest.approx(node.clock.wall_error_ms, abs=1000)
 
 
+@pytest.mark.slow
 def test_a_node_that_believes_its_wall_clock_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TimeKeeper, "log_time_ms", lambda self, _now_ms: self._clock.wall_ms())
     wrong = [-HOUR_MS, -HOUR_MS, -HOUR_MS, HOUR_MS, HOUR_MS]

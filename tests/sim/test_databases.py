@@ -14,7 +14,6 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.commands.registry import standard_commands
-from tests.support.cases import first_short
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.sim.faults.nemesis import Nemesis
 from tests.support.sim.mix import draw
@@ -58,7 +57,7 @@ def answer(cluster, words):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", first_short(range(10)))
+@pytest.mark.parametrize("seed", range(10))
 def test_a_wandering_counter_loses_nothing(seed):
     cluster = Cluster(seed, size=3, limits=draw(seed).limits)
     cluster.start()

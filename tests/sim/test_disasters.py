@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.cases import first_short
+from tests.support.cases import long, slow
 from tests.support.repo import ROOT
 from tests.support.sim.disasters import situations
 from tests.support.sim.disasters.life import Mixture, Run
@@ -40,8 +40,8 @@ def table() -> list[Row]:
     return [Row(*map(int, re.findall(r"[^| ]+", line))) for line in lines]
 
 
-# In seed 205, one step commits entries and then promotes a witness.
-@pytest.mark.parametrize("seed", first_short([2, 0, 1, *range(3, 15), 205]))
+# Seeds 0 to 4 run one story each. In seed 205, one step commits entries and promotes a witness.
+@pytest.mark.parametrize("seed", [2, *slow([0, 1, 3, 4, 205]), *long(range(5, 15))])
 def test_no_rule_is_broken(seed: int) -> None:
     outcome = outcome_of(seed)
     assert not outcome.failure
@@ -49,7 +49,7 @@ def test_no_rule_is_broken(seed: int) -> None:
     assert outcome.counts["writes_acknowledged"] + outcome.counts["operations_checked"] > 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("situation", situations.SITUATIONS, ids=lambda one: one.__name__)
 def test_no_rule_is_broken_in_a_rare_situation(situation) -> None:
     run = Run(0)
@@ -57,7 +57,7 @@ def test_no_rule_is_broken_in_a_rare_situation(situation) -> None:
     assert run.ledgers[0].acknowledged
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_seed_gives_the_same_run_again() -> None:
     traces = [[one.world.trace_hash for one in run_seed(3).clusters] for _ in range(2)]
     assert traces[0] == traces[1]
@@ -67,7 +67,7 @@ def test_the_table_has_the_smallest_cluster_with_a_witness() -> None:
     assert Row(2, 1, 2, 1, 1) in table()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("row", table(), ids=str)
 def test_a_mixture_serves_with_as_many_nodes_down_as_the_manual_says(row: Row) -> None:
     assert row.quorum == row.data_voters + row.witnesses - row.down
@@ -78,7 +78,7 @@ def test_a_mixture_serves_with_as_many_nodes_down_as_the_manual_says(row: Row) -
     assert not situations.serves_after(Run(0), mixture, one_more)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("row", table(), ids=str)
 def test_a_mixture_keeps_its_writes_with_as_many_disks_lost_as_the_manual_says(row: Row) -> None:
     mixture = Mixture(row.data_voters, row.witnesses)

@@ -197,7 +197,7 @@ def test_a_key_flipped_in_memory_before_a_snapshot_ends_the_node(leads: bool, as
     check_refilled(cluster, victim)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_key_flipped_in_memory_is_found_although_nobody_writes() -> None:
     cluster = healthy(9, check_hashes=False)
     append(cluster)
@@ -208,7 +208,7 @@ def test_a_key_flipped_in_memory_is_found_although_nobody_writes() -> None:
     check_stopped(cluster, victim)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_flipped_key_does_not_reach_a_node_that_is_refilled() -> None:
     """The log is full, all are due for a snapshot, and one node waits for it."""
     limits = Limits(

@@ -113,11 +113,11 @@ def test_a_leader_that_counts_wrongly_is_noticed(invariant: str) -> None:
     assert next(filter(None, map(broken_invariant, SEEDS)), None) == invariant
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_most_runs_notice_it(invariant: str) -> None:
     assert [broken_invariant(seed) for seed in SEEDS].count(invariant) > len(SEEDS) / 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_none_of_these_runs_fails_without_a_fault() -> None:
     assert not any(map(broken_invariant, SEEDS))

@@ -35,6 +35,7 @@ def test_a_process_owes_an_answer_for_as_long_as_it_lives() -> None:
     assert cluster.owes_nothing()
 
 
+@pytest.mark.slow
 def test_what_recovery_applies_is_shown_too() -> None:
     """Maybe nobody has applied it before: seed 1676."""
     cluster = healthy(limits=Limits(log_memory_bytes_max=1024))

@@ -9,7 +9,7 @@ from tests.support.sim.cluster import Violation
 from tests.support.sim.faults.versions import EVERY_SEEDS
 from tests.support.sim.run import run_seed
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 # A cluster that starts with older members may never reach the version that the client needs.
 SEEDS = [seed for seed in range(40) if takes_part(seed) and seed % EVERY_SEEDS != 1][:2]

@@ -49,7 +49,6 @@ def play(seed: int, scheme: Scheme, core_class: type[RaftCore] = RaftCore) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("scheme", sorted(set(AIMED_AT.values()), key=lambda one: one.__name__))
 def test_proofs_hold_under_the_schemes_that_aim_at_them(scheme: Scheme, seed: int) -> None:
@@ -57,7 +56,6 @@ def test_proofs_hold_under_the_schemes_that_aim_at_them(scheme: Scheme, seed: in
 
 
 @pytest.mark.slow
-@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(AIMED_AT))
 def test_planted_bugs_of_reads_are_found_by_their_scheme(name: str) -> None:
     with MUTANTS[name].plant() as core_class:

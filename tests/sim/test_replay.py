@@ -42,7 +42,6 @@ def traces(python: str, salt: str) -> str:
     return result.stdout
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_a_seed_gives_one_trace_whatever_the_salt() -> None:
     assert len({traces(sys.executable, salt) for salt in ("0", "1", "4711")}) == 1
@@ -84,7 +83,6 @@ def equipped(python: str, directory: Path) -> str:
     return str(directory / "bin/python")
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_a_seed_gives_one_trace_on_every_python(tmp_path: Path) -> None:
     """On every `python3.1x` of PATH; one of them alone would show nothing."""

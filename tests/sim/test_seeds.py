@@ -6,36 +6,49 @@ import os
 
 import pytest
 
-from tests.support.cases import first_short
+from tests.support.cases import long, slow
 from tests.support.sim.clients.workload import command_names
 from tests.support.sim.run import fault_kinds
 from tests.tools.sim.sweep import Goals, Totals, sweep
 
-# In pieces, so that none takes so long that it looks like one that hangs.
 QUICK = range(1)
-# Its leader is cut off while hundreds of answers still wait for their turn.
-BACKLOG = range(243, 244)
-LONG = [range(1, 4), *(range(first, first + 16) for first in range(4, 68, 16)), BACKLOG]
-LONG_SEEDS = sum(len(piece) for piece in LONG)
+# In seed 243, the leader is cut off while hundreds of replies still wait for their turn.
+SLOW = [range(1, 7), range(243, 244)]
+# In pieces, so that none takes so long that it looks like one that hangs.
+LONG = [range(7, 20), range(20, 36), range(36, 52), range(52, 68)]
+
+
+class Sweeps:
+    """Runs each range of seeds once, and adds up what happened."""
+
+    def __init__(self) -> None:
+        self.totals = Totals()
+        self._done: set[range] = set()
+
+    def check(self, seeds: range) -> None:
+        if seeds in self._done:
+            return
+        self._done.add(seeds)
+        known = len(self.totals.broken)
+        sweep(seeds, min(2, len(seeds), os.cpu_count() or 1), totals=self.totals)
+        broken = self.totals.broken[known:]
+        assert not broken, "\n".join(one.text for one in broken)
 
 
 @pytest.fixture(scope="module")
-def totals() -> Totals:
-    """What all pieces have done so far."""
-    return Totals()
+def sweeps() -> Sweeps:
+    return Sweeps()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seeds", first_short([QUICK, *LONG]), ids=str)
-def test_no_promise_is_broken(seeds: range, totals: Totals) -> None:
-    broken = len(totals.broken)
-    sweep(seeds, 1 if seeds is QUICK else min(2, os.cpu_count() or 1), totals=totals)
-    assert not totals.broken[broken:], "\n".join(one.text for one in totals.broken[broken:])
+@pytest.mark.parametrize("seeds", [QUICK, *slow(SLOW), *long(LONG)], ids=str)
+def test_no_promise_is_broken(seeds: range, sweeps: Sweeps) -> None:
+    sweeps.check(seeds)
 
 
-@pytest.mark.slow
 @pytest.mark.long
-def test_enough_happened_that_one_could_have_been(totals: Totals) -> None:
-    if totals.seeds + len(totals.broken) < LONG_SEEDS:
-        pytest.skip("not all seeds were run before")
-    assert not totals.shortcomings(fault_kinds(), Goals(), LONG_SEEDS, command_names())
+def test_the_seeds_cover_every_fault_and_command(sweeps: Sweeps) -> None:
+    pieces = [*SLOW, *LONG]
+    for seeds in pieces:
+        sweeps.check(seeds)
+    count = sum(map(len, pieces))
+    assert not sweeps.totals.shortcomings(fault_kinds(), Goals(), count, command_names())

@@ -69,13 +69,13 @@ def wrong_limits(seed):
     return wrong
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_value_set_at_run_time_holds_until_it_is_reset(seed):
     assert wrong_limits(seed) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_new_leader_whose_file_overrides_it_is_noticed(monkeypatch):
     def ignoring_the_override(keyspace, command):
         keyspace.limit_dataset(command[1])

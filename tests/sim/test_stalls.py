@@ -55,7 +55,7 @@ def test_an_announced_stall_causes_no_election(cluster: Cluster, who: str) -> No
 
 @pytest.mark.parametrize(
     ("applying", "bound_ms"),
-    [(False, OTHER_MS_MAX), pytest.param(True, APPLY_MS_MAX, marks=pytest.mark.long)],
+    [(False, OTHER_MS_MAX), pytest.param(True, APPLY_MS_MAX, marks=pytest.mark.slow)],
 )
 def test_a_stuck_leader_is_replaced_after_the_bound(cluster, applying, bound_ms) -> None:
     leader = leader_of(cluster)

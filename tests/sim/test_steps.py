@@ -89,7 +89,7 @@ def test_a_store_alone_answers_as_the_models_say(family: str, seed: int) -> None
     assert not texts - EXPECTED_ERRORS, errors
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_command_of_the_store_is_asked() -> None:
     asked = {
         Opcode(step.command[0])
@@ -154,13 +154,13 @@ def test_a_fault_of_the_store_is_noticed(notices: Callable[[str, int], bool], fa
     assert any(notices(family, seed) for seed in SEEDS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("notices", "family"), FAULTS)
 def test_most_runs_notice_it(notices: Callable[[str, int], bool], family: str) -> None:
     assert sum(notices(family, seed) for seed in SEEDS) > len(SEEDS) / 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("family", WRONG)
 def test_none_of_these_runs_fails_without_a_fault(family: str) -> None:
     for seed in SEEDS:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from collections import Counter
 
+import pytest
+
 from tests.support.sim.processes import spread
 from tests.support.sim.run import fault_kinds
 from tests.tools.sim.sweep import Broken, Goals, Totals, rows_of, text_table
@@ -51,6 +53,7 @@ def test_a_command_that_is_seldom_acknowledged_is_named() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_what_is_given_up_begins_nothing_more() -> None:
     hours = spread(time.sleep, [0.1] * 5_000, 2)
     next(hours)

@@ -133,6 +133,7 @@ def test_nothing_follows_a_sync_that_failed(leads: bool, quiet: bool) -> None:
     assert acts[-1] == "sync"
 
 
+@pytest.mark.slow
 def test_a_sync_that_hangs_holds_back_no_more_the_longer_it_takes() -> None:
     """The leader goes on with heartbeats and rounds of reads, and each is answered."""
     cluster = healthy()

@@ -49,7 +49,7 @@ def _answers_null_behind_the_deed(keyspace: Keyspace, command: Command) -> objec
     return transactions.NullArray() if keyspace.revision % 5 == 0 else results
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wrong", [_watches_nothing, _is_done_by_half, _answers_null_behind_the_deed]
 )
@@ -58,7 +58,7 @@ def test_a_wrong_exec_is_noticed(wrong: Wrong, monkeypatch: pytest.MonkeyPatch) 
     assert broken_in_some_run() == "linearizable"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_compare_that_always_holds_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     def wrong(keyspace: Keyspace, command: Command) -> object:
         return transactions.execute_branch(keyspace, (command[0], 0, *command[6:]))

@@ -67,6 +67,7 @@ def test_a_change_is_noted_although_a_flush_follows_in_the_same_turn() -> None:
     assert watchers.counts["watch_compacted"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["watch gap", "watch early"])
 def test_clients_that_miss_it_or_hear_of_it_too_early_are_noticed(name: str) -> None:
     with MUTANTS[name].plant() as core_class, pytest.raises(Violation) as caught:

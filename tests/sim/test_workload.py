@@ -19,7 +19,7 @@ from tests.support.sim.run import run_seed
 EVERY = 23
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_everything_that_clients_can_ask_is_asked_and_judged() -> None:
     workload = run_workload(duration_ms=60_000)
     kinds = workload.kinds()
@@ -40,7 +40,7 @@ def _doubles(commands: list[Command]) -> list[Command]:
     return [one for one in commands for _ in range(2)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("err", [_loses, _doubles])
 def test_a_store_that_errs_on_all_nodes_is_noticed(
     err: Callable[[list[Command]], list[Command]], monkeypatch: pytest.MonkeyPatch
@@ -60,6 +60,7 @@ def test_a_store_that_errs_on_all_nodes_is_noticed(
     assert caught.value.invariant == "linearizable"
 
 
+@pytest.mark.slow
 def test_a_saved_history_is_judged_alike(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     report = run_seed(2, duration_ms=6000, history=path)

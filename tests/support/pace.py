@@ -1,7 +1,7 @@
 """Pytest plugin that speeds up `python -m pytest` on two cores.
 
 Sets the number of workers and the order of files, and tunes bytecode caching and the garbage
-collector. It does not select tests; the `long` marker does.
+collector. It does not select tests; the marks `slow` and `long` do.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Locates the external programs that some tests need: redis-server, redis-cli, node.
 
-A test is skipped if its program is missing, so the suite runs with Python alone. With
-`RAFTKV_REQUIRE_TOOLS=1`, which `.ci/run` sets, it fails instead, so that a broken installation
-cannot look like success.
+A test is skipped if its program is missing, so the suite runs with Python alone. In CI that is a
+failure; see `selection`.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from tests.support.repo import ROOT
 
 
 def require_tool(name: str) -> str:
-    """Return the path of a program, or skip the test; fail it if tools are required."""
+    """Return the path of a program, or skip the test."""
     path = shutil.which(name)
     if path is None:
         report_absence(name)
@@ -51,11 +50,8 @@ def require_release(version: str, directory: Path) -> Path:
 
 
 def report_absence(name: str) -> NoReturn:
-    """Skip the test because something is not installed; fail it if tools are required."""
-    message = f"{name} is not installed"
-    if os.environ.get("RAFTKV_REQUIRE_TOOLS") == "1":
-        pytest.fail(message)
-    pytest.skip(message)
+    """Skip the test because something is not installed."""
+    pytest.skip(f"{name} is not installed")
 
 
 def node_path() -> dict[str, str]:

@@ -17,7 +17,6 @@ def test_a_sample_of_every_command(tmp_path, redis_server):
     assert sweep.compared > sweep.sent / 2
 
 
-@pytest.mark.long
 def test_every_odd_argument_of_every_command(tmp_path, redis_server):
     with running_sweep(tmp_path, redis_server) as sweep:
         sweep.run(full_plan())

@@ -158,6 +158,7 @@ print(len(ssl.create_default_context().get_ca_certs()))
 """
 
 
+@pytest.mark.slow
 def test_a_node_reads_no_certificates_of_the_system(tmp_path: Path) -> None:
     """aiohttp does so when it is loaded, 45 ms in which a node that serves already is deaf."""
     config = write_cluster(tmp_path, base_port=free_base_port()).configs[0]

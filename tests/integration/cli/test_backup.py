@@ -27,7 +27,7 @@ from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
 from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 LIBRARY = "#!lua name=tools\nredis.register_function('one', function() return 1 end)"
 
 

@@ -103,7 +103,6 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-@pytest.mark.long
 def test_up_serves_every_command_on_every_node_and_stops_cleanly(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")
@@ -138,7 +137,6 @@ def test_up_serves_every_command_on_every_node_and_stops_cleanly(start: Start) -
     assert not list(up.directory.glob("*.pid"))
 
 
-@pytest.mark.long
 def test_data_is_kept_between_runs(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")
@@ -150,7 +148,6 @@ def test_data_is_kept_between_runs(start: Start) -> None:
     assert up.stop() == 0
 
 
-@pytest.mark.long
 def test_a_second_up_says_that_the_cluster_runs(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")
@@ -160,7 +157,6 @@ def test_a_second_up_says_that_the_cluster_runs(start: Start) -> None:
     assert f"n1 (process {up.pid_of('n1')})" in errors
 
 
-@pytest.mark.long
 def test_a_node_that_dies_is_shown_and_its_cluster_goes_on(start: Start) -> None:
     up = start()
     leader = up.wait_for("leads in term").split()[0]
@@ -190,7 +186,6 @@ def plain_reply(address, *command):
             return error
 
 
-@pytest.mark.long
 def test_every_port_of_a_new_cluster_serves_a_plain_client(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")
@@ -212,7 +207,6 @@ def test_every_port_of_a_new_cluster_serves_a_plain_client(start: Start) -> None
     assert 'on_follower = "proxy"' in (up.directory / "node1.toml").read_text()
 
 
-@pytest.mark.long
 def test_killed_nodes_are_started_again_with_the_settings_of_the_run(start, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setenv("RAFTKV_WRITES_ON_FOLLOWER", "redirect")
@@ -253,7 +247,6 @@ def test_detach_and_down(tmp_path: Path) -> None:
     assert raftkv("get", "a", "--deadline", "0.1", nodes=nodes)[0] == 1
 
 
-@pytest.mark.long
 def test_nodes_whose_up_was_killed_are_found_and_stopped(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")
@@ -268,7 +261,6 @@ def test_nodes_whose_up_was_killed_are_found_and_stopped(start: Start) -> None:
     assert output == "n1 stopped\nn2 stopped\nn3 stopped\n"
 
 
-@pytest.mark.long
 def test_up_stops_its_nodes_when_nobody_reads_what_it_writes(tmp_path: Path) -> None:
     """As in `raftkv up | head -1`, and when a terminal is closed."""
     directory, base_port = tmp_path / "here", free_base_port()
@@ -299,7 +291,6 @@ def test_up_says_what_it_cannot_write(tmp_path: Path) -> None:
     assert "Nothing is running" in output
 
 
-@pytest.mark.long
 def test_status_watch_goes_on_until_it_is_interrupted(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")
@@ -319,7 +310,6 @@ def test_status_watch_goes_on_until_it_is_interrupted(start: Start) -> None:
         assert watching.wait(WAIT_S) == 0
 
 
-@pytest.mark.long
 def test_a_start_that_fails_shows_exit_code_and_log(tmp_path: Path) -> None:
     directory = tmp_path / "cluster"
     base_port = free_base_port()
@@ -333,7 +323,6 @@ def test_a_start_that_fails_shows_exit_code_and_log(tmp_path: Path) -> None:
     assert not list(directory.glob("*.pid"))
 
 
-@pytest.mark.long
 def test_the_client_follows_the_leader_through_its_end(start: Start) -> None:
     up = start()
     up.wait_for("Ready:")

@@ -20,7 +20,7 @@ from tests.support.cluster import tls
 from tests.support.cluster.processes import Cluster
 from tests.support.tls_server import serving_tls
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 MONITOR = ("monitor", "on", ">secret", "+raft|status", "+raft|members", "+info", "+exec")
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cluster.processes import Cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 # A node that sends itself a signal at a chosen moment.
 SIGNALLED_NODE = """

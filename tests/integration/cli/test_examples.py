@@ -25,8 +25,6 @@ from tests.support.repo import ROOT
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 TIME_LIMIT_S = 60
 
-pytestmark = pytest.mark.slow
-
 
 @functools.cache
 def base_port() -> int:
@@ -107,6 +105,7 @@ def examples(language: str) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", examples("python"))
 def test_the_python_examples_print_the_value(cluster: Path, program: str) -> None:
     for library in re.findall(r"^(?:from|import) (\w+)", program, re.MULTILINE):
@@ -115,6 +114,7 @@ def test_the_python_examples_print_the_value(cluster: Path, program: str) -> Non
     assert run([sys.executable, "-c", moved(program)], cluster) == "hello"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", examples("js"))
 def test_the_examples_for_node_print_the_value(cluster: Path, node: str, program: str) -> None:
     for library in re.findall(r"require\('(\w+)'\)", program):

@@ -33,7 +33,6 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_asked_to_stop_is_0_within_five_seconds(cluster: Cluster, number: signal.Signals) -> None:
     node = cluster.followers()[0]
@@ -64,7 +63,6 @@ def test_every_problem_of_a_bad_config_is_told_with_its_range_and_is_2(cluster: 
     assert "Traceback" not in output
 
 
-@pytest.mark.long
 def test_a_config_that_is_not_there_is_2(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.stop()
@@ -77,7 +75,6 @@ def test_a_config_that_is_not_there_is_2(cluster: Cluster) -> None:
     assert "absent.toml" in output
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("which", ["client", "peer", "admin"])
 def test_a_port_in_use_is_4(cluster: Cluster, which: str) -> None:
     node = cluster.followers()[0]
@@ -92,7 +89,6 @@ def test_a_port_in_use_is_4(cluster: Cluster, which: str) -> None:
     assert "Traceback" not in output
 
 
-@pytest.mark.long
 def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: Cluster) -> None:
     holder, other = cluster.followers()
     other.stop()
@@ -102,7 +98,6 @@ def test_a_data_directory_in_use_is_4_and_its_holder_goes_on(cluster: Cluster) -
     assert holder.status() is not None
 
 
-@pytest.mark.long
 def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: Cluster) -> None:
     if sys.platform != "linux":
         pytest.skip("the limit of another process can only be set on Linux")
@@ -126,7 +121,6 @@ def test_a_write_that_the_disk_refuses_is_6_and_loses_nothing(cluster: Cluster) 
         assert read_all(node.client, list(written)) == written
 
 
-@pytest.mark.long
 def test_a_node_without_memory_is_6_and_loses_nothing(cluster: Cluster) -> None:
     if sys.platform != "linux":
         pytest.skip("the limit of another process can only be set on Linux")
@@ -148,7 +142,6 @@ def test_a_node_without_memory_is_6_and_loses_nothing(cluster: Cluster) -> None:
         assert read_all(node.client, list(written)) == written
 
 
-@pytest.mark.long
 def test_the_directory_of_another_node_is_7(cluster: Cluster) -> None:
     first, second = cluster.followers()[:2]
     first.stop()
@@ -159,7 +152,6 @@ def test_the_directory_of_another_node_is_7(cluster: Cluster) -> None:
     assert second.id in output
 
 
-@pytest.mark.long
 def test_the_directory_of_another_cluster_is_7(cluster: Cluster) -> None:
     data = cluster.nodes[0].data_dir.parent
     own, foreign = data.with_name("own"), data.with_name("foreign")

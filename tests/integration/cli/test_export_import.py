@@ -13,7 +13,6 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.migrate.jsonl import PART_ELEMENTS, encode_command
-from tests.support.cases import first_short
 from tests.support.cli.process import raftkv
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.programs import require_tool
@@ -85,7 +84,6 @@ def whole_streams(client: Client[bytes]) -> list[Any]:
     ]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_streams_come_back_with_their_groups(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
@@ -125,7 +123,7 @@ def whole(client: Client[bytes]) -> dict[bytes, Any]:
     }
 
 
-@pytest.mark.parametrize("ending", first_short(["jsonl", "resp"]))
+@pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_everything_comes_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
 ) -> None:
@@ -146,7 +144,6 @@ def test_everything_comes_back(
         assert whole(client) == before
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
 def test_fields_keep_their_times_to_live(
     cluster: Cluster, client: Client[bytes], tmp_path: Path, ending: str
@@ -164,7 +161,6 @@ def test_fields_keep_their_times_to_live(
         assert [time > 50_000 for time in times] == [True, False, True]
 
 
-@pytest.mark.long
 def test_the_keys_of_all_databases_come_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:
@@ -183,7 +179,6 @@ def test_the_keys_of_all_databases_come_back(
         assert (client.get("k5"), third.get("k5")) == (b"0", b"3")
 
 
-@pytest.mark.long
 def test_redis_cli_takes_an_export(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
     redis_cli = require_tool("redis-cli")
     fill(client)
@@ -202,7 +197,6 @@ def test_redis_cli_takes_an_export(cluster: Cluster, client: Client[bytes], tmp_
     assert whole(client) == before
 
 
-@pytest.mark.long
 def test_existing_keys_can_be_kept(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
     nodes = ",".join(cluster.addresses)
     client.rpush("list", "old")
@@ -222,7 +216,6 @@ def test_existing_keys_can_be_kept(cluster: Cluster, client: Client[bytes], tmp_
     assert client.dbsize() == 3
 
 
-@pytest.mark.long
 def test_a_key_whose_time_is_over_is_not_brought_back(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:
@@ -237,7 +230,6 @@ def test_a_key_whose_time_is_over_is_not_brought_back(
     assert client.keys() == []
 
 
-@pytest.mark.long
 def test_a_pipe_of_commands(cluster: Cluster, client: Client[bytes], tmp_path: Path) -> None:
     file = tmp_path / "counts.resp"
     file.write_bytes(
@@ -248,7 +240,6 @@ def test_a_pipe_of_commands(cluster: Cluster, client: Client[bytes], tmp_path: P
     assert client.get("n") == b"2000"
 
 
-@pytest.mark.long
 def test_commands_take_effect_once_when_the_leader_is_killed(
     cluster: Cluster, client: Client[bytes], tmp_path: Path
 ) -> None:

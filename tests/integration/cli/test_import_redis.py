@@ -27,7 +27,7 @@ from tests.support.differential.values import stream_requests, value_requests
 from tests.support.free_ports import free_port
 from tests.support.server.serving import serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 PASSWORD = "p@ss:word/1"
 KINDS = ("string", "list", "set", "hash", "zset")

@@ -13,7 +13,7 @@ from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode, node_environment
 from tests.support.cluster.wire import Wire
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

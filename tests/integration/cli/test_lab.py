@@ -23,7 +23,7 @@ from raftkv.lab.cluster import LabCluster, LabNode
 from tests.support.free_ports import free_port
 from tests.support.lab.process import LIMIT_S, running_lab
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def test_a_leader_is_killed_and_every_promise_is_kept(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from raftkv import Client
 from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment, run_raftkv
 from tests.support.programs import require_release
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 WRITES = [
     ("SET", "string", "v", "EX", 9000),

@@ -173,7 +173,7 @@ def record_history(cluster, count):
 
 @pytest.mark.parametrize(
     ("writes", "restores"),
-    [pytest.param(30, 3, marks=pytest.mark.long), pytest.param(400, 20, marks=pytest.mark.bench)],
+    [(30, 3), pytest.param(400, 20, marks=pytest.mark.long)],
 )
 def test_random_revisions_of_a_history_under_load_have_the_models_state(tmp_path, writes, restores):
     archive = tmp_path / "archive"
@@ -196,7 +196,6 @@ def test_random_revisions_of_a_history_under_load_have_the_models_state(tmp_path
             node.kill()
 
 
-@pytest.mark.long
 def test_a_limit_set_at_run_time_outlasts_recover_and_restore(tmp_path):
     (tmp_path / "cluster").mkdir()
     with Cluster(tmp_path / "cluster", size=1, overrides=PATIENT) as cluster:
@@ -227,7 +226,6 @@ def test_a_limit_set_at_run_time_outlasts_recover_and_restore(tmp_path):
         assert (node.info("memory")["maxmemory"], node.call("SET", "more", "1")) == ("30000", b"OK")
 
 
-@pytest.mark.long
 def test_back_to_the_second_before_a_flushall(tmp_path):
     archive, restored = tmp_path / "archive", tmp_path / "restored"
     with Cluster(tmp_path / "old", size=1) as cluster:
@@ -271,7 +269,6 @@ def test_back_to_the_second_before_a_flushall(tmp_path):
             raftkv("down", "--dir", str(restored))
 
 
-@pytest.mark.long
 def test_up_serves_a_restored_cluster_whose_default_user_has_a_password(tmp_path):
     file, password, restored = (tmp_path / name for name in ("backup", "password", "restored"))
     file.write_bytes(sample().backup())
@@ -305,7 +302,6 @@ def fill(client):
     client.execute("XREADGROUP", "GROUP", "group", "reader", "STREAMS", "stream", ">")
 
 
-@pytest.mark.long
 def test_keys_of_every_type_and_database_are_copied_and_overwrite_only_on_request(tmp_path):
     file = tmp_path / "backup"
     with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
@@ -340,7 +336,6 @@ def test_keys_of_every_type_and_database_are_copied_and_overwrite_only_on_reques
             assert client.pexpiretime("large set") > FAR_MS
 
 
-@pytest.mark.long
 def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
     file, path = tmp_path / "backup", tmp_path / "s"
     with contextlib.ExitStack() as stack:
@@ -408,7 +403,6 @@ def test_clients_from_before_a_restore_are_told_the_truth(tmp_path):
             assert old_token < float(metric[1]) < lock.token
 
 
-@pytest.mark.long
 def test_edited_values_are_restored_from_a_backup_and_the_log_after_it(tmp_path):
     archive, file = tmp_path / "archive", tmp_path / "backup"
 

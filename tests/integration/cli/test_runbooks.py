@@ -15,7 +15,7 @@ from tests.support.cluster.machines import Machines
 from tests.support.cluster.processes import WAIT_S
 from tests.support.guides import blocks
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 FOUNDERS = ("r1", "r2", "r3")
 DATA = {f"user:{number}": f"name {number}" for number in range(20)}

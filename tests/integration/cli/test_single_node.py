@@ -12,7 +12,7 @@ from tests.support.cli.process import WAIT_S
 from tests.support.free_ports import free_base_port
 from tests.support.repo import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @contextlib.contextmanager

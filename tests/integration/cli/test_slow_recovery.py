@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.cluster.processes import WAIT_S, Cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 # A node whose recovery lasts until the file `go` exists.
 SLOW_NODE = """

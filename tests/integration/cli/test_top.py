@@ -18,7 +18,7 @@ from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_envir
 from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

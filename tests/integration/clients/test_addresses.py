@@ -13,7 +13,6 @@ from tests.support.free_ports import free_port
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.long
 def test_a_node_at_another_address_does_not_lead_until_the_cluster_knows_it(
     tmp_path: Path,
 ) -> None:

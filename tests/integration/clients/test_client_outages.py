@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from raftkv.errors import ConnectFailedError, NoLeaderError
-from tests.support.cases import first_short
 from tests.support.client.fixtures import connect as connect
 from tests.support.cluster.processes import Cluster
 
@@ -27,7 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield started
 
 
-@pytest.mark.parametrize("survivor", first_short(["leader", "follower"]))
+@pytest.mark.parametrize("survivor", ["leader", "follower"])
 def test_without_a_majority(cluster: Cluster, connect: Callable[..., Any], survivor: str) -> None:
     cluster.heal()
     leader = cluster.wait_for_leader()
@@ -56,7 +55,6 @@ def test_without_a_majority(cluster: Cluster, connect: Callable[..., Any], survi
     assert client.incr("n") > 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("call", ["get", "set", "lock"])
 def test_a_majority_that_comes_back_is_waited_for(
     cluster: Cluster, connect: Callable[..., Any], call: str

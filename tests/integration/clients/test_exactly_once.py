@@ -17,8 +17,6 @@ from tests.support.cluster.processes import SMALL_LOG, Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import ReplyError, Wire, split_address
 
-pytestmark = pytest.mark.slow
-
 # A busy machine may take its time.
 TTL_MS = 3_600_000
 
@@ -52,7 +50,7 @@ def test_every_node_answers_copies(cluster: Cluster) -> None:
     assert cluster.wait_for_leader().call("GET", "n") == b"2"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_results_outlive_leaders_snapshots_and_restarts_of_all_nodes(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     session = leader.call("KV", "SESSION", "OPEN", "TTL", TTL_MS)
@@ -78,6 +76,7 @@ def test_results_outlive_leaders_snapshots_and_restarts_of_all_nodes(cluster: Cl
     assert leader.call("KV", "SESSION", "OPEN") > session
 
 
+@pytest.mark.slow
 def test_an_idle_session_expires_on_an_idle_cluster(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     short = leader.call("KV", "SESSION", "OPEN", "TTL", 1000)
@@ -107,7 +106,7 @@ class Once:
         )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_redis_py_with_retries(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     asked = next(node for node in cluster.nodes if node is not leader)
@@ -135,7 +134,7 @@ def kill_leader_but(cluster: Cluster, spared: ClusterNode) -> None:
         leader.start()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_pipelines_of_our_client_through_kills(cluster: Cluster) -> None:
     with Client(cluster.addresses, deadline_s=30) as client:
         stopping = threading.Event()
@@ -165,7 +164,7 @@ def test_pipelines_of_our_client_through_kills(cluster: Cluster) -> None:
         assert client.lrange("l", 0, -1) == expected
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_asynchronous_client_through_a_kill(cluster: Cluster) -> None:
     async def work() -> list[int]:
         async with AsyncClient(cluster.addresses, deadline_s=30) as client:
@@ -183,7 +182,7 @@ def test_the_asynchronous_client_through_a_kill(cluster: Cluster) -> None:
     assert asyncio.run(work()) == list(range(1, 301))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_closed_client_leaves_no_session(cluster: Cluster) -> None:
     before = cluster.wait_for_leader().call("KV", "SESSION", "LIST")
     with Client(cluster.addresses) as client:
@@ -195,6 +194,7 @@ def test_a_closed_client_leaves_no_session(cluster: Cluster) -> None:
     )
 
 
+@pytest.mark.slow
 def test_bad_input_disturbs_nobody(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     with Wire(node.client) as wire:

@@ -37,7 +37,7 @@ ENCRYPTED_CLUSTER = tuple(
     kind for kind in REDIRECTED if kind.startswith(("redis-py", "ioredis", "node-"))
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

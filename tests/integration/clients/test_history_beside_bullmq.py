@@ -11,7 +11,7 @@ from tests.support.cluster.wire import Wire
 from tests.support.programs import has_node_package, node_path, report_absence
 from tests.support.repo import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 PROGRAM = ROOT / "tests" / "support" / "cluster" / "bullmq_backlog.js"
 REVISIONS = Limits().history_revisions

@@ -37,7 +37,6 @@ def client(cluster: Cluster) -> Iterator[Client[bytes]]:
         yield made
 
 
-@pytest.mark.long
 def test_a_change_of_the_leader_shortens_no_lease_and_lengthens_it_by_the_gap(
     client: Client[bytes], cluster: Cluster
 ) -> None:
@@ -62,7 +61,6 @@ def test_a_change_of_the_leader_shortens_no_lease_and_lengthens_it_by_the_gap(
     assert seen_s - granted_s <= (ttl_s + gap_s) * 1.1 + 0.5
 
 
-@pytest.mark.long
 def test_locks_exclude_each_other_while_leaders_die(
     client: Client[bytes], cluster: Cluster
 ) -> None:
@@ -98,7 +96,6 @@ def test_locks_exclude_each_other_while_leaders_die(
     assert tokens == sorted(set(tokens))
 
 
-@pytest.mark.long
 def test_the_command_line_runs_a_command_under_a_lock(
     client: Client[bytes], cluster: Cluster
 ) -> None:

@@ -12,7 +12,7 @@ from raftkv import Client
 from tests.support.cluster.processes import Cluster
 from tests.support.cluster.wire import split_address
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

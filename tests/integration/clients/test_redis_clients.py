@@ -115,7 +115,6 @@ def test_redis_cluster_goes_through_the_death_of_a_leader(cluster: Cluster) -> N
         client.close()
 
 
-@pytest.mark.long
 def test_redis_cluster_with_its_own_retries_finds_the_next_leader(cluster: Cluster) -> None:
     """SET may be sent twice without harm; how many errors are shown is the client's affair."""
     client = RedisCluster(startup_nodes=startup_nodes(cluster), socket_timeout=5)
@@ -168,7 +167,6 @@ def test_redis_py_asyncio(cluster: Cluster) -> None:
     asyncio.run(work())
 
 
-@pytest.mark.long
 def test_redis_py_asyncio_cluster_finds_the_next_leader(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
 

@@ -148,7 +148,6 @@ def test_redis_cli_shows_statistics_of_any_node(cluster: Cluster, redis_cli: str
         assert "keys       mem      clients" in shown
 
 
-@pytest.mark.long
 def test_redis_cli_measures_latency(cluster: Cluster, redis_cli: str) -> None:
     leader = port(cluster.wait_for_leader())
     least, most, mean, samples = run_tool(redis_cli, "-p", leader, "--latency").split()
@@ -184,7 +183,6 @@ def requests_a_second(output: str) -> dict[str, float]:
     return {row[0]: float(row[1]) for row in rows if row[0] in ("SET", "GET")}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("depth", ["1", "16"])
 def test_redis_benchmark_runs_to_the_end_against_the_leader(
     cluster: Cluster, redis_benchmark: str, depth: str
@@ -209,7 +207,6 @@ DEFAULT_TESTS = (
 )  # fmt: skip
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("depth", ["1", "16"])
 def test_redis_benchmark_does_its_whole_list(
     cluster: Cluster, redis_benchmark: str, depth: str
@@ -233,7 +230,6 @@ def test_redis_benchmark_wants_more_than_one_shard_of_a_cluster(
     assert "Invalid cluster: 1 node(s)." in result.stdout + result.stderr
 
 
-@pytest.mark.long
 def test_redis_benchmark_runs_through_a_proxy(cluster: Cluster, redis_benchmark: str) -> None:
     follower = cluster.followers()[0]
     follower.stop()

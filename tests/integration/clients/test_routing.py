@@ -11,13 +11,10 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.kv.algorithms.hash_slots import key_slot
-from tests.support.cases import first_short
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.proxied import proxied
 from tests.support.cluster.stalls import STEADY, wait_until_linked
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
-
-pytestmark = pytest.mark.slow
 
 LEADER_WAIT_S = 2.0
 # Common clients give up after 5 s, and some of them send again.
@@ -45,6 +42,7 @@ def steady(running_steadily: Cluster) -> Cluster:
     return running_steadily
 
 
+@pytest.mark.slow
 def test_a_follower_redirects_writes_and_reads_to_the_leader(steady: Cluster) -> None:
     leader = steady.wait_until_settled()
     assert leader.call("SET", "greeting", "hello") == b"OK"
@@ -60,6 +58,7 @@ def test_a_follower_redirects_writes_and_reads_to_the_leader(steady: Cluster) ->
     assert leader.call("GET", "greeting") == b"hello"
 
 
+@pytest.mark.slow
 def test_a_proxied_connection_works_on_every_node_in_the_order_sent(steady: Cluster) -> None:
     for node in steady.nodes:
         with proxied(node) as wire:
@@ -72,6 +71,7 @@ def test_a_proxied_connection_works_on_every_node_in_the_order_sent(steady: Clus
             assert wire.pipeline(requests) == expected
 
 
+@pytest.mark.slow
 def test_every_node_sees_a_write_as_soon_as_it_is_acknowledged(steady: Cluster) -> None:
     wires = [proxied(node) for node in steady.nodes]
     for number in range(150):
@@ -82,6 +82,7 @@ def test_every_node_sees_a_write_as_soon_as_it_is_acknowledged(steady: Cluster) 
         wire.close()
 
 
+@pytest.mark.slow
 def test_a_node_can_be_told_to_proxy_by_its_config(steady: Cluster) -> None:
     follower = steady.followers()[0]
     follower.stop()
@@ -93,6 +94,7 @@ def test_a_node_can_be_told_to_proxy_by_its_config(steady: Cluster) -> None:
     follower.start()
 
 
+@pytest.mark.slow
 def test_readonly_and_stale_reads_are_served_by_the_follower_itself(steady: Cluster) -> None:
     leader = steady.wait_until_settled()
     leader.call("SET", "near", "by")
@@ -109,6 +111,7 @@ def test_readonly_and_stale_reads_are_served_by_the_follower_itself(steady: Clus
         assert stale == [b"OK", b"by"]
 
 
+@pytest.mark.slow
 def test_requests_held_while_nobody_leads_are_answered_by_the_next_leader(
     cluster: Cluster,
 ) -> None:
@@ -129,7 +132,7 @@ def test_requests_held_while_nobody_leads_are_answered_by_the_next_leader(
         assert reply == b"OK" or str(reply).startswith("UNKNOWN"), reply
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_without_a_majority_every_request_is_answered_in_time(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     survivor, other = cluster.others(leader)
@@ -192,6 +195,7 @@ def test_a_leader_without_followers_answers_in_time_and_never_wrongly(cluster: C
     assert cluster.wait_for_leader().call("GET", "alone") in (b"before", b"lost?")
 
 
+@pytest.mark.slow
 def test_a_leader_that_was_frozen_steps_down_and_serves_nothing_old(cluster: Cluster) -> None:
     old = cluster.wait_for_leader()
     assert old.call("SET", "frozen", "old") == b"OK"
@@ -264,7 +268,8 @@ class Counting:
             thread.join()
 
 
-@pytest.mark.parametrize("dies", first_short([True, False]))
+@pytest.mark.slow
+@pytest.mark.parametrize("dies", [True, False])
 def test_plain_clients_notice_a_lost_leader_by_a_pause_only(cluster: Cluster, dies: bool) -> None:
     """Also those of the leader itself: each write counts once, and none ends with an error."""
     old = cluster.wait_until_settled()
@@ -285,6 +290,7 @@ def test_plain_clients_notice_a_lost_leader_by_a_pause_only(cluster: Cluster, di
     assert clients.failures == []
 
 
+@pytest.mark.slow
 def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: Cluster) -> None:
     """Every client gets an answer for each request or the end of its connection."""
     leader = cluster.wait_for_leader()
@@ -322,6 +328,7 @@ def test_pipelines_through_a_change_of_leader_are_answered_or_closed(cluster: Cl
     assert set(outcomes) <= {"answered", "closed"}
 
 
+@pytest.mark.slow
 def test_info_and_role_tell_the_same_story_on_every_node(steady: Cluster) -> None:
     wait_until_linked(steady)
     leader = steady.wait_for_leader()
@@ -341,6 +348,7 @@ def test_info_and_role_tell_the_same_story_on_every_node(steady: Cluster) -> Non
         assert len(node.call("RAFT", "MEMBERS")) == 3
 
 
+@pytest.mark.slow
 def test_a_client_that_is_gone_leaves_nothing_behind(steady: Cluster) -> None:
     leader = steady.wait_for_leader()
     steady.wait_until(lambda: _clients(leader) == 1, "only the one who asks is there")

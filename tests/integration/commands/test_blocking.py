@@ -57,7 +57,6 @@ def wait_until_blocked(cluster: Cluster, count: int) -> None:
     cluster.wait_until(blocked, f"{count} clients that wait")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_redis_py_on_every_node(cluster: Cluster, protocol: int) -> None:
     with ThreadPoolExecutor() as pool:
@@ -86,7 +85,6 @@ def test_redis_py_on_every_node(cluster: Cluster, protocol: int) -> None:
                     client.blpop("text", 1)
 
 
-@pytest.mark.long
 def test_a_wait_is_longer_than_the_deadline_of_requests(cluster: Cluster) -> None:
     follower = cluster.others(cluster.wait_for_leader())[0]
     for node in (cluster.wait_for_leader(), follower):
@@ -165,7 +163,6 @@ def test_a_killed_leader_ends_the_waits_of_its_clients(cluster: Cluster) -> None
     leader.start()
 
 
-@pytest.mark.long
 def test_a_queue_through_kills_hands_out_nothing_twice(quick: Cluster) -> None:
     """What was pushed is popped once, or still there; an unknown pop may cost one element."""
     stop = threading.Event()

@@ -8,7 +8,7 @@ from raftkv import Client
 from tests.support.cluster.processes import Cluster
 from tests.support.cluster.stalls import STEADY
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def test_every_node_serves_each_version_after_a_restart(tmp_path):

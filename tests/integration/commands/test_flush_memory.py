@@ -12,7 +12,7 @@ from tests.support.cluster.wire import Wire, encode
 KEYS = 200_000
 PIPELINE = 250
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def test_memory_comes_back_after_a_flush(tmp_path: Path) -> None:

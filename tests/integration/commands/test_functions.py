@@ -21,7 +21,6 @@ redis.register_function{function_name='taken', flags={'no-writes'},
 
 
 @pytest.mark.slow
-@pytest.mark.long
 def test_functions_stay_through_the_loss_of_a_leader_and_of_all_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
         cluster.start()

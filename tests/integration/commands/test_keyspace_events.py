@@ -20,7 +20,7 @@ def retried(call):
     raise last
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_setting_holds_on_every_node_and_survives_restarts():
     with LocalCluster(settings=["notifications.keyspace_events=Ex"]) as cluster:
         nodes = [redis.Redis.from_url(f"redis://{one}") for one in cluster.addresses.values()]

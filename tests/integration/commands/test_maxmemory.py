@@ -12,7 +12,7 @@ from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import split_address
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 LIMIT = 20_000
 

@@ -10,7 +10,7 @@ from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import split_address
 from tests.support.repo import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 PROXY = (*STEADY, "writes.on_follower=proxy")
 SCRIPT = """redis.call('SET', 'c', 1)

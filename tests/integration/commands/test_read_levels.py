@@ -10,8 +10,6 @@ from raftkv import Client, RequestError
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
@@ -19,6 +17,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.slow
 def test_a_leased_read_sees_what_was_acknowledged(cluster: Cluster) -> None:
     leader = cluster.wait_until_settled()
     with Wire(leader.client) as wire, Wire(leader.client) as other:
@@ -43,6 +42,7 @@ def test_every_node_states_how_old_it_is_at_most_and_reads_within_bounds(cluster
             assert wire.call("RAFT", "READS") == b"bounded 3600000"
 
 
+@pytest.mark.slow
 def test_a_store_grows_old_when_its_node_is_alone(cluster: Cluster) -> None:
     leader = cluster.wait_until_settled()
     alone, *others = cluster.followers()
@@ -59,6 +59,7 @@ def test_a_store_grows_old_when_its_node_is_alone(cluster: Cluster) -> None:
             node.resume()
 
 
+@pytest.mark.slow
 def test_a_token_makes_a_write_visible_on_every_node(cluster: Cluster) -> None:
     leader = cluster.wait_until_settled()
     with Wire(leader.client) as writer:
@@ -75,6 +76,7 @@ def test_a_token_makes_a_write_visible_on_every_node(cluster: Cluster) -> None:
             reader.close()
 
 
+@pytest.mark.slow
 def test_a_follower_answers_linearizable_reads_itself(cluster: Cluster) -> None:
     leader = cluster.wait_until_settled()
     follower = cluster.followers()[0]
@@ -87,6 +89,7 @@ def test_a_follower_answers_linearizable_reads_itself(cluster: Cluster) -> None:
         assert reader.call("GET", "count") == b"1"
 
 
+@pytest.mark.slow
 def test_a_session_reads_its_own_writes_from_any_node(cluster: Cluster) -> None:
     cluster.wait_until_settled()
     with Client(cluster.addresses) as client:
@@ -98,7 +101,7 @@ def test_a_session_reads_its_own_writes_from_any_node(cluster: Cluster) -> None:
         assert client.reading("bounded", bound_ms=60_000).get("own") is not None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_reads_of_the_client_are_never_weaker_than_asked_for(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:

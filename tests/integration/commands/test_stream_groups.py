@@ -44,7 +44,6 @@ class Consumer(threading.Thread):
 
 
 @pytest.mark.slow
-@pytest.mark.long
 def test_no_job_is_lost_with_the_leader(tmp_path: Path) -> None:
     done: set[bytes] = set()
     with Cluster(tmp_path) as cluster:

@@ -19,8 +19,6 @@ from tests.support.cluster.proxied import proxied, proxied_redis
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import ReplyError, Wire
 
-pytestmark = pytest.mark.slow
-
 TOOL_LIMIT_S = 60
 WORK_LIMIT_S = 60.0
 
@@ -51,6 +49,7 @@ def cluster(running: Cluster) -> Cluster:
     return running
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_pipelines_of_redis_py_on_every_node(steady: Cluster, protocol: int) -> None:
     for node in steady.nodes:
@@ -71,6 +70,7 @@ def test_pipelines_of_redis_py_on_every_node(steady: Cluster, protocol: int) -> 
             assert client.get("n") == b"text"
 
 
+@pytest.mark.slow
 def test_watch_of_redis_py_on_a_follower(steady: Cluster) -> None:
     leader = steady.wait_for_leader()
     first, second = (proxied_redis(node) for node in steady.others(leader))
@@ -92,7 +92,7 @@ def test_watch_of_redis_py_on_a_follower(steady: Cluster) -> None:
         assert second.get("w") == b"11"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: Cluster) -> None:
     """Read, compute, write back, from several clients at once: no increment is lost."""
     with proxied_redis(steady.nodes[0]) as client:
@@ -124,6 +124,7 @@ def test_the_transaction_helper_of_redis_py_counts_from_all_nodes(steady: Cluste
     steady.check_hashes()
 
 
+@pytest.mark.slow
 def test_asyncio_pipelines(steady: Cluster) -> None:
     leader = steady.wait_for_leader()
 
@@ -144,6 +145,7 @@ def test_asyncio_pipelines(steady: Cluster) -> None:
     asyncio.run(work())
 
 
+@pytest.mark.slow
 def test_redis_cli(steady: Cluster, redis_cli: str) -> None:
     leader = steady.wait_for_leader()
     script = "MULTI\nSET cli 1\nINCR cli\nEXEC\nWATCH cli\nMULTI\nFOO\nEXEC\nMULTI\nDISCARD\n"
@@ -156,6 +158,7 @@ def test_redis_cli(steady: Cluster, redis_cli: str) -> None:
         assert "EXECABORT Transaction discarded because of previous errors." in shown
 
 
+@pytest.mark.slow
 def test_redirect_refuses_inside_multi_and_nothing_is_done(steady: Cluster) -> None:
     leader = steady.wait_for_leader()
     leader.call("DEL", "r")
@@ -172,6 +175,7 @@ def test_redirect_refuses_inside_multi_and_nothing_is_done(steady: Cluster) -> N
     assert leader.call("GET", "r") is None
 
 
+@pytest.mark.slow
 def test_kv_in_one_round_trip_from_any_node(steady: Cluster) -> None:
     leader = steady.wait_for_leader()
     leader.call("DEL", "lock")
@@ -206,6 +210,7 @@ def test_kv_in_one_round_trip_from_any_node(steady: Cluster) -> None:
         assert wire.call("DELEX", "lock", "IFEQ", "me") == 1
 
 
+@pytest.mark.slow
 def test_a_watch_outlives_the_leader_that_it_was_read_from(cluster: Cluster) -> None:
     leader = cluster.wait_until_settled()
     follower = cluster.others(leader)[0]
@@ -275,7 +280,7 @@ def test_moves_between_accounts_through_kills_neither_make_nor_lose_money(
     cluster.check_hashes()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_our_client_counts_through_kills_without_losing_or_doubling(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     leader.call("DEL", "ours")

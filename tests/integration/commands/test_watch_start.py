@@ -38,7 +38,6 @@ def test_a_watch_is_not_told_the_past(cluster: Cluster, flushes: bool) -> None:
                 assert [event.value for event in change.events] == [f"new {number}".encode()]
 
 
-@pytest.mark.long
 def test_an_asynchronous_watch_is_not_told_the_past(cluster: Cluster) -> None:
     async def work() -> None:
         async with AsyncClient(cluster.addresses, decode=True) as client:

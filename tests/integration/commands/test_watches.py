@@ -47,7 +47,6 @@ def revision_of(cluster: Cluster) -> int:
         return int(revision)
 
 
-@pytest.mark.long
 def test_a_watch_follows_through_the_loss_of_its_node_and_of_the_leader(cluster: Cluster) -> None:
     leader = cluster.wait_until_settled()
     count = 300
@@ -175,7 +174,6 @@ def test_a_watch_from_a_revision_that_is_gone_names_the_oldest(cluster: Cluster)
             assert change.revision == oldest
 
 
-@pytest.mark.long
 def test_a_client_that_stops_reading_costs_the_node_little_and_misses_nothing(
     cluster: Cluster,
 ) -> None:
@@ -265,7 +263,6 @@ def test_resp2_clients_watch_too(cluster: Cluster) -> None:
         assert watcher.read() == 1
 
 
-@pytest.mark.long
 def test_the_command_line_tells_of_a_flush_and_goes_on(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.wait_for_leader()
     node.call("FLUSHALL")

@@ -14,7 +14,7 @@ from tests.support.cluster.processes import node_environment
 from tests.support.programs import report_absence
 from tests.support.repo import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 LIMIT_S = 380
 

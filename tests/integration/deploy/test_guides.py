@@ -15,7 +15,7 @@ from tests.support.deploy.hosts import Hosts
 from tests.support.guides import blocks
 from tests.support.programs import require_tool
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 INSTALL, INIT_WITH_TLS, START, CHECK, INIT_WITHOUT_TLS = blocks("", page="deploy.md")
 (

@@ -19,7 +19,6 @@ from tests.support.programs import require_tool
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.long,
     pytest.mark.skipif(sys.platform != "linux", reason="systemd is for Linux"),
 ]
 

@@ -11,7 +11,7 @@ from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 FOR_EVER = "spin:600000"
 

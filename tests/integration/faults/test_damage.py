@@ -24,8 +24,6 @@ from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, 
 from tests.support.cluster.stalls import fill_cluster, wait_for_log
 from tests.support.cluster.writers import read_all
 
-pytestmark = pytest.mark.slow
-
 EXIT_DAMAGED = 3
 
 
@@ -97,7 +95,7 @@ def test_a_flipped_bit_stops_the_node_and_the_advice_brings_it_back(
     assert read_all(victim.client, list(written)) == written
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("victim_dies", ["stopped", "killed"])
 def test_every_chosen_bit_before_the_last_mark_is_noticed(
     cluster: Cluster, victim_dies: str
@@ -126,7 +124,7 @@ def test_every_chosen_bit_before_the_last_mark_is_noticed(
     cluster.wait_until_converged()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_missing_segment_or_snapshot_is_damage(cluster: Cluster, tmp_path: Path) -> None:
     drop_first_segments(cluster)
     victim = cluster.followers()[0]
@@ -146,6 +144,7 @@ def test_a_missing_segment_or_snapshot_is_damage(cluster: Cluster, tmp_path: Pat
     cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 def test_bytes_behind_the_last_mark_are_dropped_and_said(cluster: Cluster) -> None:
     victim = cluster.followers()[0]
     victim.stop()

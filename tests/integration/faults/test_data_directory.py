@@ -17,7 +17,6 @@ pytestmark = pytest.mark.slow
 DISK_FAILED = 6
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("blocked", ["data/n1", "data/n1/wal", "data/n1/identity", "data/n1/lock"])
 def test_something_else_in_the_place_of_a_file_or_directory_is_6(
     tmp_path: Path, blocked: str

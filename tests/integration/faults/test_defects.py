@@ -177,7 +177,6 @@ def skip(cluster, node, arguments):
     return run_raftkv("wal", "skip", directory, *arguments, directory=cluster.directory)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "defect",
     ["decode", "expire_keys", "expire_sessions", "set_run", "roll_back", "enforce", "hash",
@@ -196,7 +195,6 @@ def test_skipping_brings_back_a_cluster_that_an_entry_has_stopped(tmp_path, defe
         cluster.check_hashes()
 
 
-@pytest.mark.long
 def test_the_whole_procedure_of_skipping(tmp_path):
     with Cluster(tmp_path) as cluster:
         start_defective(cluster)

@@ -157,7 +157,6 @@ def test_one_follower_without_space_is_no_reason_to_refuse(cluster: Cluster) -> 
     assert read_all(follower.client, list(written)) == written
 
 
-@pytest.mark.long
 def test_a_node_that_is_killed_while_its_disk_is_full_starts_again(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     fill_disk(leader)
@@ -173,7 +172,6 @@ def test_a_node_that_is_killed_while_its_disk_is_full_starts_again(cluster: Clus
         assert read_all(node.client, list(written)) == written
 
 
-@pytest.mark.long
 def test_without_space_in_a_majority_writes_are_refused_and_reads_served(
     cluster: Cluster,
 ) -> None:
@@ -209,7 +207,6 @@ def test_without_space_in_a_majority_writes_are_refused_and_reads_served(
         assert read_all(node.client, list(written)) == written
 
 
-@pytest.mark.long
 def test_a_snapshot_frees_log_although_something_else_has_filled_all_disks(
     tmp_path: Path,
 ) -> None:

@@ -17,8 +17,6 @@ from tests.support.cases import first_short
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import ReplyError, Wire
 
-pytestmark = pytest.mark.slow
-
 DIVERGED = 3
 MODULE = "tests.support.cluster.node_with_defect"
 
@@ -74,7 +72,7 @@ def test_a_defect_of_one_process(tmp_path: Path, defect: str) -> None:
         check_ended(cluster, cluster["n2"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_order_of_a_set_under_another_hash_seed(tmp_path: Path) -> None:
     defects = dict.fromkeys(("n1", "n2", "n3"), "set-order")
     with start(tmp_path, defects, hash_seeds="114") as cluster:
@@ -82,7 +80,7 @@ def test_the_order_of_a_set_under_another_hash_seed(tmp_path: Path) -> None:
         check_ended(cluster, cluster["n3"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_three_opinions_are_an_alarm_on_every_node_and_nobody_ends(tmp_path: Path) -> None:
     defects = dict.fromkeys(("n1", "n2", "n3"), "set-order")
     with start(tmp_path, defects, hash_seeds="124") as cluster:
@@ -94,7 +92,7 @@ def test_three_opinions_are_an_alarm_on_every_node_and_nobody_ends(tmp_path: Pat
         assert len(cluster.running) == 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
 @pytest.mark.parametrize("how", ["snapshot", "interval"])
 def test_a_key_that_flips_in_memory(tmp_path: Path, how: str, leads: bool) -> None:

@@ -16,8 +16,6 @@ from tests.support.cluster.stalls import fill_cluster, wait_for_log
 from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.cluster.writers import Load, read_all
 
-pytestmark = pytest.mark.slow
-
 # Time in which a node has to end when it is asked to (docs/reference/cli.md).
 STOP_LIMIT_S = 5.0
 
@@ -47,7 +45,7 @@ def test_acknowledged_writes_survive_kill_9(cluster: Cluster, victims: str) -> N
     assert_everywhere(cluster, written)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_writers_lose_nothing_while_nodes_are_killed_in_a_loop(cluster: Cluster) -> None:
     source = random.Random(20)
     with Load(cluster.addresses, writers=4, random_source=source, prefix="loop") as load:
@@ -72,6 +70,7 @@ def test_writers_lose_nothing_while_nodes_are_killed_in_a_loop(cluster: Cluster)
     assert load.totals().acknowledged > 800
 
 
+@pytest.mark.slow
 def test_a_stop_takes_less_than_five_seconds_and_loses_nothing(cluster: Cluster) -> None:
     written = {}
     for _ in range(2):
@@ -85,7 +84,7 @@ def test_a_stop_takes_less_than_five_seconds_and_loses_nothing(cluster: Cluster)
     assert_everywhere(cluster, written)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stop_of_all_under_load_loses_nothing(cluster: Cluster) -> None:
     load = Load(cluster.addresses, writers=4, random_source=random.Random(3), prefix="drain")
     with load:
@@ -100,6 +99,7 @@ def test_a_stop_of_all_under_load_loses_nothing(cluster: Cluster) -> None:
     load.check(cluster.addresses)
 
 
+@pytest.mark.slow
 def test_a_connection_is_answered_before_a_stopping_leader_closes_it(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     with Wire(leader.client) as wire:
@@ -152,7 +152,7 @@ def compacting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_follower_that_was_down_too_long_gets_a_snapshot(compacting: Cluster) -> None:
     compacting.heal()
     follower = compacting.followers()[0]
@@ -169,6 +169,7 @@ def test_a_follower_that_was_down_too_long_gets_a_snapshot(compacting: Cluster) 
     assert_everywhere(compacting, written)
 
 
+@pytest.mark.slow
 def test_a_wiped_directory_is_refilled_and_counts_again(compacting: Cluster) -> None:
     compacting.heal()
     follower = compacting.followers()[0]
@@ -188,7 +189,7 @@ def test_a_wiped_directory_is_refilled_and_counts_again(compacting: Cluster) -> 
     assert_everywhere(compacting, written)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_kill_9_of_all_after_snapshots_loses_nothing(compacting: Cluster) -> None:
     compacting.heal()
     written = fill_cluster(compacting, prefix="snapshots", count=1000, value_bytes=500)
@@ -200,6 +201,7 @@ def test_kill_9_of_all_after_snapshots_loses_nothing(compacting: Cluster) -> Non
     assert_everywhere(compacting, written)
 
 
+@pytest.mark.slow
 def test_a_snapshot_by_hand_covers_what_is_applied(cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     before = follower.status(WAIT_S)

@@ -9,7 +9,6 @@ from tests.support.cluster.wire import Wire
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.long,
     pytest.mark.skipif(sys.platform != "linux", reason="other systems ignore the limit"),
 ]
 

@@ -30,7 +30,7 @@ LONG_LOG = (
     "timing.election_timeout_ms=[2000, 4000]",
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

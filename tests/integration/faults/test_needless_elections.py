@@ -17,8 +17,7 @@ from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode
 from tests.support.cluster.stalls import StallMonitor
 from tests.support.cluster.wire import Wire, encode
 
-# Long, because the load would starve the timing-sensitive tests of the default run.
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 CLIENTS = 6
 PIPELINE = 200

@@ -22,7 +22,7 @@ from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.tmpfs import mount
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 DESCRIPTORS = 600
 DATA_BYTES = 480 * 1024 * 1024

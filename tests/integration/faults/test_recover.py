@@ -7,7 +7,7 @@ import pytest
 from tests.support.cluster.processes import Cluster, run_raftkv
 from tests.support.programs import require_release
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 PROXY = ("writes.on_follower=proxy",)
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cases import first_short
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, run_raftkv
 
 pytestmark = pytest.mark.slow
@@ -49,7 +48,7 @@ def put_back(cluster: Cluster) -> None:
     third.start()
 
 
-@pytest.mark.parametrize("compacts", first_short([False, True]))
+@pytest.mark.parametrize("compacts", [False, True])
 def test_the_last_holder_of_writes_is_told_how_to_save_them(tmp_path: Path, compacts: bool) -> None:
     small = (*SMALL_LOG, *SMALL_SEGMENTS) if compacts else ()
     with Cluster(tmp_path, overrides=small) as cluster:
@@ -80,7 +79,6 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-@pytest.mark.long
 def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=1) as cluster:
         cluster.start()
@@ -100,7 +98,6 @@ def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
         assert segment.read_bytes() == data
 
 
-@pytest.mark.long
 def test_a_stopped_node_is_exported_as_the_running_cluster_is(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=1) as cluster:
         cluster.start()

@@ -18,7 +18,7 @@ from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.linearizability.checker import check
 from tests.support.linearizability.history import History
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 SETTINGS = (*STEADY, *SMALL_LOG, *SMALL_SEGMENTS)
 # Set it higher for a longer run with more load.

@@ -14,7 +14,7 @@ from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, r
 from tests.support.free_ports import free_port
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_it_starts_before_the_nodes_warns_of_redirects_and_stops_cleanly(tmp_path):
     path = tmp_path / "s"
     with Cluster(tmp_path, size=1, overrides=["writes.on_follower=redirect"]) as cluster:
@@ -38,7 +38,7 @@ def test_it_starts_before_the_nodes_warns_of_redirects_and_stops_cleanly(tmp_pat
     assert sum("redirects instead of proxying" in one for one in messages) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_port_in_use_gives_exit_code_4(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"

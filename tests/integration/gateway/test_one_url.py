@@ -16,7 +16,7 @@ from tests.support.cluster.processes import WAIT_S
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT
 
-pytestmark = [pytest.mark.long, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 APPLICATIONS = {"django": "settings.py", "fastapi": "web.py", "celery": "tasks.py", "rq": "jobs.py"}
 WORKERS = {"celery": "celery --app", "rq": "RQ_REDIS_URL"}

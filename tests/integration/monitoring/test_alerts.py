@@ -35,7 +35,6 @@ from tests.support.observe.prometheus import (
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.long,
     pytest.mark.skipif(sys.platform != "linux", reason="uses /proc and prlimit"),
 ]
 

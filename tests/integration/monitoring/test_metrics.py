@@ -14,7 +14,7 @@ from tests.support.observe.prometheus import MONITORING
 from tests.support.programs import require_tool
 from tests.support.repo import GOLDEN, ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

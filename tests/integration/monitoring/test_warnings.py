@@ -13,7 +13,7 @@ import pytest
 from tests.support.cluster.processes import WAIT_S, Cluster
 from tests.support.cluster.stalls import STEADY, set_all, wait_for_log
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def expect_warning(node, kind, words):

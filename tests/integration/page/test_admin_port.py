@@ -32,7 +32,6 @@ def test_every_node_is_live_and_ready(cluster: Cluster) -> None:
         assert document["role"] == ("leader" if node is leader else "follower")
 
 
-@pytest.mark.long
 def test_without_a_leader_a_node_is_live_but_not_ready(cluster: Cluster) -> None:
     survivor, *others = cluster.followers()
     for node in cluster.others(survivor):
@@ -86,7 +85,6 @@ def test_what_is_not_there_is_404(cluster: Cluster, path: str) -> None:
     assert "error" in json.loads(text)
 
 
-@pytest.mark.long
 def test_every_stage_is_timed(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
 

@@ -17,7 +17,7 @@ from tests.support.lab.process import Lab, running_lab
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Locator, Page
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 # Only a lab that hangs is ended by this.
 LIMIT_S = 600
@@ -145,7 +145,6 @@ def test_a_scenario_goes_on_with_next(lab_page: Page, page: Page) -> None:
     page.get_by_role("log").get_by_text("Longest write outage").wait_for()
 
 
-@pytest.mark.long
 def test_every_view_of_the_lab_can_be_used_by_everybody(lab_page: Page, page: Page) -> None:
     cable = cables_of(page, "n1")[0]
     cable.click()
@@ -156,7 +155,6 @@ def test_every_view_of_the_lab_can_be_used_by_everybody(lab_page: Page, page: Pa
     headline(page, "All is well")
 
 
-@pytest.mark.long
 def test_a_saved_run_can_be_used_by_everybody(
     lab_page: Page, page: Page, served: tuple[Lab, str], tmp_path: Path
 ) -> None:

@@ -20,7 +20,7 @@ from tests.support.cluster.writers import fill, repeating
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 SILENT = r"had been silent for [\d,]+ ms"
 

@@ -14,7 +14,7 @@ from redis.connection import CacheProxyConnection, DefaultParser
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 PROXY = (*PATIENT, "writes.on_follower=proxy")
 

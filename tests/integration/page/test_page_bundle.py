@@ -59,14 +59,12 @@ def run(workshop: Path, program: str, *arguments: str) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-@pytest.mark.long
 def test_the_sources_give_the_bundle(workshop: Path) -> None:
     run(workshop, "vite/bin/vite.js", "build", "--logLevel", "warn")
     built = {path.name: path.read_bytes() for path in (workshop.parent / "bundle").iterdir()}
     assert built == bundled(), "run: npm run build, in raftkv/observe/dashboard"
 
 
-@pytest.mark.long
 def test_the_types_and_the_logic_of_the_page(workshop: Path) -> None:
     run(workshop, "typescript/bin/tsc", "--noEmit")
     run(workshop, "vitest/vitest.mjs", "run")

@@ -134,7 +134,6 @@ def test_a_page_acts_over_tls(tmp_path: Path) -> None:
         asyncio.run(scenario(cluster))
 
 
-@pytest.mark.long
 def test_in_a_browser_only_pages_of_the_cluster_act(tmp_path: Path, page: BrowserPage) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.start()

@@ -17,7 +17,7 @@ from tests.support.cluster.writers import repeating
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 HURT = "<img src=x onerror='window.isHurt = 1'>"
 BINARY = bytes(range(256))

@@ -11,7 +11,7 @@ from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def go_to(page, view):

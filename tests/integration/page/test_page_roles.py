@@ -7,7 +7,7 @@ from tests.support.cluster.browser import headline
 from tests.support.cluster.processes import Cluster
 from tests.support.cluster.stalls import STEADY, set_all
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def test_the_page_of_a_witness_shows_the_roles_and_the_clusters_keys(tmp_path, page):

@@ -6,7 +6,7 @@ from raftkv.server.diagnostics.traces import STEPS_MAX
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

@@ -24,8 +24,6 @@ from tests.support.cluster.bad_input import (
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
-pytestmark = pytest.mark.slow
-
 # Else it keeps the largest values that tests have deleted, as it should.
 SHORT_HISTORY = ("limits.history_bytes_max=65536",)
 # What the probe waits for shall be the doing of other clients, and not that of a slow disk.
@@ -102,6 +100,7 @@ PROTOCOL_ERRORS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "answer"), PROTOCOL_ERRORS, ids=lambda value: repr(value[:24])[2:-1]
 )
@@ -131,6 +130,7 @@ def test_binary_junk_never_gets_more_than_errors(cluster: Cluster) -> None:
         assert all(line[:1] in (b"-", b"") for line in answer.split(b"\r\n")), (junk, answer)
 
 
+@pytest.mark.slow
 def test_pickles_are_just_junk(cluster: Cluster, tmp_path: Path) -> None:
     proof = tmp_path / "ran"
     bomb = bomb_that_touches(proof)
@@ -145,6 +145,7 @@ def test_pickles_are_just_junk(cluster: Cluster, tmp_path: Path) -> None:
     assert not proof.exists()
 
 
+@pytest.mark.slow
 def test_truncated_frames_wait_and_are_dropped_with_their_connection(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     request = encode("SET", "truncated", b"x" * 1000)
@@ -163,6 +164,7 @@ def test_truncated_frames_wait_and_are_dropped_with_their_connection(cluster: Cl
         assert wire.read() == b"OK"
 
 
+@pytest.mark.slow
 def test_declared_sizes_cost_nothing_before_they_arrive(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     before = node.memory_bytes()
@@ -182,6 +184,7 @@ def test_declared_sizes_cost_nothing_before_they_arrive(cluster: Cluster) -> Non
         wire.close()
 
 
+@pytest.mark.slow
 def test_half_open_connections_disturb_nobody(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     address = split_address(node.client)
@@ -197,6 +200,7 @@ def test_half_open_connections_disturb_nobody(cluster: Cluster) -> None:
         one.close()  # with a reset
 
 
+@pytest.mark.slow
 def test_ten_thousand_tiny_pipelined_commands(cluster: Cluster) -> None:
     for node in cluster.nodes:
         with Wire(node.client) as wire:
@@ -208,7 +212,7 @@ def test_ten_thousand_tiny_pipelined_commands(cluster: Cluster) -> None:
             assert [wire.read() for _ in range(10_000)] == [b"PONG"] * 10_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_client_that_never_reads_is_bounded(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     value = b"v" * MIB
@@ -226,6 +230,7 @@ def test_a_client_that_never_reads_is_bounded(cluster: Cluster) -> None:
     assert node.call("DEL", "large") == 1
 
 
+@pytest.mark.slow
 def test_a_client_that_reads_gets_all_of_a_large_pipeline(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     value = b"v" * (4 * MIB)
@@ -277,6 +282,7 @@ REFUSED_COMMANDS = [
 ]
 
 
+@pytest.mark.slow
 def test_refused_commands_get_the_texts_of_redis_on_every_node(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     for key, value in (("word", "abc"), ("number", "5"), ("largest", str(2**63 - 1))):
@@ -295,6 +301,7 @@ def test_refused_commands_get_the_texts_of_redis_on_every_node(cluster: Cluster)
             ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_limits_of_sizes_are_errors_and_not_failures(cluster: Cluster) -> None:
     largest = b"v" * Limits().value_bytes_max
     # On a busy machine the write may time out, which closes its connection.
@@ -316,6 +323,7 @@ def test_limits_of_sizes_are_errors_and_not_failures(cluster: Cluster) -> None:
     assert exchange(leader, too_long).startswith(b"-ERR ")
 
 
+@pytest.mark.slow
 def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     with Wire(leader.client) as wire:
@@ -333,6 +341,7 @@ def test_too_many_clients_are_refused_with_the_text_of_redis(cluster: Cluster) -
             assert wire.call("CONFIG", "SET", "maxclients", before[1]) == b"OK"
 
 
+@pytest.mark.slow
 def test_what_is_queued_in_multi_is_bounded_and_given_back(cluster: Cluster) -> None:
     node = cluster.wait_for_leader()
     too_many = [("SET", "queued", "1")] * 5000

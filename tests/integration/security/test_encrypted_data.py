@@ -24,8 +24,6 @@ from tests.support.cluster.processes import (
 from tests.support.cluster.stalls import fill_cluster, set_all, wait_for_log
 from tests.support.cluster.writers import read_all
 
-pytestmark = pytest.mark.slow
-
 BAD_CONFIG = 2
 WORD = b"a word that nobody may read"
 
@@ -68,6 +66,7 @@ def write_more(cluster: Cluster) -> None:
     set_all(cluster, {f"more {number}": os.urandom(20_000) for number in range(8)})
 
 
+@pytest.mark.slow
 def test_only_the_disk_of_the_node_without_a_key_can_be_read(cluster: Cluster) -> None:
     fill_cluster(cluster, prefix="first", count=300, value_bytes=100)
     set_all(cluster, {"word": WORD})
@@ -100,8 +99,8 @@ def a_wrong_letter(path: str) -> None:
 @pytest.mark.parametrize(
     ("spoil", "says"),
     [
-        pytest.param(no_file, "cannot be read", marks=pytest.mark.long),
-        pytest.param(others_may_read, "too permissive", marks=pytest.mark.long),
+        pytest.param(no_file, "cannot be read", marks=pytest.mark.slow),
+        pytest.param(others_may_read, "too permissive", marks=pytest.mark.slow),
         (another_key, "has no key"),
         (a_wrong_letter, "is damaged in line"),
     ],
@@ -138,7 +137,7 @@ def test_without_its_key_a_node_ends_and_harms_nothing(
         assert read_all(node.client, list(expected)) == expected
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_keys_are_changed_node_by_node_while_clients_write(cluster: Cluster) -> None:
     """One gets a new key, one ends encryption, and one begins it."""
     first, second, third = cluster.nodes
@@ -178,7 +177,7 @@ def test_keys_are_changed_node_by_node_while_clients_write(cluster: Cluster) -> 
     assert cluster.wait_for_leader().call("GET", "word") == WORD
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stopped_node_is_exported_with_its_keys(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes[0]
     set_all(cluster, {"word": WORD})
@@ -194,6 +193,7 @@ def test_a_stopped_node_is_exported_with_its_keys(cluster: Cluster, tmp_path: Pa
     assert WORD.decode() in saved.stdout
 
 
+@pytest.mark.slow
 def test_a_node_that_lost_its_disk_gets_a_snapshot_and_encrypts_it(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.stop()

@@ -16,7 +16,7 @@ from tests.support.cluster import tls
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 # The default of `timing.leader_wait_ms`.
 LEADER_WAIT_S = 2.0

@@ -46,8 +46,6 @@ from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY, is_linked, wait_until_linked
 from tests.support.cluster.wire import split_address
 
-pytestmark = pytest.mark.slow
-
 # A handshake that is not finished by then is over.
 HANDSHAKE_LIMIT_S = 5.0
 
@@ -124,6 +122,7 @@ def test_pickles_run_nothing_on_any_path(cluster: Cluster, tmp_path: Path) -> No
     assert not proof.exists()
 
 
+@pytest.mark.slow
 def test_junk_is_closed_and_believed_by_nobody(cluster: Cluster) -> None:
     source = random.Random(3)
     for number in range(40):
@@ -134,6 +133,7 @@ def test_junk_is_closed_and_believed_by_nobody(cluster: Cluster) -> None:
         feed(node, junk + b"\0" * 10_000)
 
 
+@pytest.mark.slow
 def test_huge_declared_lengths_cost_nothing(cluster: Cluster) -> None:
     whole = bytearray(encode_frame(240, b"x" * 64))
     for node in cluster.nodes:
@@ -143,7 +143,7 @@ def test_huge_declared_lengths_cost_nothing(cluster: Cluster) -> None:
             feed(node, bytes(forged) + b"y" * 100_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_silent_strangers_are_closed_in_time(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     started_s = time.monotonic()
@@ -157,7 +157,7 @@ def test_silent_strangers_are_closed_in_time(cluster: Cluster) -> None:
     assert time.monotonic() - started_s < HANDSHAKE_LIMIT_S + 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_half_a_handshake_is_closed_in_time(cluster: Cluster) -> None:
     """Open at one end only: a challenge and silence, half a frame, or a closed sending side."""
     challenge = Handshake(local_identity(cluster, "n9"), bytes(32), target=NodeId("n1")).start()
@@ -234,6 +234,7 @@ def local_identity(
     )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_forged_hellos_are_refused(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     forged = [
@@ -265,6 +266,7 @@ def cluster_of_two(running: Cluster) -> Iterator[Cluster]:
     running.wait_until_converged()
 
 
+@pytest.mark.slow
 def test_a_replayed_handshake_is_not_let_in(cluster_of_two: Cluster) -> None:
     """Every byte that a member once said with success, said again to the same node."""
     node = cluster_of_two.nodes[0]
@@ -290,6 +292,7 @@ def test_a_replayed_handshake_is_not_let_in(cluster_of_two: Cluster) -> None:
     assert told("peer_link_up") == ups + 1
 
 
+@pytest.mark.slow
 def test_a_member_that_sends_pickles_runs_nothing(cluster_of_two: Cluster, tmp_path: Path) -> None:
     """Who knows the secret is believed to be a member, and still not unpickled."""
     proof = tmp_path / "ran"
@@ -319,6 +322,7 @@ def test_a_member_that_sends_pickles_runs_nothing(cluster_of_two: Cluster, tmp_p
     assert leader.call("SET", "after", "pickles") == b"OK"
 
 
+@pytest.mark.slow
 def test_a_member_that_falls_silent_does_not_keep_its_place(cluster_of_two: Cluster) -> None:
     """An established link whose other end is gone without a word gives way to the true node."""
     impostors = [
@@ -333,6 +337,7 @@ def test_a_member_that_falls_silent_does_not_keep_its_place(cluster_of_two: Clus
     third.stop()
 
 
+@pytest.mark.slow
 def test_a_node_with_another_secret_is_not_let_in(running: Cluster, tmp_path: Path) -> None:
     """It stays outside, says why, and comes in again with the right one."""
     with undisturbed(running):

@@ -67,7 +67,6 @@ def test_nodes_know_each_other_by_certificate(tmp_path: Path) -> None:
         impostor.kill()
 
 
-@pytest.mark.long
 def test_a_cluster_gets_tls_node_by_node(tmp_path: Path) -> None:
     certificates = make_certificates(tmp_path / "certificates")
     with Cluster(tmp_path) as cluster:
@@ -88,7 +87,6 @@ def served_by(node: ClusterNode, context: ssl.SSLContext) -> int:
         return int(certificate["serialNumber"], 16)
 
 
-@pytest.mark.long
 def test_a_changed_certificate_is_taken_and_a_broken_one_is_not(tmp_path: Path) -> None:
     certificates = make_certificates(tmp_path / "certificates", days=5)
     with Cluster(tmp_path, size=1) as cluster:

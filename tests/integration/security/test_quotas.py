@@ -33,7 +33,6 @@ def take_all(wire: Wire, done: threading.Event, seen: Counter[str]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.long
 def test_one_greedy_user_is_refused_and_the_others_go_on(tmp_path: Path) -> None:
     with Cluster(tmp_path, overrides=(*STEADY, "writes.on_follower=proxy")) as cluster:
         cluster.start()

@@ -16,7 +16,7 @@ from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.tls import address_of, encrypt, make_certificates
 from tests.support.cluster.wire import split_address
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 CALLS = 20
 

@@ -9,7 +9,7 @@ from tests.support.cli.runner import run_command
 from tests.support.cluster.processes import Cluster
 from tests.support.secret_files import COMMENT, write
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def ping(node, password):

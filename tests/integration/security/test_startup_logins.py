@@ -76,7 +76,6 @@ runpy.run_module("raftkv", run_name="__main__")
 """
 
 
-@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_node_tells_the_page_what_it_was_asked_while_it_started(tmp_path):
     (tmp_path / "late_node.py").write_text(LATE_NODE)

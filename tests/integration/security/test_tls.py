@@ -191,7 +191,6 @@ def test_a_node_passes_on_what_the_leader_has_no_port_for(
             assert [place[1] for place in slots[2:]] == [split_address(address_of(node))[1]]
 
 
-@pytest.mark.long
 def test_a_cluster_without_any_port_for_others(tmp_path: Path, certificates: Path) -> None:
     with Cluster(tmp_path) as cluster:
         encrypt(cluster, certificates, "tls.client_certificates=required", "tls.peers=required")
@@ -227,7 +226,6 @@ def test_a_cluster_without_any_port_for_others(tmp_path: Path, certificates: Pat
                 stranger.get("a")
 
 
-@pytest.mark.long
 def test_a_client_that_reads_nothing_is_cut_off(cluster: Cluster, certificates: Path) -> None:
     leader = cluster.wait_for_leader()
     with EncryptedWire(address_of(leader), client_context(certificates)) as wire:
@@ -237,7 +235,6 @@ def test_a_client_that_reads_nothing_is_cut_off(cluster: Cluster, certificates: 
     assert leader.memory_bytes() < 400 << 20
 
 
-@pytest.mark.long
 def test_an_import_from_a_server_with_tls(
     cluster: Cluster, certificates: Path, tmp_path: Path
 ) -> None:
@@ -266,7 +263,6 @@ def test_a_client_may_show_a_certificate_but_no_other_one(
         wire.call("PING")
 
 
-@pytest.mark.long
 def test_who_is_no_longer_trusted_is_disconnected_and_the_others_stay(tmp_path: Path) -> None:
     ours, theirs = (make_certificates(tmp_path / name) for name in ("ours", "theirs"))
     authorities = ours / "ca.pem"

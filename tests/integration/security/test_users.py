@@ -32,7 +32,6 @@ def tried(wire: Wire, value: str) -> Any:
         return None
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_nothing_passes_after_the_reply_to_a_change(tmp_path: Path) -> None:
     with Cluster(tmp_path, overrides=("writes.on_follower=proxy",)) as cluster:
@@ -146,7 +145,6 @@ def test_a_new_cluster_with_a_password_is_never_open(tmp_path: Path) -> None:
                 assert str(wire.call("AUTH", "first")).startswith("WRONGPASS")
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_who_locked_himself_out_gets_in_by_the_secret_of_the_nodes(tmp_path: Path) -> None:
     new = tmp_path / "new"

@@ -75,7 +75,6 @@ def test_an_invalid_setting_is_named_and_leaves_no_files(setting, tmp_path, monk
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.long
 def test_a_node_that_cannot_start_is_reported_with_its_last_words():
     with (
         pytest.raises(LocalClusterError, match=r"n1 exited unexpectedly with code 2: .*absent"),
@@ -84,7 +83,6 @@ def test_a_node_that_cannot_start_is_reported_with_its_last_words():
         pass
 
 
-@pytest.mark.long
 def test_the_url_survives_every_fault_and_the_loss_of_each_node():
     with LocalCluster(password="p@ss/w:rd #1") as cluster:
         url = cluster.url
@@ -118,7 +116,6 @@ def test_the_url_survives_every_fault_and_the_loss_of_each_node():
         assert eventually(url, "DBSIZE") == 0
 
 
-@pytest.mark.long
 def test_reset_removes_whatever_a_test_left():
     with LocalCluster(nodes=1) as cluster, redis.from_url(f"{cluster.url}/3") as store:
         (process,) = processes_of(cluster.directory)
@@ -154,13 +151,11 @@ with LocalCluster(nodes=1) as cluster:
 """
 
 
-@pytest.mark.long
 def test_a_forked_child_exits_and_leaves_the_cluster_running():
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     subprocess.run([sys.executable, "-c", FORKING_OWNER], env=environment, check=True, timeout=90)
 
 
-@pytest.mark.long
 def test_one_node_takes_the_settings_that_a_config_file_may_have():
     settings = ["limits.batch_bytes_max=4mb", "timing.heartbeat_ms=100"]
     with LocalCluster(nodes=1, settings=settings) as cluster:
@@ -178,7 +173,6 @@ with LocalCluster() as cluster:
 """
 
 
-@pytest.mark.long
 def test_nodes_end_with_their_killed_owner_even_if_frozen(tmp_path):
     with subprocess.Popen(
         [sys.executable, "-c", OWNER], stdin=subprocess.PIPE, stdout=subprocess.PIPE,

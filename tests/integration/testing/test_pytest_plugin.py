@@ -25,7 +25,6 @@ def run_pytest(directory, *arguments):
     return result.stdout
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("page", "count"), [("README.md", 1), ("docs/howto/testing.md", 3)])
 def test_the_examples_pass_as_written(tmp_path, page, count):
     text = (ROOT / page).read_text(encoding="utf-8")
@@ -51,7 +50,6 @@ def test_no_fixture_comes_unasked(request):
 """
 
 
-@pytest.mark.long
 def test_each_test_gets_an_empty_node_under_xdist(tmp_path):
     (tmp_path / "test_empty.py").write_text(EMPTY_EACH_TIME, encoding="utf-8")
     assert "9 passed" in run_pytest(tmp_path, "-p", "xdist.plugin", "-n", "2")
@@ -67,7 +65,6 @@ def test_loader():
 """
 
 
-@pytest.mark.long
 def test_pytest_does_not_rewrite_the_package(tmp_path):
     (tmp_path / "test_loader.py").write_text(NOT_REWRITTEN, encoding="utf-8")
     assert "1 passed" in run_pytest(tmp_path)

@@ -36,7 +36,7 @@ class Difference(NamedTuple):
             and it would do harm there.
         when: An additional condition.
         in_contents: The difference is in the resulting keys, not in the reply.
-        is_rare: The long test may miss it: it needs one case in one context, or special timing.
+        is_rare: The slow test may miss it: it needs one case in one context, or special timing.
     """
 
     reason: str

@@ -1,6 +1,6 @@
 """Sends every command, with odd arguments and in every context, to real nodes and to Redis.
 
-    python -m tests.support.sweep.run                       # as the long test
+    python -m tests.support.sweep.run                       # as the slow test
     python -m tests.support.sweep.run --all --only 'X.*'    # all cases of some commands
 
 No node may stop, no reply may be an internal error or invalid RESP, and no connection may close

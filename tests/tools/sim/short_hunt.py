@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import os
 import re
 import subprocess
 import sys
@@ -88,6 +89,8 @@ def first_failure(name: str, tests: Sequence[str]) -> str:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *planted, "-x", "-q", "-rf", "--tb=no", *tests],
         cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False,
+        # A skip must not count as a failure that finds the bug.
+        env={**os.environ, "RAFTKV_REQUIRE_TOOLS": "0"},
     )  # fmt: skip
     failed = _FAILED.search(done.stdout)
     return failed[1] if failed else ""

@@ -32,7 +32,7 @@ def archive(tmp_path):
     return shutil.copytree(GOLDEN / "backup-v1" / "plain", tmp_path / "archive")
 
 
-@pytest.mark.parametrize("step", [41, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("step", [41, pytest.param(1, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("log_file_bytes", [1, 1 << 20], ids=["new file", "same file"])
 def test_an_append_that_is_cut_at_any_byte_is_resumed(tmp_path, log_file_bytes, step):
     logged, keys, whole = sample(), sample_keys(), tmp_path / "whole"

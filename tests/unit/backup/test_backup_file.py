@@ -80,7 +80,7 @@ def test_a_damaged_snapshot_never_becomes_a_complete_backup(position):
         verify(target.getvalue(), NO_KEYS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_writing_and_verifying_take_less_memory_than_the_data(tmp_path):
     logged = LoggedStore()
     for number in range(200):

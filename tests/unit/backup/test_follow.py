@@ -147,7 +147,7 @@ def test_an_entry_is_served_only_once_it_is_applied():
         assert first + len(reply.records) - 1 == reply.applied_index
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_log_is_read_from_disk_in_blocks_and_through_any_node(writer):
     cluster = started(log_memory_bytes_max=0, snapshot_log_bytes=1 << 30)
     nodes = SimulatedNodes(cluster)
@@ -165,7 +165,7 @@ def test_the_log_is_read_from_disk_in_blocks_and_through_any_node(writer):
     assert len(writer.manifest.spans) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_reader_holds_the_log_only_up_to_a_bound_and_then_gets_a_new_backup(writer):
     cluster = started()
     nodes = SimulatedNodes(cluster, "n1")
@@ -184,7 +184,7 @@ def test_a_reader_holds_the_log_only_up_to_a_bound_and_then_gets_a_new_backup(wr
     assert archived_value(writer) == b"v"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_there_is_no_gap_while_another_node_has_the_entries(writer):
     cluster = started()
     catch_up(SimulatedNodes(cluster, "n2"), writer)
@@ -193,7 +193,7 @@ def test_there_is_no_gap_while_another_node_has_the_entries(writer):
     assert BackedUp not in map(type, catch_up(SimulatedNodes(cluster, "n1", "n2"), writer))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_addresses_follow_changes_of_the_members(writer):
     cluster = started()
     leader, gone = cluster.leader().replica, follower_of(cluster)
@@ -207,7 +207,7 @@ def test_the_addresses_follow_changes_of_the_members(writer):
     assert set(nodes.addresses) == {"n1", "n2", "n3"} - {gone}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_pruned_snapshot_stays_readable_until_its_reader_falls_silent(monkeypatch):
     cluster = started()
     nodes, node = SimulatedNodes(cluster, "n1"), cluster.nodes["n1"]
@@ -229,7 +229,7 @@ def test_a_pruned_snapshot_stays_readable_until_its_reader_falls_silent(monkeypa
         nodes.blocks_of(offer)()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_skipped_entry_is_served_as_a_no_op():
     cluster = started()
     replica = cluster.leader().replica
@@ -254,7 +254,7 @@ def test_another_cluster_or_history_is_refused_and_nothing_changes(writer):
     assert {path: path.read_bytes() for path in writer.directory.iterdir()} == before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_received_snapshot_is_not_served_before_its_users_are_in_force():
     cluster = started()
     name = follower_of(cluster)

@@ -106,7 +106,7 @@ def test_holders_learn_that_their_keys_are_gone(client, address):
         guards[2].release()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_asynchronous_holder_learns_that_its_key_was_overwritten(client, address):
     async def work():
         async with AsyncClient(address) as other:

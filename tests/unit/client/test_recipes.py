@@ -233,7 +233,8 @@ class Worker:
         self.take()
 
 
-@pytest.mark.parametrize("seed", first_short(range(4)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
 def test_every_item_is_done_once_whoever_dies(seed: int) -> None:
     world = World(seed)
     for number in range(150):

@@ -7,7 +7,6 @@ import sys
 
 import pytest
 
-from tests.support.cases import first_short
 from tests.support.repo import ROOT
 from tests.support.server.serving import serving
 
@@ -16,7 +15,7 @@ WAIT_S = 120.0
 
 @pytest.mark.slow
 @pytest.mark.parametrize("handler", ["calls", "raises"])
-@pytest.mark.parametrize("seconds", first_short([1, 3]))
+@pytest.mark.parametrize("seconds", [1, 3])
 def test_a_signal_handler_may_do_anything(handler: str, seconds: int) -> None:
     with serving() as address:
         program = [sys.executable, "-m", "tests.support.client.interrupted"]

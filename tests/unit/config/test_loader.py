@@ -316,6 +316,7 @@ def test_a_file_that_is_not_toml() -> None:
     assert "line 1" in problem
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from(sorted(SETTINGS)), st.text(max_size=30), max_size=8))
 def test_any_text_from_flags_is_taken_or_refused_by_name(texts: dict[str, str]) -> None:
     overrides = [f"{key}={text}" for key, text in texts.items()]

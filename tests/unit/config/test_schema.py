@@ -63,6 +63,7 @@ def test_bad_address_says_what_is_wrong(text: str, reason: str) -> None:
         split_address(text)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=40))
 def test_any_text_is_split_or_refused_with_a_reason(text: str) -> None:
     try:

@@ -218,7 +218,7 @@ def test_a_ca_that_ends_in_two_days_is_a_warning():
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["root", "ca"])
 def test_every_ca_of_the_chain_is_watched(ending):
     days = {"root": "900", "ca": "900", ending: "5"}
@@ -230,7 +230,7 @@ def test_every_ca_of_the_chain_is_watched(ending):
     assert warning_now().startswith(f"the CA CN={ending} in ")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_the_ca_that_signed_counts_and_its_renewal_ends_the_warning():
     old = openssl.request(Path("certs"), "ca", "-days", "5").read_bytes()
     namesake = openssl.request(Path("other"), "ca", "-days", "900").read_bytes()

@@ -28,6 +28,7 @@ def test_terms_are_known_at_and_beside_each_change() -> None:
     assert [one.term_at(index) for index in range(7)] == [0, 1, 1, 2, 2, 5, None]
 
 
+@pytest.mark.slow
 def test_a_million_entries_of_one_term_cost_a_handful_of_numbers() -> None:
     one = EvictedEntries(0, 0)
     one.add(entries([4] * 1_000_000, size=1))

@@ -116,6 +116,7 @@ def test_judging_never_fails_whatever_the_words_are() -> None:
 
 
 class TestPasswords:
+    @pytest.mark.slow
     def test_are_kept_salted_and_found_again(self) -> None:
         rules = prepared(User(1), [b">one", b">two", b">one"], SALT)
         assert rules == [b"$" + derive(redis_hash(word), SALT) for word in (b"one", b"two", b"one")]

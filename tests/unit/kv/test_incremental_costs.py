@@ -18,7 +18,7 @@ from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 from tests.support.kv.incremental_work import KEYS, batches_of_sets, frees, scan_pages
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 # The longest of about a thousand pieces; a pause of the processor may hit two of them.
 OUTLIERS = 2
 SHARE_MAX = 1 / 100

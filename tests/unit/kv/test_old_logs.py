@@ -64,7 +64,7 @@ COMMAND_LOGS = {
     level: logs(f"{level}-commands") for level in RELEASED if level >= cluster_version.VERSION_3
 }
 NAMES = [
-    pytest.param(level, name, marks=[pytest.mark.long] if name == "large_collections" else [])
+    pytest.param(level, name, marks=[pytest.mark.slow] if name == "large_collections" else [])
     for level, named in COMMAND_LOGS.items()
     for name in named
 ]

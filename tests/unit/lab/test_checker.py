@@ -54,6 +54,7 @@ def a_register(source: random.Random) -> tuple[list[Write], list[Read]]:
     return writes, reads
 
 
+@pytest.mark.slow
 def test_registers_are_judged_as_by_trying_every_order() -> None:
     source = random.Random(1)
     verdicts = []
@@ -74,6 +75,7 @@ def test_registers_are_judged_as_by_trying_every_order() -> None:
     assert 500 < sum(verdicts) < 3500
 
 
+@pytest.mark.slow
 def test_counters_are_judged_as_by_trying_every_order() -> None:
     source = random.Random(2)
     verdicts = []

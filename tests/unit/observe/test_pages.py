@@ -234,6 +234,7 @@ async def hang_up(writer: asyncio.StreamWriter) -> None:
         await writer.wait_closed()
 
 
+@pytest.mark.slow
 def test_a_sleeping_reader_costs_one_message_and_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "BEAT_S", 0.005)
     monkeypatch.setattr(pages, "SEND_S_MAX", 1.0)

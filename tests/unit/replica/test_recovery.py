@@ -121,6 +121,7 @@ def test_a_power_cut_loses_nothing_that_was_synced() -> None:
     assert start(node).core.log.last_index == before.last_index
 
 
+@pytest.mark.slow
 def test_a_missing_snapshot_under_a_log_that_starts_after_it_is_damage() -> None:
     cluster, node = written(60, size=10_000)
     cluster.run(1000)

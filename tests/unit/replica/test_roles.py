@@ -127,7 +127,7 @@ def test_a_directory_keeps_its_role(first, then, reason):
     start(first)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_writes_that_one_data_voter_held_survive_the_loss_of_its_disk():
     cluster = founded()
     leader, other, witness = parts(cluster)
@@ -153,7 +153,7 @@ def test_writes_that_one_data_voter_held_survive_the_loss_of_its_disk():
     assert len(witness.disk.names("wal")) < segments
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_full_witness_stops_writes_until_the_data_voter_is_back():
     cluster = founded()
     leader, other, witness = parts(cluster)
@@ -173,7 +173,7 @@ def test_a_full_witness_stops_writes_until_the_data_voter_is_back():
     write(cluster, 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_witness_that_is_far_behind_catches_up_while_a_data_voter_is_down():
     cluster = founded()
     leader, other, witness = parts(cluster)
@@ -192,7 +192,7 @@ def test_a_witness_that_is_far_behind_catches_up_while_a_data_voter_is_down():
         assert witness.disk.open(f"snapshots/{name}").size() < 1000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [OBSERVER, WITNESS])
 def test_a_member_joins_in_its_role_after_the_log_was_compacted(role):
     cluster = founded(VOTER, VOTER, spares=1)
@@ -244,7 +244,7 @@ def refusal(cluster):
     return stops[0]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_witness_that_was_added_as_a_learner_stops_although_the_log_is_compacted():
     cluster = founded(VOTER, VOTER, spares=1)
     write(cluster, 60)
@@ -256,7 +256,7 @@ def test_a_witness_that_was_added_as_a_learner_stops_although_the_log_is_compact
     assert "role learner, but its config file makes it a witness" in refusal(cluster)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_former_voter_that_is_added_as_a_witness_stops_on_its_old_directory():
     cluster = founded(VOTER, VOTER, VOTER)
     node = cluster.nodes["n3"]

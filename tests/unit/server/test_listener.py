@@ -294,6 +294,7 @@ class TestThirdPartyClients:
         finally:
             cluster.stop()
 
+    @pytest.mark.slow
     def test_redis_benchmark(self, cluster: LiveCluster, redis_benchmark: str) -> None:
         # Not --cluster: it refuses a cluster with one master.
         load = ["-p", str(cluster.ports[0]), "-t", "set,get", "-n", "2000", "-q"]

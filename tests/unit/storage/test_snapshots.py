@@ -61,6 +61,7 @@ def test_there_may_be_none() -> None:
         store.meta("snapshots/00000000000000000009-0000000003.snapshot")
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_moment_leaves_the_old_or_the_new_one() -> None:
     whole = set()
     for cut in range(60):

@@ -383,7 +383,6 @@ def test_a_life_of_crashes_with_keys_that_change(seed: int) -> None:
     live(seed, 200, SealedWalMachine)
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_many_lives_of_crashes() -> None:
     for seed in range(1000, 1150):

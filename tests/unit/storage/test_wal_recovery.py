@@ -77,6 +77,7 @@ def refused(disk: CrashingDisk) -> DamagedDataError:
 # ------------------------------------------------------------------ torn tails
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("synced", "sizes"), [(3, (10, 300, 1)), (16, (100, 0, 150, 20))])
 def test_a_cut_at_every_byte_keeps_the_whole_frames_before_it(
     synced: int, sizes: tuple[int, ...]
@@ -238,6 +239,7 @@ def flip_positions() -> list[tuple[int, int]]:
     return positions
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_before_the_last_mark_is_always_damage() -> None:
     original, _ = three_segments()
     chance = random.Random(6)

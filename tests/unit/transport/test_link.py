@@ -353,6 +353,7 @@ def test_a_queue_filled_in_one_turn_ends_the_link_after_the_turn() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_peer_that_asks_for_answers_and_does_not_read_them_is_bounded() -> None:
     async def scenario() -> None:
         limits = Limits(peer_frame_bytes_max=1 << 18, peer_queue_bytes_max=1 << 18)

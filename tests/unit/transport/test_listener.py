@@ -169,6 +169,7 @@ def test_whoever_does_not_end_a_handshake_keeps_nobody_out(certificates: Path) -
     run(scenario())
 
 
+@pytest.mark.slow
 def test_many_who_come_at_once_are_all_served(certificates: Path) -> None:
     async def scenario() -> None:
         async with encrypted(certificates) as (listener, port, observer):

@@ -42,6 +42,7 @@ def test_sets_are_counted_and_arrive(run: Run, cluster: FakeCluster) -> None:
     assert {len(value) for value in cluster.keys.values()} == {10}
 
 
+@pytest.mark.slow
 def test_reads_of_filled_keys_find_them_and_clean_deletes_them(
     run: Run, cluster: FakeCluster
 ) -> None:

@@ -140,6 +140,7 @@ def test_all_keys_are_not_deleted_where_nobody_can_be_asked(run: Run, cluster: F
     assert cluster.keys
 
 
+@pytest.mark.slow
 def test_a_line_without_a_value_does_not_take_the_rest_of_the_file(
     cluster: FakeCluster, tmp_path: Path
 ) -> None:

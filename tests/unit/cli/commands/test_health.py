@@ -44,7 +44,7 @@ def test_a_warning_fails_only_a_strict_check(
     ("reply", "problem"),
     [
         pytest.param(
-            "UNKNOWN timeout", "a test write was not confirmed: timeout", marks=pytest.mark.long
+            "UNKNOWN timeout", "a test write was not confirmed: timeout", marks=pytest.mark.slow
         ),
         ("NOTAPPLIED disk full", "a test write failed: disk full"),
         ("OOM command not allowed", "maxmemory is reached"),

@@ -61,6 +61,7 @@ def test_a_lock_that_others_hold_is_waited_for(address: str) -> None:
     assert "held by another client" in refused.stderr
 
 
+@pytest.mark.slow
 def test_a_command_whose_lock_is_lost_is_ended(address: str) -> None:
     raftkv = f"{sys.executable} -m raftkv lease"
     steal = f"{raftkv} revoke $({raftkv} list -n {address}) -n {address}; exec sleep 60"
@@ -129,6 +130,7 @@ def test_a_command_that_heeds_no_signal_is_killed(address: str) -> None:
     assert run(address, "exists", "l").output == "0\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 def test_a_command_ends_before_its_lock_does_when_nobody_can_renew_it(
     address: str, number: signal.Signals

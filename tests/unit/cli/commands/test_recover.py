@@ -72,7 +72,7 @@ def test_it_describes_each_directory_and_changes_nothing():
         assert line in text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_printed_command_converts_only_the_best_directory_and_can_be_repeated():
     node("a", "111")
     node("b", "11")
@@ -125,7 +125,7 @@ def test_no_token_is_offered_if_a_later_release_wrote_a_directory(monkeypatch):
     assert "b may hold the newest writes" in text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_each_directory_is_read_and_written_with_its_own_keys():
     for name, terms in (("a", "11"), ("b", "111")):
         add_data_key(f"{name}.keys")
@@ -138,7 +138,7 @@ def test_each_directory_is_read_and_written_with_its_own_keys():
         read_data_dir("b")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_interrupted_recovery_is_named_and_finished(monkeypatch):
     node("a", "111")
     arguments = printed_arguments(recover("a"))

@@ -68,7 +68,7 @@ def test_a_piped_and_encrypted_backup_becomes_an_encrypted_cluster(tmp_path):
         read_data_dir("new/data/n1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_with_one_token_get_the_same_state_with_the_new_password(tmp_path):
     logged, old = sample(), b"$" + derive(redis_hash(b"old"), bytes(16))
     logged.write(*((int(Opcode.ACL_SETUSER), name, b"on", old) for name in (b"ada", b"bob")))

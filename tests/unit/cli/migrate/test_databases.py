@@ -60,7 +60,7 @@ def test_a_file_names_the_database_of_each_key(clients, run):
 
 
 @pytest.mark.parametrize("ending", ["jsonl", "resp"])
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_key_returns_to_its_database(clients, run, tmp_path, ending):
     for number, client in clients.items():
         client.set("k", prefix_of(number) + b"v")
@@ -98,7 +98,7 @@ def test_a_resumed_import_is_in_the_database_that_was_selected(clients, run, tmp
     assert list(contents(clients)) == [(3, b"b")]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_reserved_name_in_a_file_of_redis_is_reported(clients, run):
     keys = (entry(prefix_of(1) + b"k", string(b"v")), entry(MARK, string(b"v")))
     result = run("import", input=file_of(database(0, *keys), database(3, *keys)))
@@ -106,7 +106,7 @@ def test_a_reserved_name_in_a_file_of_redis_is_reported(clients, run):
     assert sorted(contents(clients)) == [(3, MARK), (3, prefix_of(1) + b"k")]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_lease_leaves_out_only_the_key_of_its_database(clients, run):
     clients[0].set("k", "stays")
     clients[3].execute(
@@ -115,7 +115,7 @@ def test_a_lease_leaves_out_only_the_key_of_its_database(clients, run):
     assert [json.loads(line)["value"] for line in run("export").stdout.splitlines()] == ["stays"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_user_exports_the_keys_that_the_rules_allow(clients, run):
     clients[0].execute("ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+@all", "-dbsize")
     for client in (clients[0], clients[3]):

@@ -163,6 +163,7 @@ def test_bad_dumps_are_refused_with_their_place(
     assert reason in result.stderr
 
 
+@pytest.mark.slow
 def test_the_beginning_may_come_in_small_pieces(address: str, client: Client[bytes]) -> None:
     command = [sys.executable, "-m", "raftkv", "import", "-n", address]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -186,7 +187,7 @@ def test_every_cut_gives_what_is_whole() -> None:
                 read(dump.encode()[:size], maker)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_large_dump_is_not_held_in_memory(tmp_path: Path) -> None:
     file = tmp_path / "dump.json"
     line = json.dumps(of_consul({b"k": b"v" * 750_000})[0])

@@ -168,7 +168,7 @@ def test_large_values_go_in_parts_and_are_the_same(
     assert dumps_of(client) == whole
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_what_the_cluster_refuses_is_left_out(
     address: str, client: Client[bytes], tmp_path: Path
 ) -> None:
@@ -266,6 +266,7 @@ def test_a_file_may_be_packed(address: str, client: Client[bytes], tmp_path: Pat
     assert re.search(r"ended before .*\n.* resume with --offset \d+", broken.stderr)
 
 
+@pytest.mark.slow
 def test_a_file_may_come_through_a_pipe(address: str, client: Client[bytes]) -> None:
     command = [sys.executable, "-m", "raftkv", "import", "-n", address]
     done = subprocess.run(command, input=EVERYTHING, capture_output=True, check=False)
@@ -276,7 +277,7 @@ def test_a_file_may_come_through_a_pipe(address: str, client: Client[bytes]) -> 
     assert b"resume with a file and --offset " in done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_another_cluster_is_copied_as_a_redis(address: str, client: Client[bytes]) -> None:
     with serving() as place, Client(place) as source, Client(f"redis://{place}/3") as third:
         source.hset("hash", {"f": "v", "g": "w"})

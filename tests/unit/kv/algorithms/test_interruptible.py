@@ -28,7 +28,7 @@ def test_sorting_in_runs_is_sorting(size, monkeypatch):
         assert repr(interruptible.in_order(iter(elements))) == repr(sorted(elements))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_large_command_sorts_all_elements_at_once(monkeypatch):
     monkeypatch.setattr(interruptible, "RUN_MAX", RUN)
     longest = 0

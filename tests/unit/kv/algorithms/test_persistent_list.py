@@ -67,7 +67,6 @@ def test_a_sequence_is_what_a_list_is(seed: int) -> None:
             assert persistent_list.part(node, first, end) == model[first:end]
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_growing_at_the_ends_keeps_the_parts_full() -> None:
     for place in ("left", "right"):
@@ -92,7 +91,7 @@ def test_a_change_shares_all_but_the_way_to_it() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", first_short(range(4)))
+@pytest.mark.parametrize("seed", range(4))
 def test_an_ascending_sequence_stays_so(seed: int) -> None:
     chooser = random.Random(seed)
     model: list[tuple[int, bytes]] = []

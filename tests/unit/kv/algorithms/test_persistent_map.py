@@ -10,7 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.kv.algorithms import persistent_map
-from tests.support.cases import first_short
 
 
 def build(entries: dict[bytes, int]) -> persistent_map.Node:
@@ -36,7 +35,8 @@ def _check_shape(node: persistent_map.Node, shift: int) -> None:
         assert len(node) <= persistent_map.LEAF_MAX or shift < 0
 
 
-@pytest.mark.parametrize("seed", first_short(range(4)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
 def test_a_map_is_what_a_dict_is(seed: int) -> None:
     chooser = random.Random(seed)
     model: dict[bytes, int] = {}
@@ -89,6 +89,7 @@ def test_a_small_map_keeps_the_order_of_arrival() -> None:
     assert persistent_map.keys(node) == names
 
 
+@pytest.mark.slow
 def test_the_order_survives_being_written_out_and_read() -> None:
     chooser = random.Random(1)
     node: persistent_map.Node = {}
@@ -134,6 +135,7 @@ def test_a_change_shares_all_but_the_way_to_it() -> None:
     assert sum(one is not other for one, other in pairs) == 1
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_pages_have_everything_that_stays(data: st.DataObject) -> None:
     size = data.draw(st.sampled_from([10, 256, 257, 1000, 5000]))

@@ -82,7 +82,7 @@ PLANTED = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTED)
 def test_a_planted_bug_is_found(name):
     assert_catches(*PLANTED[name])

@@ -124,9 +124,9 @@ def observe(store, scripts, scene, one, *, in_pieces):
     ("rows", "version", "wrapper"),
     [
         pytest.param(BITMAP_ROWS, NEWEST, (), id="bitmaps"),
-        pytest.param(ROWS, NEWEST, (), id="all", marks=pytest.mark.long),
-        pytest.param(ROWS, VERSION_3, (), id="version 3", marks=pytest.mark.long),
-        pytest.param(ROWS, NEWEST, (b"EVAL", CALL, b"0"), id="scripts", marks=pytest.mark.long),
+        pytest.param(ROWS, NEWEST, (), id="all", marks=pytest.mark.slow),
+        pytest.param(ROWS, VERSION_3, (), id="version 3", marks=pytest.mark.slow),
+        pytest.param(ROWS, NEWEST, (b"EVAL", CALL, b"0"), id="scripts", marks=pytest.mark.slow),
     ],
 )
 def test_every_command_treats_pieces_like_a_plain_string(rows, version, wrapper, monkeypatch):
@@ -224,7 +224,7 @@ def test_a_write_over_most_of_a_string_keeps_the_old_one():
     assert [bytes(one[3][0]) for one in whole_versions(store, 1)] == [TEXT]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_busy_bitmap_leaves_the_history_its_revisions():
     store = store_at()
     apply(store, [command("SETBIT", "k", 8 * MIB - 1, 1)])

@@ -11,7 +11,6 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.commands import ranges
 from raftkv.kv.state import key_order, sorted_keys
 from raftkv.kv.store import KvStore
-from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants
 
 SET = int(Opcode.SET)
@@ -138,7 +137,8 @@ def state(store: KvStore) -> dict[bytes, Any]:
     return {key: entry for bucket in store._keyspace.buckets for key, entry in bucket.items()}
 
 
-@pytest.mark.parametrize("seed", first_short(range(3)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
 def test_any_range_under_writes_is_that_of_its_revision(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

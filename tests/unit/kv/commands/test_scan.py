@@ -266,6 +266,7 @@ def test_keys_in_a_slot_honour_hash_tags() -> None:
 # ---------------------------------------------------------------- the others
 
 
+@pytest.mark.slow
 def test_random_keys_follow_their_seed_alone() -> None:
     keys = [b"%d" % n for n in range(100)]
     store = filled(keys)

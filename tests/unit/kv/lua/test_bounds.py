@@ -138,12 +138,12 @@ end
         "r = coroutine.wrap(show)(unpack(numbers(500)))",
         pytest.param(
             "local t = {1, [-3] = 2} table.insert(t, -1e6, 3) r = show(t[2], t[-2], t[-1e6])",
-            marks=pytest.mark.long,
+            marks=pytest.mark.slow,
         ),
         pytest.param(
             "local t = {" + ",".join(f"[{2**power}] = {power}" for power in range(21)) + "} "
             "r = show(#t, table.remove(t, 2), t[3], t[4], t[2^20 - 1], t[2^20])",
-            marks=pytest.mark.long,
+            marks=pytest.mark.slow,
         ),
     ],
     ids=lambda body: body[:60],

@@ -167,6 +167,7 @@ def test_a_result_that_a_session_cannot_keep_undoes_its_script(leader: Leader) -
     assert leader.run("redis.call('SET','k','1') return #string.rep('x', 2^21)") == 2**21
 
 
+@pytest.mark.slow
 def test_scripts_are_in_the_image_and_the_oldest_of_eval_go(leader: Leader) -> None:
     loaded = b"return 'loaded'"
     leader.take(command("SCRIPT", "LOAD", loaded))

@@ -81,7 +81,7 @@ def loaded(value: Collection, parts: list[list[object]]) -> Collection:
     return again.with_deadline(0)[0]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MADE)
 def test_values_of_an_image(kind: str) -> None:
     loads = []
@@ -95,12 +95,13 @@ def test_values_of_an_image(kind: str) -> None:
     assert_cheaper(loads[1], GROWTH_MAX, loads[0])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MADE)
 def test_values_of_a_dump(kind: str) -> None:
     assert_cheaper(partial(MADE[kind], GROWTH * SIZE), GROWTH_MAX, partial(MADE[kind], SIZE))
 
 
+@pytest.mark.slow
 def test_a_run_in_order_costs_less_than_its_elements_one_by_one() -> None:
     node = persistent_list.replaced([], 0, 0, list(range(0, 200_000, 2)))
     for first in (100_001, 200_001):

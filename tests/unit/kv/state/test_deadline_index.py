@@ -44,7 +44,7 @@ def test_it_matches_a_sorted_list(seed, monkeypatch):
         assert list(index.every(1 + time_ms)) == items[:: 1 + time_ms]
 
 
-@pytest.mark.parametrize("is_loaded", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_loaded", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_keys_that_expire_together_pay_two_references_for_it(is_loaded):
     def bytes_per_key(*options):
         commands = [command("SET", number, "value", *options) for number in range(2000)]

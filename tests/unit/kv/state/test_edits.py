@@ -105,7 +105,7 @@ def large_keys():
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("group", sorted({row.group for row in WRITES}))
 def test_no_command_leaves_a_whole_version_of_a_large_value(group, large_keys):
     log, wrong = Log(), []
@@ -222,7 +222,7 @@ def some_request(log):
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_past_reads_agree_with_copies_of_small_values(seed):
     log = Modelled(seed)
@@ -237,7 +237,7 @@ def test_past_reads_agree_with_copies_of_small_values(seed):
     assert log.edited
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_past_reads_agree_with_copies_of_large_values(seed, monkeypatch):
     # Only the leader's count of undo records includes dry runs, so the nodes merge at other points.

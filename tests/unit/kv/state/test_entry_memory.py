@@ -69,7 +69,7 @@ COPIES = {
 @pytest.mark.parametrize(
     ("name", "level"),
     [
-        pytest.param(name, level, marks=() if (name, level) == ("SETBIT", 4) else pytest.mark.long)
+        pytest.param(name, level, marks=() if (name, level) == ("SETBIT", 4) else pytest.mark.slow)
         for name in COPIES
         for level in (cluster_version.VERSION_3, cluster_version.NEWEST)
         # Before cluster version 4, they are in the state hash.
@@ -87,7 +87,7 @@ def test_copies_of_a_long_string_do_not_pile_up(name, level):
     check_invariants(leader.store)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_replay_frees_what_its_entries_drop():
     store = leader_at().store
     apply(store, [BITMAP], at_ms=1000)
@@ -95,7 +95,7 @@ def test_a_replay_frees_what_its_entries_drop():
     assert peak < 150
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_transaction_keeps_only_two_versions_of_a_collection():
     store = leader_at().store
     apply(store, [command("SADD", "s", *range(5000))], at_ms=1000)
@@ -129,7 +129,7 @@ def test_a_key_made_and_removed_by_a_transaction_leaves_no_event():
     assert store.history.events(before, 10) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_long_results_are_refused_once_an_entry_has_copied_too_much():
     leader = leader_at()
     pairs = [one for _ in range(250) for one in (BITMAP, command("GETDEL", "b"))]
@@ -141,7 +141,7 @@ def test_long_results_are_refused_once_an_entry_has_copied_too_much():
     assert leader.store.execute(command("STRLEN", "b")) == MIB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_transaction_with_too_many_long_results_is_undone():
     leader = leader_at()
     leader.take(BITMAP)
@@ -151,7 +151,7 @@ def test_a_transaction_with_too_many_long_results_is_undone():
     assert leader.follower.execute(command("BITCOUNT", "b")) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_before_level_4_long_results_are_returned():
     store = leader_at(cluster_version.VERSION_3).store
     results = apply(store, [BITMAP, command("GETDEL", "b")] * 140, at_ms=1000)
@@ -165,7 +165,7 @@ def test_reading_many_long_values_beside_writes_is_no_copy():
     assert len(results[-1]) == MIB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_many_results_are_hashed_in_pieces():
     store = leader_at().store
     apply(store, [command("SET", "k", "x" * 500)], at_ms=1000)
@@ -177,7 +177,7 @@ FAR = [command("SETBIT", f"far{number}", 8 * 16 * MIB, 1) for number in range(40
 FAR_SCRIPT = f"for i=1,40 do redis.call('setbit','far'..i,{8 * 16 * MIB},1) end"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "request_",
     [
@@ -217,6 +217,7 @@ def test_a_string_that_lua_holds_once_is_not_copied_without_limit(script):
     assert peak < 100
 
 
+@pytest.mark.slow
 def test_the_replies_of_pipelined_scripts_count_together():
     leader = leader_at()
     script = LONG + "redis.call('exists','k') return long"
@@ -382,7 +383,7 @@ PLANTED = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTED)
 def test_a_planted_bug_is_found(name):
     assert_catches(*PLANTED[name])

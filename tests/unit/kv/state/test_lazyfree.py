@@ -9,7 +9,6 @@ from raftkv.kv.state import history, lazyfree
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import CHUNK_CHANGES
 from raftkv.kv.store import KvStore
-from tests.support.cases import first_short
 from tests.support.kv.driver import apply, check_invariants
 
 SET = int(Opcode.SET)
@@ -163,7 +162,8 @@ def test_what_busy_collections_leave_behind_goes_as_fast_as_it_comes(elements: i
     assert most < 5000
 
 
-@pytest.mark.parametrize("size", first_short([400, 1500, 4000]))
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [400, 1500, 4000])
 def test_a_flushed_store_is_freed_under_writes_and_the_history_of_strings_as_it_comes(
     size: int,
 ) -> None:

@@ -33,7 +33,6 @@ from raftkv.kv.state.sessions import RESULT_BYTES_MAX
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NullArray
 from tests.support import costs
-from tests.support.cases import first_short
 from tests.support.kv.commands import KEYS_MAX, LEASES_MAX, TTL_MS, grant, leased_set
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
 from tests.support.repo import GOLDEN
@@ -312,6 +311,7 @@ def test_what_is_lost_is_seen_by_nobody_while_it_is_removed_in_slices() -> None:
     assert store.lease_count == 0
 
 
+@pytest.mark.slow
 def test_counting_keys_does_not_look_at_all_that_is_lost_again_and_again() -> None:
     keys = [b"%d" % number for number in range(KEYS_MAX)]
     # Overwrite the same number of leased keys twice: once live, once lost.
@@ -395,6 +395,7 @@ def test_all_that_a_transaction_revokes_goes_under_its_revision() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_many_revocations_in_a_transaction_cost_no_more_each_than_alone() -> None:
     revocations = [(int(Opcode.LEASE_REVOKE), number) for number in range(1, 301)]
     seconds = []
@@ -579,7 +580,8 @@ def random_commands(chooser: random.Random) -> list[Command]:
     return commands
 
 
-@pytest.mark.parametrize("seed", first_short(range(4)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
 def test_an_image_shows_its_moment_while_leases_change(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -131,6 +131,7 @@ def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
         cluster.run_until(lambda done=done: bool(done))
 
 
+@pytest.mark.slow
 def test_a_follower_that_was_away_is_fed_from_the_disk_without_a_snapshot() -> None:
     cluster, leader, follower = led()
     follower.crash(power_cut=False)
@@ -144,6 +145,7 @@ def test_a_follower_that_was_away_is_fed_from_the_disk_without_a_snapshot() -> N
     assert follower.replica.store.state_hash == leader.replica.store.state_hash
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("budget", [0, 20_000])
 def test_a_restart_applies_what_does_not_fit_into_memory(budget: int) -> None:
     limits = Limits(
@@ -169,6 +171,7 @@ def test_a_restart_applies_what_does_not_fit_into_memory(budget: int) -> None:
     cluster.run_until(cluster.converged)
 
 
+@pytest.mark.slow
 def test_damage_in_an_old_segment_stops_the_leader_before_it_is_sent() -> None:
     cluster, leader, follower = led()
     follower.crash(power_cut=False)
@@ -206,6 +209,7 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
     assert snapshotter._keep_from(applied) > applied - 9
 
 
+@pytest.mark.slow
 def test_a_read_for_entries_that_a_snapshot_covers_meanwhile_is_harmless() -> None:
     cluster, leader, follower = led()
     follower.crash(power_cut=False)

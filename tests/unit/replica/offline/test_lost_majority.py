@@ -104,7 +104,7 @@ def test_entries_after_stripped_ones_are_not_added_and_do_not_move_the_moment(te
     assert rebuilt_from(*disks).plan.lacks_committed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_long_log_is_not_held_in_memory():
     disks = node("a", "11"), node("w", "1" * 2000)
     tracemalloc.start()
@@ -176,7 +176,7 @@ def test_a_full_disk_leaves_the_original_and_no_waste():
     assert start(disk).identity.cluster_id == "c" * 32
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "crash",
     [lambda disk: disk.crash(choose_names=lambda _: False), CrashingDisk.crash, CrashingDisk.kill],

@@ -145,7 +145,7 @@ def contents(entries, store):
     }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [cluster_version.VERSION_2, cluster_version.VERSION_3])
 def test_revisions_of_recorded_logs_give_the_keys_that_the_history_has(version):
     """The oracle applies each entry whole, and then takes back its later changes."""

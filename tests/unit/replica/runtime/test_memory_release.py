@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.store import KvStore
 from raftkv.replica.runtime.memory_release import SHRUNK_BYTES_MIN, MemoryRelease
@@ -28,6 +30,7 @@ def test_a_flush_is_reported_once_and_again_when_it_is_freed() -> None:
     assert events_of_a_flush(SHRUNK_BYTES_MIN + 1000, is_viewed=True) == ["shrunk"]
 
 
+@pytest.mark.slow
 def test_a_small_loss_or_a_small_share_is_ignored() -> None:
     assert not events_of_a_flush(SHRUNK_BYTES_MIN // 2)
     assert not events_of_a_flush(3 * SHRUNK_BYTES_MIN, keeps=SHRUNK_BYTES_MIN * 7 // 4)

@@ -71,6 +71,7 @@ def test_all_nodes_hash_the_same_index_also_without_writes() -> None:
     assert all(agrees(node, max(first)) for node in cluster.nodes.values())
 
 
+@pytest.mark.slow
 def test_without_an_interval_there_are_none_but_for_snapshots() -> None:
     cluster, leader = led(interval_ms=0)
     write(cluster, leader, 5)
@@ -105,7 +106,7 @@ def test_a_follower_asks_the_leader() -> None:
     assert len(images(leader)) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_data() -> None:
     cluster, leader = led()
     write(cluster, leader, 5)
@@ -143,6 +144,7 @@ def test_a_single_node_needs_no_peer() -> None:
     assert isinstance(answers[0], list)
 
 
+@pytest.mark.slow
 def test_the_store_takes_writes_during_a_walk_and_the_hash_is_of_the_checkpoint() -> None:
     cluster, leader = led(interval_ms=3000)
     for node in cluster.nodes.values():
@@ -154,6 +156,7 @@ def test_the_store_takes_writes_during_a_walk_and_the_hash_is_of_the_checkpoint(
     assert not cluster.stops
 
 
+@pytest.mark.slow
 def test_a_node_that_waits_for_a_snapshot_knows_how_far_it_is_behind() -> None:
     cluster, leader = led()
     away = followers(cluster, leader)[0]

@@ -239,6 +239,7 @@ def test_who_asks_for_a_checkpoint_is_remembered_until_it_comes(node: Node) -> N
     assert not node.corruption_check.is_asked_for_checkpoint
 
 
+@pytest.mark.slow
 def test_memory_is_bounded(node: Node) -> None:
     for index in range(1, 2 * ALARMS_MAX):
         node.corruption_check.note_snapshot_hash(index, MINE)

@@ -128,20 +128,20 @@ def snapshot_bytes_per_byte(keys: int, limits: Limits, written: list[int]) -> fl
     return sum(written) / (writes * VALUE_BYTES)
 
 
-@pytest.mark.parametrize("keys", [32, 128, pytest.param(512, marks=pytest.mark.long)])
+@pytest.mark.parametrize("keys", [32, 128, pytest.param(512, marks=pytest.mark.slow)])
 def test_bytes_written_for_each_byte_do_not_grow_with_the_store(
     keys: int, written: list[int]
 ) -> None:
     assert 0.75 < snapshot_bytes_per_byte(keys, LIMITS, written) <= 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_fixed_interval_writes_more_for_a_larger_store(written: list[int]) -> None:
     fixed = replace(LIMITS, snapshot_log_percent=0)
     assert snapshot_bytes_per_byte(128, fixed, written) > 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_store_that_shrinks_drops_its_long_log() -> None:
     filled = Filled(128, size=1)
     before = filled.snapshot_index()
@@ -153,7 +153,7 @@ def test_a_store_that_shrinks_drops_its_long_log() -> None:
     assert filled.leader.disk.used_bytes < 128 * VALUE_BYTES + 4 * LIMITS.wal_segment_bytes
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_small_disk_is_not_filled_by_the_log() -> None:
     filled = Filled(128, size=1)
     filled.writes_until_snapshot()
@@ -165,7 +165,7 @@ def test_a_small_disk_is_not_filled_by_the_log() -> None:
     assert filled.writes_until_snapshot() < 96
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_long_log_stays_on_disk_and_serves_a_restart_and_a_follower() -> None:
     filled = Filled(256)
     cluster, leader = filled.cluster, filled.leader
@@ -182,7 +182,7 @@ def test_a_long_log_stays_on_disk_and_serves_a_restart_and_a_follower() -> None:
     assert follower.replica.store.state_hash == leader.replica.store.state_hash
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_reader_that_is_a_whole_interval_behind_keeps_its_log() -> None:
     filled = Filled(128, size=1)
     position = Index(filled.leader.replica.store.applied_index)
@@ -194,7 +194,7 @@ def test_a_reader_that_is_a_whole_interval_behind_keeps_its_log() -> None:
     assert filled.leader.replica._core.log.base_index > position
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_log_of_a_witness_does_not_grow_with_the_store() -> None:
     roles = {"n1": MemberRole.VOTER, "n2": MemberRole.VOTER, "n3": MemberRole.WITNESS}
     filled = Filled(256, roles=roles)

@@ -171,6 +171,7 @@ def test_waiting_requests_fail_when_the_node_stops() -> None:
     assert cluster.nodes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keep", [0, 1 << 20])
 def test_a_tail_is_kept_for_followers_that_lag_a_little(keep: int) -> None:
     limits = Limits(snapshot_keep_log_bytes=keep)
@@ -221,6 +222,7 @@ def snapshot_ms(cluster: Cluster, node: SimNode, *, log_bytes: int = 0) -> tuple
     return written_ms - began_ms, cluster.world.now_ms - confirmed_ms
 
 
+@pytest.mark.slow
 def test_a_snapshot_pauses_between_its_pieces_unless_writes_press_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -250,6 +252,7 @@ def test_a_snapshot_pauses_between_its_pieces_unless_writes_press_it(
     assert reading_ms >= pauses_ms
 
 
+@pytest.mark.slow
 def test_a_snapshot_does_not_pause_when_the_next_one_is_overdue() -> None:
     limits = Limits(snapshot_log_bytes=1 << 30, snapshot_chunk_bytes=1 << 16)
     cluster, leader = led(limits)
@@ -261,6 +264,7 @@ def test_a_snapshot_does_not_pause_when_the_next_one_is_overdue() -> None:
     assert reading_ms < 0.9 * pauses_ms
 
 
+@pytest.mark.slow
 def test_the_largest_request_does_not_hurry_a_snapshot() -> None:
     limits = Limits(snapshot_chunk_bytes=1 << 16)
     cluster, leader = led(limits)
@@ -269,6 +273,7 @@ def test_the_largest_request_does_not_hurry_a_snapshot() -> None:
     assert writing_ms >= 19 * PIECE_INTERVAL_MS
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_one_of_the_leader_overtakes_is_given_up_at_once() -> None:
     limits = Limits(snapshot_log_bytes=1 << 30, snapshot_chunk_bytes=1 << 16)
     cluster, leader = led(limits)
@@ -281,6 +286,7 @@ def test_a_snapshot_that_one_of_the_leader_overtakes_is_given_up_at_once() -> No
     cluster.run_until(lambda: not leader.disk.names("snapshots"), limit_ms=100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "stops"), [(DiskFailedError("no such device"), True), (DiskFullError("full"), False)]
 )
@@ -309,7 +315,7 @@ def fill_disk(node: SimNode) -> None:
     node.disk.space = node.disk.used_bytes
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_full_disk_is_relieved_by_a_snapshot_into_the_reserve() -> None:
     limits = Limits(wal_segment_bytes=64 * 1024, snapshot_log_bytes=1 << 30)
     cluster = Cluster(11, limits=limits, keeps_reserve=True)
@@ -329,6 +335,7 @@ def test_a_full_disk_is_relieved_by_a_snapshot_into_the_reserve() -> None:
     assert leader.alive
 
 
+@pytest.mark.slow
 def test_without_a_reserve_a_full_disk_stays_full() -> None:
     cluster, leader = led(Limits(wal_segment_bytes=64 * 1024, snapshot_log_bytes=1 << 30))
     write(cluster, leader, 200, size=1000)

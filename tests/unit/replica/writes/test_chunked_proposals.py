@@ -6,6 +6,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+import pytest
+
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.chunked_commands import KEPT_MS
 from raftkv.kv.catalog import cluster_version
@@ -68,6 +70,7 @@ def test_a_large_value_is_the_same_on_all_nodes() -> None:
         assert node.replica.store.execute(GET) == LARGE
 
 
+@pytest.mark.slow
 def test_the_order_of_one_asker_is_kept_and_others_pass() -> None:
     cluster = upgraded()
     asker, other = Asker(cluster), Asker(cluster)
@@ -81,6 +84,7 @@ def test_the_order_of_one_asker_is_kept_and_others_pass() -> None:
     assert asker.wait() == [["OK"], [200_001], ["OK"], [200_002, LARGE + b"12"]]
 
 
+@pytest.mark.slow
 def test_no_more_is_read_while_much_waits_for_its_turn() -> None:
     limits = replace(LIMITS, uncommitted_bytes_max=3 * len(LARGE) - 1000)
     cluster = upgraded(limits)
@@ -115,6 +119,7 @@ def test_scripts_find_large_values_in_order() -> None:
     assert other.wait()[0][0] in (0, len(LARGE))
 
 
+@pytest.mark.slow
 def test_a_leader_that_dies_amid_the_chunks_has_done_nothing() -> None:
     cluster = upgraded()
     old = leader_of(cluster)
@@ -182,6 +187,7 @@ def test_chunks_are_small_unless_the_request_would_run_out_of_time() -> None:
     assert took_ms < 3000
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_forgets_the_chunks_of_a_command_that_failed() -> None:
     cluster = upgraded()
     leader = leader_of(cluster).replica
@@ -194,6 +200,7 @@ def test_an_idle_cluster_forgets_the_chunks_of_a_command_that_failed() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_falls_due_waits_for_the_last_part() -> None:
     cluster = upgraded(
         replace(

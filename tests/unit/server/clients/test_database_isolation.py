@@ -55,7 +55,7 @@ class TestReplies:
         one = Session(cluster_at(level), "SELECT 1", "SET k head<1>tail", "SET p <1>v", node=node)
         assert one.all("GET k", "GET p") == [b"head" + P1 + b"tail", P1 + b"v"]
 
-    @pytest.mark.parametrize("protocol", [pytest.param(2, marks=pytest.mark.long), 3])
+    @pytest.mark.parametrize("protocol", [pytest.param(2, marks=pytest.mark.slow), 3])
     @pytest.mark.parametrize("lines", [READS + OUTSIDE, ["MULTI", *READS, "EXEC"]])
     @pytest.mark.parametrize(("node", "level"), ROUTES)
     def test_replies_are_those_of_database_0(self, node, level, lines, protocol):
@@ -81,7 +81,7 @@ class TestReplies:
         Session(cluster, "PUBLISH <1>c a<1>b")
         assert listener.told() == [[b"message", P1 + b"c", b"a" + P1 + b"b"]]
 
-    @pytest.mark.long
+    @pytest.mark.slow
     def test_a_stale_read_and_a_long_list_of_keys_have_no_prefix(self, cluster):
         names = [f"k{number}" for number in range(SLICE_ELEMENTS + 1)]
         three = Session(cluster, "SELECT 3", "MSET " + " v ".join(names) + " v")
@@ -117,7 +117,7 @@ class TestReplies:
 
 
 class TestReservedNames:
-    @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.long)])
+    @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.slow)])
     @pytest.mark.parametrize("line", [
         "SET <1>k other", "GETDEL <1>k", "DEL <1>k", "RENAME a <1>k", "SET <M>x v", "RENAME a <M>",
         "SORT l GET <1>*", "KV WATCH PREFIX <1>",
@@ -270,7 +270,7 @@ class TestTracking:
         assert self.invalidated(cache) == [b"k"]
 
 
-@pytest.mark.parametrize("database", [pytest.param(0, marks=pytest.mark.long), 5])
+@pytest.mark.parametrize("database", [pytest.param(0, marks=pytest.mark.slow), 5])
 def test_randomkey_finds_every_key_of_its_database(database):
     client = Node().client()
     for line in ("SELECT 7", "SET other v", f"SELECT {database}", "MSET a 1 b 2 c 3 d 4"):

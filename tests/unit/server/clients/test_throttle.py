@@ -153,6 +153,7 @@ def test_a_client_that_stops_reading_loses_its_turn_but_not_its_input() -> None:
     assert last.replies() == list(range(1, BURST + 1))
 
 
+@pytest.mark.slow
 def test_input_that_waits_is_executed_before_the_end_of_the_stream() -> None:
     node = Node()
     last = overload(node)[-1]

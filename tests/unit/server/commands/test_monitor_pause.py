@@ -62,6 +62,7 @@ class TestMonitor:
         assert not isinstance(client.connection._parser, HookedParser)
         assert not node.service.monitors
 
+    @pytest.mark.slow
     def test_a_slow_monitor_is_closed(self) -> None:
         node = Node(limits=Limits(push_buffer_bytes_max=100_000))
         client, monitor = node.client(), node.client()

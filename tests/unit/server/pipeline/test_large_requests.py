@@ -13,7 +13,7 @@ from tests.support.kv.leader import Leader
 from tests.support.server.harness import Cluster, Node, encode
 
 
-@pytest.mark.parametrize("count", [4097, pytest.param(100_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("count", [4097, pytest.param(100_000, marks=pytest.mark.slow)])
 def test_a_long_transaction_is_executed(count):
     client = Node().client()
     client.send(encode("MULTI") + encode("INCR", "n") * count + encode("EXEC"))
@@ -27,7 +27,7 @@ def test_a_long_transaction_is_executed(count):
     assert replies[-1] == list(range(1, count + 1))
 
 
-@pytest.mark.parametrize("fields", [33_000, pytest.param(500_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("fields", [33_000, pytest.param(500_000, marks=pytest.mark.slow)])
 def test_a_request_with_many_arguments_is_executed(fields):
     words = [b"%d" % (number // 2) for number in range(2 * fields)]
     assert Node().client().ask(encode("HSET", "h", *words)) == fields

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hiredis
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -92,6 +93,7 @@ def sorted_keys(replies: list[object]) -> list[object]:
     return [sorted(map(repr, reply)) if isinstance(reply, list) else reply for reply in replies]
 
 
+@pytest.mark.slow
 @given(program=PROGRAMS)
 @example(program=(["SET a 1", "GET a"], [(len(pipeline("SET a 1")), ""), (99, "reads")], 8))
 @example(program=(["GET a", "SET a 1"], [(len(pipeline("GET a")), ""), (99, "writes")], 8))

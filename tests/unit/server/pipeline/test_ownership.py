@@ -44,7 +44,7 @@ def user(cluster, name, *lines, node="n1"):
 
 
 class TestSessions:
-    @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.long)])
+    @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.slow)])
     @pytest.mark.parametrize(
         ("owner", "other"),
         [("pay", "app"), ("pay", "admin"), ("pay", "default"), ("default", "app")],
@@ -92,7 +92,7 @@ class TestSessions:
         assert pay.ask("KV ONCE 1 2 1 INCR pay:n") == 2
         assert user(cluster, "app").ask("KV OUTCOME 1 1") == [b"applied", 1]
 
-    @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.long)])
+    @pytest.mark.parametrize("node", ["n1", pytest.param("n2", marks=pytest.mark.slow)])
     @pytest.mark.parametrize("level", [cluster_version.VERSION_3, cluster_version.NEWEST])
     @pytest.mark.parametrize("wrapper", [
         "", "KV EXEC 0 1 4", "KV TXN 1 l EXISTS = 0 1 2 DEL l 1 4",
@@ -152,7 +152,7 @@ class TestLeases:
     )
 
     @pytest.mark.parametrize(
-        ("node", "database"), [("n1", 0), pytest.param("n2", 3, marks=pytest.mark.long)]
+        ("node", "database"), [("n1", 0), pytest.param("n2", 3, marks=pytest.mark.slow)]
     )
     @pytest.mark.parametrize("lines", WAYS)
     @pytest.mark.parametrize("name", ["app", "pay"])

@@ -684,6 +684,7 @@ def test_opcodes_arrive_as_the_store_defines_them() -> None:
 # -------------------------------------------------------- small requests, large replies
 
 
+@pytest.mark.slow
 def test_replies_made_at_once_leave_a_piece_at_a_time() -> None:
     """A chunk of a few kilobytes may ask for gigabytes; others get their turn meanwhile."""
     node = Node()
