@@ -1,0 +1,36 @@
+name: CI
+on:
+  push:
+    branches: [main]
+  pull_request:
+permissions:
+  contents: read
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        step: [static, user, lowest, sdist, properties, slow, readme]
+        python: ["3.11"]
+        include:
+          - {step: readme, python: "3.13"}
+          - {step: user, python: "3.15"}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0  # the upgrade tests check out earlier releases
+      - uses: ./.github/actions/step
+        with:
+          step: ${{ matrix.step }}
+          python: ${{ matrix.python }}
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: python3 -m venv .venv && .venv/bin/pip install -c tests/constraints.txt '.[test]' && .venv/bin/python -m pytest
