@@ -182,11 +182,13 @@ class Interpreter:
             self._lua.globals()[b"error"](self._error)
         self._error.__traceback__ = self._error.__context__ = None
 
-    def export(self, function: Callable[..., Any]) -> Callable[..., Any]:
+    def export(
+        self, function: Callable[..., Any], *, lets_stack_grow: bool = False
+    ) -> Callable[..., Any]:
         """Wrap a host function, which returns a scalar or a Lua object, so that Lua may call it.
 
         A script can catch the function's `CommandError`. After a `ScriptStoppedError`, all host
-        functions fail.
+        functions fail. With `lets_stack_grow`, the function leaves room for a Lua stack to double.
         """
 
         @wraps(function)
@@ -202,6 +204,8 @@ class Interpreter:
                         limit = self._limit_for(len(result))
                     elif lua.get_memory_used() > limit:
                         self.check_memory()
+                    if lets_stack_grow:
+                        limit += lua.get_memory_used()
                     return result
             except ScriptStoppedError as error:
                 self._stop_reason = str(error)

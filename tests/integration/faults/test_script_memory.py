@@ -46,6 +46,10 @@ STATEMENTS = [
     "redis.acl_check_cmd('get', held)",
     "return redis.call.name",
     "cjson.null.name = 1",
+    "cjson.null()",
+    "coroutine.resume(fresh, 1, 2, 3, 4, 5, 6, 7, 8)",
+    "coroutine.resume(waiting, 1, 2, 3, 4, 5, 6, 7, 8)",
+    "return type(loadstring('return 1'))",
     "return {map = tables}",
     "return {{{}}, {}}",
     "coroutine.resume(fresh, ...)",
@@ -121,6 +125,15 @@ def test_a_million_arguments_are_refused(wire):
 def test_cached_scripts_leave_memory_for_new_ones(wire):
     for number in range(150):
         assert wire.call("EVAL_RO", f"return #'{number:500000}'", 0) == 500_000
+
+
+def test_an_error_handler_cannot_outlast_the_time_limit(wire):
+    # The stack overflows inside the hook that checks the time, where Lua runs no hooks.
+    script = (
+        "local function f() for i = 1, 1100 do end f() end "
+        "xpcall(f, function() while true do end end)"
+    )
+    assert "script took longer" in str(wire.call("EVAL", script, 0))
 
 
 def execute_when_holding(wire, size, statement=""):

@@ -136,6 +136,10 @@ end
         "r = show(coroutine.resume(c)) .. show(coroutine.resume(c))",
         "r = show(coroutine.wrap(function() return coroutine.resume(coroutine.running()) end)())",
         "r = coroutine.wrap(show)(unpack(numbers(500)))",
+        "r = show(xpcall(function() return 1, nil end, show)) .. show(xpcall(error, show))",
+        "r = show(xpcall(function() error('a') end, function(text) return text .. 'b', 2 end))",
+        "r = show(xpcall(error, function(text) return text or error('again') end))",
+        "r = show(xpcall(error, function() error('always') end))",
         pytest.param(
             "local t = {1, [-3] = 2} table.insert(t, -1e6, 3) r = show(t[2], t[-2], t[-1e6])",
             marks=pytest.mark.slow,

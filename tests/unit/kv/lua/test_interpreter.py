@@ -80,3 +80,45 @@ def test_a_failed_script_releases_its_tables(script):
     before = tables()
     assert execute(store, scripts, "EVAL", script, 0).message.startswith("ERR")
     assert tables() == before
+
+
+def holding(megabytes):
+    return (
+        f"local b, t = ('x'):rep(1e6), {{}} for i = 1, {megabytes} do t[i] = b .. i end "
+        "collectgarbage() "
+    )
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("EVAL", "for i = 1, 10000 do getmetatable('') end", 0),
+        (
+            "FUNCTION",
+            "LOAD",
+            f"#!lua name=l\n{holding(3)} redis.register_function('f', function() return t end) x()",
+        ),
+    ],
+    ids=["getmetatable", "failed library"],
+)
+def test_a_request_leaves_nothing_in_lua(words):
+    store, scripts = KvStore(), scripting()
+    measure = ("EVAL", "for i = 1, 9 do collectgarbage() end return gcinfo()", 0)
+    before_kb = execute(store, scripts, *measure)
+    execute(store, scripts, *words)
+    assert execute(store, scripts, *measure) < before_kb + 100
+
+
+def test_a_large_library_stays_loaded():
+    store, scripts = KvStore(), scripting()
+    register = "redis.register_function('f', function() t[#t + 1] = 1 return #t end)"
+    execute(store, scripts, "FUNCTION", "LOAD", f"#!lua name=l\n{holding(35)}{register}")
+    assert [execute(store, scripts, "FCALL", "f", 0) for _ in range(2)] == [36, 37]
+
+
+def test_resuming_a_coroutine_makes_no_garbage():
+    script = (
+        "local resume = coroutine.wrap(function() while true do coroutine.yield() end end) "
+        "collectgarbage() local kb = gcinfo() for i = 1, 1000 do resume(i) end return gcinfo() - kb"
+    )
+    assert execute(KvStore(), scripting(), "EVAL", script, 0) < 10
