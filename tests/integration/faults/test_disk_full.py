@@ -218,13 +218,11 @@ def test_a_snapshot_frees_log_although_something_else_has_filled_all_disks(
 
         def write(node: ClusterNode, count: int) -> None:
             """Write so many times to a few keys, with pauses where the disk is full."""
-            with Wire(node.client) as wire:
-                for number in range(count):
-                    value = b"%d" % number + b"v" * 2000
-                    cluster.wait_until(
-                        lambda: wire.call("SET", f"k{number % 50}", value) == b"OK",  # noqa: B023
-                        "writes go on",
-                    )
+            for number in range(count):
+                request = ("SET", f"k{number % 50}", b"%d" % number + b"v" * 2000)
+                # A snapshot on a full disk waits `PATIENCE_FULL_MS` for a checkpoint. A write may
+                # time out meanwhile, which closes its connection.
+                cluster.wait_until(lambda: node.call(*request) == b"OK", "writes go on")  # noqa: B023
 
         write(leader, 1000)
         reserves = [node.data_dir / "snapshots" / "reserve" for node in cluster.nodes]
