@@ -76,6 +76,7 @@ class Served:
             channels=self.channels,
         )
         self.session: aiohttp.ClientSession
+        self.sockets: list[aiohttp.ClientWebSocketResponse] = []
 
     def event(self, name: str, /, **fields: Any) -> None:
         self.told.append({"name": name, **fields})
@@ -100,7 +101,8 @@ class Served:
     async def open(self, **headers: str) -> aiohttp.ClientWebSocketResponse:
         headers = {"Origin": f"http://127.0.0.1:{self.port}", **headers}
         url = f"http://127.0.0.1:{self.port}/api/client"
-        return await self.session.ws_connect(url, headers=headers, max_msg_size=0)
+        self.sockets.append(await self.session.ws_connect(url, headers=headers, max_msg_size=0))
+        return self.sockets[-1]
 
 
 def run(scenario: Callable[[Served], Awaitable[None]]) -> None:
@@ -113,6 +115,8 @@ def run(scenario: Callable[[Served], Awaitable[None]]) -> None:
                 await asyncio.wait_for(scenario(served), 30)
         finally:
             await served.server.stop()
+            for socket in served.sockets:
+                await socket.close()
         assert [client.lost for client in served.clients] == [1] * len(served.clients)
         assert served.channels.count == 0
 
