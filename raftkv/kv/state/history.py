@@ -137,7 +137,7 @@ class History:
         recent: The open chunk. `hot_loops.set_run` appends to it directly, then calls `extended`.
         dropped: Dropped chunks that await lazy free.
         dropped_plain: Dropped chunks in which no previous value is a collection.
-        dropped_bytes: Bytes dropped or flushed since memory was last freed; not replicated.
+        dropped_bytes: Bytes dropped or flushed since lazy free last caught up; not replicated.
         dropped_keys: Keys that dropped changes created or deleted, for `sorted_keys` to replay.
             None if there is no such index, or after a gap; not replicated.
     """

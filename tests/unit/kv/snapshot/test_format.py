@@ -43,7 +43,6 @@ STORE_DERIVED = {
     "_failed",  # a failed store takes no snapshot
     "_handlers",  # the program
     "_readers",  # the program
-    "_unfreed_bytes",  # memory to be freed
     "event_queue",  # for the server of this process
     "alarms",  # what this process saw; not replicated
 }

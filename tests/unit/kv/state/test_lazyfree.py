@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 
+from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state import history, lazyfree
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import CHUNK_CHANGES
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, check_invariants
+from tests.support.kv.commands import command
+from tests.support.kv.driver import apply, apply_scripts, check_invariants, scripting
 
 SET = int(Opcode.SET)
 HSET = int(Opcode.HSET)
@@ -274,3 +278,60 @@ def test_what_a_view_held_of_a_flushed_store_is_freed_in_slices() -> None:
     free_all(store)
     image.close()
     assert free_all(store) >= 10
+
+
+MB = 1_000_000
+LONG = ("SETRANGE", "k", 4 * MB, "x")
+IN_SCRIPT = f"redis.call('setrange','k',{4 * MB},'x') redis.call('del','k') "
+REMOVALS = {
+    "DEL": [LONG, ("DEL", "k")],
+    "SET": [LONG, ("SET", "k", "v")],
+    "FLUSHALL": [LONG, ("FLUSHALL",)],
+    "expiry": [LONG, ("PEXPIRE", "k", 1)],
+    "script": [("EVAL", IN_SCRIPT, 0)],
+    "undone script": [("EVAL", IN_SCRIPT + "return string.rep('x', 2^27)", 0)],
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("removal", REMOVALS)
+@pytest.mark.parametrize("entries_per_slice", [1, 10, 100])
+@pytest.mark.parametrize("is_viewed", [False, True])
+def test_the_backlog_is_bounded_in_bytes(removal, entries_per_slice, is_viewed):
+    store, scripts = KvStore(), scripting()
+    apply(store, [(int(Opcode.SET_LEVEL), NEWEST), (int(Opcode.COMPACT), 0, 1000, MB)])
+    snapshot = store.start_snapshot()
+    if not is_viewed:
+        snapshot.close()
+    commands = [command(*request) for request in REMOVALS[removal]]
+    tracemalloc.start()
+    try:
+        for number in range(1, 41):
+            apply_scripts(store, scripts, (10 * number, 10 * number, 0), commands)
+            if number % entries_per_slice == 0:
+                store.free_slice()
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert 4 * MB < peak < 70 * MB
+    check_invariants(store)
+
+
+def test_deletions_alone_are_freed_in_slices_however_large():
+    store = KvStore()
+    apply(store, [command("SETRANGE", f"k{number}", 10 * MB, "x") for number in range(6)])
+    snapshot = store.start_snapshot()
+    for number in range(6):
+        apply(store, [command("DEL", f"k{number}")])
+        forget_history(store)
+        store.free_slice()
+    assert len(store._keyspace.lazy_free.withheld) == 6
+    snapshot.close()
+
+
+@pytest.mark.slow
+def test_refilling_a_flushed_store_does_not_free_it_at_once():
+    store = KvStore()
+    writes = [(SET, b"key%d" % number, bytes(10_000)) for number in range(3000)]
+    apply(store, [*writes, (int(Opcode.FLUSH),), *writes, (DEL, b"key0")])
+    assert free_all(store) >= 5
