@@ -124,9 +124,11 @@ class RequestParser:
         return size
 
     def forget(self) -> None:
-        """Free the partial request; the parser must not be used afterwards."""
+        """Free the partial request; ignore further input, which may begin inside a value."""
         self._arguments, self._value, self._tail = [], None, b""
         self._missing = 0
+        # Never sent: the connection is already ending.
+        self.error, self.carried = "input was discarded", True
 
     def parse(self, data: bytes) -> list[Request]:
         """Consume input and return the requests that it completes.

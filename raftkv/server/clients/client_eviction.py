@@ -6,7 +6,8 @@ rest fit. An active client will free its memory soon, so only a fraction of it c
 ranking.
 
 Only clients that buffer something are inspected. A client registers itself when a read leaves an
-incomplete request or when it stops reading replies; other clients cost nothing.
+incomplete request or when it stops reading replies; other clients cost nothing. They are measured
+periodically, and also after much input: a fast network delivers 100 MB between two ticks.
 
 Runs only on the event loop thread.
 """
@@ -20,6 +21,9 @@ from typing import Protocol
 _SMALL_BYTES = 16 * 1024
 # Average number of clients measured per tick; this takes about 0.1 ms.
 _TICK_CLIENTS = 256
+# Clients are also measured after input of the limit divided by this, but at least this many bytes.
+_INPUT_SHARE = 16
+_INPUT_BYTES_MIN = 4 * 1024 * 1024
 # An active client's memory is divided by this when clients are ranked for eviction.
 _BUSY_SHARE = 4
 # Clients get the process' memory limit divided by this; data, history and log need the rest.
@@ -58,13 +62,24 @@ class ClientMemory:
         self.held_bytes = 0
         self.holders: set[BufferedClient] = set()
         self._evicted = evicted
-        self._pause = 0
+        self._pause = self._input_bytes = 0
+
+    def note_input(self, client: BufferedClient, size: int) -> None:
+        """Register a client that has buffered up to `size` more bytes; it may be evicted here."""
+        self.holders.add(client)
+        self._input_bytes += size
+        if self._input_bytes > max(_INPUT_BYTES_MIN, self.bytes_max // _INPUT_SHARE):
+            self._measure()
 
     def tick(self) -> None:
         """Periodically measure the clients, and evict the largest if the total is too high."""
         if self._pause > 0:
             self._pause -= 1
-            return
+        else:
+            self._measure()
+
+    def _measure(self) -> None:
+        self._input_bytes = 0
         self._pause = len(self.holders) // _TICK_CLIENTS
         if not self.holders:
             self.held_bytes = 0

@@ -249,10 +249,10 @@ class ClientConnection(asyncio.Protocol):
             stream.break_off(error)
             return
         if stream.is_stopped and stream.waits_long:
-            service.clients.memory.holders.add(self)
             self.update_reading()
+            service.clients.memory.note_input(self, size)
         if self._parser.carried:
-            self._handle_incomplete()
+            self._handle_incomplete(size)
 
     def _admit(self, data: bytes) -> bool:
         """Return whether input may be executed now; if not, keep it for this client's turn."""
@@ -262,8 +262,8 @@ class ClientConnection(asyncio.Protocol):
         self.service.statistics.reads_throttled += 1
         self._waiting_input += data
         self._throttled_from = 0
-        clients.memory.holders.add(self)
         self.update_reading()
+        clients.memory.note_input(self, len(data))
         return False
 
     def take_waiting_input(self, bytes_max: int) -> int:
@@ -332,10 +332,10 @@ class ClientConnection(asyncio.Protocol):
         except Exception as error:
             stream.break_off(error)
 
-    def _handle_incomplete(self) -> None:
+    def _handle_incomplete(self, size: int) -> None:
         """Account for an incomplete request, or close the connection after a protocol error."""
         if self._parser.error is None:
-            self.service.clients.memory.holders.add(self)
+            self.service.clients.memory.note_input(self, size)
         elif not self.stream.ending:
             self.service.statistics.protocol_errors += 1
             if self._parser.error.endswith(TLS_PROBLEM):

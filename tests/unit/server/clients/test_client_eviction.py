@@ -71,6 +71,31 @@ def test_unread_replies_count_and_whoever_reads_them_is_forgotten() -> None:
     )
 
 
+def test_input_between_two_ticks_stays_near_the_limit() -> None:
+    node = Node(limits=Limits(maxmemory_clients=10 * BOUND))
+    clients = [node.client() for _ in range(100)]
+    for client in clients:
+        unfinished(client, 300_000)
+        assert sum(one.connection.held_bytes() for one in clients) < 15 * BOUND
+    assert sum(not client.transport.closed for client in clients) >= 30
+
+
+def test_the_rest_of_an_evicted_request_is_not_executed() -> None:
+    """TLS and WebSocket may deliver input that they had read before the connection was closed."""
+    node = Node(limits=Limits(maxmemory_clients=BOUND))
+    client = node.client()
+    unfinished(client, 2 * BOUND)
+    node.wait(50)
+    assert client.transport.closed
+    client.connection.data_received(encode("SET", "part of the value", "1"))
+    node.wait(50)
+    node.replica.turn()
+    other = node.client()
+    other.send(encode("DBSIZE"))
+    node.replica.turn()
+    assert other.replies() == [0]
+
+
 def test_without_a_limit_nobody_goes() -> None:
     node = Node()
     client = node.client()
