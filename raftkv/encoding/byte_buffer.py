@@ -3,6 +3,9 @@
 Joining several megabytes at the end would block the event loop for tens of milliseconds, mostly on
 page faults. Instead, the buffer is allocated once half of the data has arrived, and two bytes
 are copied for each further byte received. Merely announcing a large size causes no allocation.
+
+At that moment a string takes three times the bytes received, which is all that the limits on
+clients count. So only a few strings have a buffer at once; the others stay in pieces meanwhile.
 """
 
 from __future__ import annotations
@@ -10,10 +13,14 @@ from __future__ import annotations
 import io
 from collections import deque
 from typing import cast
+from weakref import WeakSet
 
 # Smaller pieces are merged on arrival, since their per-object overhead could exceed their size.
 _SMALL_PIECE_BYTES = 16 * 1024
 _CLEARED_BYTES_MAX = 1024 * 1024
+# Limit: unfinished strings in this process that have a buffer.
+_BUFFERS_MAX = 2
+_with_buffer: WeakSet[ByteAssembler] = WeakSet()
 
 
 class ByteAssembler:
@@ -23,7 +30,7 @@ class ByteAssembler:
         missing: Number of bytes still to arrive.
     """
 
-    __slots__ = ("_buffer", "_pieces", "_size", "missing")
+    __slots__ = ("__weakref__", "_buffer", "_pieces", "_size", "missing")
 
     def __init__(self, size: int) -> None:
         self._size = self.missing = size
@@ -43,6 +50,9 @@ class ByteAssembler:
         if self._buffer is None:
             if self.missing > self._size // 2 or self._size < _SMALL_PIECE_BYTES:
                 return
+            if len(_with_buffer) >= _BUFFERS_MAX:
+                return
+            _with_buffer.add(self)
             # Pages are mapped on first write. `BytesIO` holds the only reference to these bytes, so
             # it writes to them in place and finally returns them without a copy.
             self._buffer = io.BytesIO(_uninitialized(self._size))
@@ -52,7 +62,10 @@ class ByteAssembler:
     def finish(self) -> bytes:
         """Return the assembled bytes once `missing` is 0. May be called repeatedly."""
         if self._buffer is None:
-            return b"".join(self._pieces)
+            whole = b"".join(self._pieces)
+            self._pieces = deque((whole,))
+            return whole
+        _with_buffer.discard(self)
         while self._pieces:
             self._buffer.write(self._pieces.popleft())
         # Never expose uninitialized memory.

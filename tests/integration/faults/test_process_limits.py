@@ -224,3 +224,4 @@ def test_clients_cannot_use_up_what_a_node_lives_on(name: str, cluster: Cluster)
     cluster.wait_until(serves_again, "there is a place again")
     assert leader.status()["term"] == term
     assert all(node.is_running for node in cluster.nodes)
+    assert "MemoryError" not in leader.log_text()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import subprocess
 import sys
+import tracemalloc
 
 import pytest
 
@@ -36,6 +37,22 @@ def test_it_holds_what_came_and_nothing_else(size: int, step: int) -> None:
         unfinished.add(data[position : position + step])
     assert whole.finish() == whole.finish() == data
     assert unfinished.finish() == data
+
+
+def test_many_half_received_strings_take_little_more_than_their_bytes() -> None:
+    half = 100_000
+    strings = [ByteAssembler(2 * half) for _ in range(40)]
+    tracemalloc.start()
+    try:
+        for string in strings:
+            string.add(b"a" * half)
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert used < 1.2 * half * len(strings)
+    for string in reversed(strings):
+        string.add(b"b" * half)
+        assert string.finish() == string.finish() == b"a" * half + b"b" * half
 
 
 def test_no_single_bit_pays_for_all_the_memory() -> None:
