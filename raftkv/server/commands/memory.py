@@ -7,7 +7,7 @@ store command (`kv.commands.generic`).
 
 from __future__ import annotations
 
-from raftkv.replica.runtime.malloc_trim import trim_heap
+from raftkv.replica.runtime.malloc import trim_heap
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.commands.context import CommandContext, NodeContext
 from raftkv.server.diagnostics.process_memory import peak_bytes, resident_bytes

@@ -1,6 +1,8 @@
 """With 1 GB of address space and `maxmemory` of 100 MB, no request exhausts a node's memory."""
 
+import re
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -77,6 +79,12 @@ def cluster(tmp_path_factory):
         yield cluster
 
 
+def test_threads_do_not_reserve_the_address_space(cluster):
+    status = Path(f"/proc/{cluster.wait_for_leader().process.pid}/status").read_text()
+    kilobytes = dict(re.findall(r"(Vm\w+):\s+(\d+)", status))
+    assert int(kilobytes["VmSize"]) - int(kilobytes["VmData"]) < 200_000
+
+
 def test_the_nodes_replay_a_pipeline_of_setbits(cluster):
     with Wire(cluster.wait_for_leader().client, timeout_s=120) as wire:
         assert wire.pipeline([BITMAP, *SETBITS]) == [0] * 1001
@@ -100,3 +108,19 @@ def test_no_node_stops(cluster, name):
     assert cluster.wait_for_leader().call("DEL", "b") in (0, 1)
     assert len(cluster.running) == 3, cluster.log_tails()
     cluster.wait_until_converged(120)
+
+
+@pytest.mark.parametrize("removal", [("FLUSHALL",), ("FLUSHDB",), ("DEL", "far0")], ids=" ".join)
+def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, removal):
+    cluster.heal()
+    leader = cluster.wait_for_leader()
+    follower = cluster.others(leader)[0]
+    with Wire(leader.client, timeout_s=120) as wire:
+        wire.pipeline([("FLUSHALL",), ("SET", "k", "v"), ("SELECT", 3)])
+        follower.kill()
+        for _ in range(40):
+            assert wire.pipeline([FAR[0], removal])[0] == 0
+    follower.start()
+    cluster.wait_until_converged(120)
+    assert len(cluster.running) == 3, cluster.log_tails()
+    cluster.check_hashes()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.replica.runtime.malloc_trim import trim_heap
+from raftkv.replica.runtime.malloc import trim_heap
 
 _STATUS = Path("/proc/self/status")
 BLOCK = 4096
