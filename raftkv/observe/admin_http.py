@@ -34,6 +34,7 @@ from raftkv.observe.origin_check import is_from_browser
 from raftkv.observe.pages import LivePages
 from raftkv.observe.prometheus_metrics import CONTENT_TYPE
 from raftkv.seams import Observer
+from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.types import MemberRole, Status
 
@@ -179,9 +180,7 @@ class AdminServer:
             max_field_size=_HEADER_BYTES_MAX,
         )
         if listener is None:
-            listener = SocketListener(
-                address, self._make_protocol, observer, failure_event="admin_accept_failed"
-            )
+            listener = SocketListener(address, self._make_protocol, observer, port=Port.ADMIN)
         listener.make_protocol = self._make_protocol
         self._listener = listener
 

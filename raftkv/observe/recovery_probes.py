@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from raftkv.seams import Observer
+from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 
 # Most recoveries end sooner, and a closed port is what clients expect of a node that starts.
@@ -118,7 +119,7 @@ def answering_probes(
             address,
             lambda: _Probe(connections, progress),
             observer,
-            failure_event="admin_accept_failed",
+            port=Port.ADMIN,
             tls=tls,
         )
         # If the address is taken, the node reports it when it opens its ports.

@@ -39,6 +39,7 @@ from raftkv.server.net.tls_recheck import CertificateRecheck
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
 from raftkv.server.statistics import Statistics
+from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.types import NodeId
 
@@ -92,7 +93,7 @@ class ClientListener:
                 config.listen.client_tls,
                 lambda: TlsConnection(self.service),
                 observer,
-                failure_event="client_accept_failed",
+                port=Port.CLIENT,
                 tls=tls,
             )
             self._certificate_recheck = CertificateRecheck(tls, self._tls_clients)

@@ -16,7 +16,7 @@ from raftkv.cli.main import command
 from raftkv.config.loader import SETTINGS
 from raftkv.engine import syncobj_library
 from raftkv.kv.catalog.table import ROWS
-from raftkv.server.clients.fd_limit import RESERVED
+from raftkv.transport.fd_limit import RESERVED
 from tests.support.repo import PACKAGE, ROOT, project, tracked_files
 from tests.tools.reference_pages import PAGES
 from tests.tools.reference_tables import MARKED, TABLES

@@ -15,7 +15,7 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, Gateway
-from raftkv.server.clients.fd_limit import clients_possible
+from raftkv.transport.fd_limit import clients_possible
 
 
 class _Formatter(logging.Formatter):

@@ -13,6 +13,8 @@ import socket
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from raftkv.transport.fd_limit import Port, is_reserved
+
 # Limit: connections taken from one socket at a time; setting them up takes about 30 ms.
 ACCEPTS_MAX: Final = 256
 
@@ -55,6 +57,9 @@ class BacklogAcceptor:
             task = asyncio.get_running_loop().create_task(self._connect(connection))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+            if is_reserved(connection.fileno(), Port.CLIENT):
+                # It will be rejected. The others need no descriptor while they wait.
+                break
 
     async def _connect(self, connection: socket.socket) -> None:
         loop = asyncio.get_running_loop()

@@ -33,6 +33,7 @@ from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.service import Service
+from raftkv.transport.fd_limit import Port, is_reserved
 
 CLIENTS_MAX_REPLY = encode_error("ERR max number of clients reached")
 _EVICTED = "ERR client evicted: client buffers exceed {}; the incomplete request was not executed"
@@ -181,7 +182,9 @@ class ClientConnection(asyncio.Protocol):
         clients = self.service.clients
         draining = self.service.leader_tracker.draining
         self._transport = cast(asyncio.Transport, transport)
-        if clients.is_full or draining:
+        opened = transport.get_extra_info("socket")
+        is_short = opened is not None and is_reserved(opened.fileno(), Port.CLIENT)
+        if clients.is_full or is_short or draining:
             clients.refuse(draining=draining)
             self._transport.write(SHUTTING_DOWN_REPLY if draining else CLIENTS_MAX_REPLY)
             self._transport.close()
@@ -190,7 +193,7 @@ class ClientConnection(asyncio.Protocol):
         clients.add(self)
         self.client_address = _address(transport.get_extra_info("peername"))
         self.local_address = _address(transport.get_extra_info("sockname"))
-        if (opened := transport.get_extra_info("socket")) is not None:
+        if opened is not None:
             _keep_alive(opened, clients.keepalive_seconds)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES)
         self.service.connected(self)

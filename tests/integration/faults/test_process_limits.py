@@ -18,7 +18,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.server.listener import TICK_S
+from raftkv.transport.fd_limit import RESERVED
 from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.tls import address_of, encrypt, make_certificates
 from tests.support.cluster.tmpfs import mount
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
@@ -30,13 +33,14 @@ DISK_BYTES = 96 * 1024 * 1024
 # Nobody else's, so that the threads of others do not count.
 USER_ID = 61_234
 MIB = 1024 * 1024
+FULL = b"-ERR max number of clients reached\r\n"
 
 
 @contextlib.contextmanager
-def connected(leader: ClusterNode, count: int) -> Iterator[list[socket.socket]]:
+def connected(address: str, count: int) -> Iterator[list[socket.socket]]:
     with contextlib.ExitStack() as stack:
         yield [
-            stack.enter_context(socket.create_connection(split_address(leader.client)))
+            stack.enter_context(socket.create_connection(split_address(address)))
             for _ in range(count)
         ]
 
@@ -50,16 +54,36 @@ def send_until_refused(client: socket.socket, data: bytes) -> None:
 
 @contextlib.contextmanager
 def idle_clients(leader: ClusterNode) -> Iterator[None]:
-    with connected(leader, 1100) as clients:
-        refused = clients[-1].makefile("rb").readline()
-        assert refused == b"-ERR max number of clients reached\r\n"
+    """A crowd waits in the backlog of an almost full node when its timer is due."""
+    with contextlib.ExitStack() as stack:
+        last = stack.enter_context(connected(leader.client, DESCRIPTORS - RESERVED - 10))[-1]
+        last.sendall(encode("PING"))
+        assert last.recv(100) == b"+PONG\r\n"
+        leader.signal(signal.SIGSTOP)
+        try:
+            crowd = stack.enter_context(connected(leader.client, 760))
+            time.sleep(2 * TICK_S)
+        finally:
+            leader.signal(signal.SIGCONT)
+        assert crowd[-1].recv(100) == FULL
+        yield
+
+
+@contextlib.contextmanager
+def silent_handshakes(leader: ClusterNode) -> Iterator[None]:
+    """Connections that never become clients hold descriptors on every port."""
+    with contextlib.ExitStack() as stack:
+        for address in (address_of(leader), leader.admin, leader.peer):
+            stack.enter_context(connected(address, 200))
+        clients = stack.enter_context(connected(leader.client, 360))
+        assert clients[-1].recv(100) == FULL
         yield
 
 
 @contextlib.contextmanager
 def unfinished_requests(leader: ClusterNode) -> Iterator[None]:
     """Twice the memory of the process, in requests that never end."""
-    with connected(leader, 300) as clients:
+    with connected(leader.client, 300) as clients:
         for client in clients:
             send_until_refused(
                 client, b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$4000000\r\n" + b"x" * 3 * MIB
@@ -70,7 +94,7 @@ def unfinished_requests(leader: ClusterNode) -> Iterator[None]:
 @contextlib.contextmanager
 def unread_replies(leader: ClusterNode) -> Iterator[None]:
     """Each client asks for a value of its own, so that no two replies share their memory."""
-    with connected(leader, 80) as clients, Wire(leader.client) as writer:
+    with connected(leader.client, 80) as clients, Wire(leader.client) as writer:
         for number, client in enumerate(clients):
             assert writer.call("SET", "large", b"%d" % number + bytes(3 * MIB)) == b"OK"
             # The system takes some of them.
@@ -83,7 +107,7 @@ def unread_replies(leader: ClusterNode) -> Iterator[None]:
 def pipelined_requests(leader: ClusterNode) -> Iterator[None]:
     """Many large writes at once, whose replies nobody reads."""
     requests = memoryview(20 * encode("SET", "pipelined", b"x" * MIB))
-    with connected(leader, 100) as clients:
+    with connected(leader.client, 100) as clients:
         sent = dict.fromkeys(clients, 0)
         for client in clients:
             client.setblocking(False)
@@ -152,9 +176,11 @@ class Case:
 # A busy machine that lets a leader wait is none of these cases.
 PATIENT = ("timing.election_timeout_ms=2000,3000",)
 LITTLE_MEMORY = {"DATA_BYTES": str(DATA_BYTES)}
+FEW_DESCRIPTORS = {"DESCRIPTORS": str(DESCRIPTORS)}
 CASES = {
-    "descriptors": Case(
-        idle_clients, "clients_refused", "rejected_connections", {"DESCRIPTORS": str(DESCRIPTORS)}
+    "descriptors": Case(idle_clients, "clients_refused", "rejected_connections", FEW_DESCRIPTORS),
+    "descriptors, by handshakes": Case(
+        silent_handshakes, "clients_refused", "rejected_connections", FEW_DESCRIPTORS
     ),
     "memory, by requests": Case(
         unfinished_requests, "clients_evicted", "evicted_clients", LITTLE_MEMORY
@@ -179,6 +205,8 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
         mounted: list[Path] = []
         stack.callback(lambda: [subprocess.run(["umount", str(path)]) for path in mounted])
         cluster = stack.enter_context(Cluster(tmp_path, overrides=PATIENT))
+        if case.use_up is silent_handshakes:
+            encrypt(cluster, make_certificates(tmp_path / "certificates"), "tls.peers=required")
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_limits"
             node.environment = case.environment

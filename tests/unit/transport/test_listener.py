@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.deploy.ca import write_certificates
+from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import HANDSHAKES_MAX, SocketListener
 from tests.support.free_ports import free_port
 from tests.support.transport.wiring import RawPeer, RecordingObserver, run, until
@@ -36,7 +37,7 @@ def make_listener(address: str) -> tuple[SocketListener, list[Greeter], Recordin
         return greeters[-1]
 
     observer = RecordingObserver()
-    return SocketListener(address, make, observer, failure_event="x_failed"), greeters, observer
+    return SocketListener(address, make, observer, port=Port.CLIENT), greeters, observer
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0"])
@@ -106,7 +107,7 @@ def test_stop_during_a_pause_after_a_failure() -> None:
         healthy = listener._sockets[0]
         failing = Failing(fileno=healthy.fileno())
         listener._accept(failing)
-        assert observer.events == [("x_failed", {"error": "[Errno 24] Too many open files"})]
+        assert observer.events == [("client_accept_failed", {"error": "[Errno 24] Too many open files"})]
         assert listener.failed_count == 1
         listener._resume(failing)
         failing.detach()
@@ -137,7 +138,7 @@ async def encrypted(
     context.load_cert_chain(certificates / "node1.pem", certificates / "node1-key.pem")
     port, observer = free_port(), RecordingObserver()
     listener = SocketListener(
-        f"127.0.0.1:{port}", Greeter, observer, failure_event="x_failed",
+        f"127.0.0.1:{port}", Greeter, observer, port=Port.CLIENT,
         tls=lambda: context, allows_plain=allows_plain,
     )  # fmt: skip
     await listener.start()

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import resource
 import socket
 from dataclasses import replace
 
 import uvloop
 
-from raftkv.server.net.accept_backlog import waiting_connections
+from raftkv.server.net.accept_backlog import BacklogAcceptor, waiting_connections
+from raftkv.transport.fd_limit import RESERVED
 from tests.support.server.harness import Node
 
 CROWD = 100
@@ -34,6 +37,31 @@ def test_a_tick_accepts_all_who_wait() -> None:
 
     with contextlib.ExitStack() as clients:
         assert uvloop.run(count_accepted(clients)) == CROWD
+
+
+def test_a_crowd_leaves_descriptors_for_files() -> None:
+    async def scenario() -> None:
+        class Refusing(asyncio.Protocol):
+            def connection_made(self, transport):
+                transport.close()
+
+        with contextlib.ExitStack() as stack:
+            listening = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=CROWD))
+            listening.setblocking(False)
+            for _ in range(CROWD):
+                stack.enter_context(socket.create_connection(listening.getsockname(), 5))
+            highest = max(RESERVED, *map(int, os.listdir("/dev/fd")))
+            while stack.enter_context(socket.socket()).fileno() < highest:
+                pass
+            limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+            stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+            resource.setrlimit(resource.RLIMIT_NOFILE, (highest + CROWD, limits[1]))
+            acceptor = BacklogAcceptor(Refusing)
+            acceptor.accept([listening.fileno()])
+            assert 0 < len(acceptor._tasks) < CROWD // 2
+            await asyncio.gather(*acceptor._tasks)
+
+    uvloop.run(scenario())
 
 
 def test_an_empty_backlog_or_a_closed_socket_yields_nothing() -> None:
