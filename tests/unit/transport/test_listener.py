@@ -107,7 +107,9 @@ def test_stop_during_a_pause_after_a_failure() -> None:
         healthy = listener._sockets[0]
         failing = Failing(fileno=healthy.fileno())
         listener._accept(failing)
-        assert observer.events == [("client_accept_failed", {"error": "[Errno 24] Too many open files"})]
+        assert observer.events == [
+            ("client_accept_failed", {"error": "[Errno 24] Too many open files"})
+        ]
         assert listener.failed_count == 1
         listener._resume(failing)
         failing.detach()
