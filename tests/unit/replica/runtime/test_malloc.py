@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.replica.runtime import malloc
 from raftkv.replica.runtime.malloc import trim_heap
 
 _STATUS = Path("/proc/self/status")
@@ -39,4 +40,6 @@ def test_nothing_happens_where_the_library_has_no_such_call(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(ctypes, "CDLL", lambda _: object())
+    monkeypatch.setattr(malloc, "_c_function", malloc._c_function.__wrapped__)
+    assert malloc._c_function("malloc_trim") is None
     trim_heap()
