@@ -123,7 +123,7 @@ class Collection(ABC):
     def roots(self) -> tuple[object, ...]:
         """Return the root nodes of the value's trees, so that they can be freed incrementally.
 
-        A node with a `children` attribute is a branch; any other is a leaf.
+        `root` comes first. A node with a `children` attribute is a branch; any other is a leaf.
         """
         return (self.root,)
 

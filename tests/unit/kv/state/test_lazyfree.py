@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tracemalloc
 
 import pytest
@@ -330,8 +331,27 @@ def test_deletions_alone_are_freed_in_slices_however_large():
 
 
 @pytest.mark.slow
-def test_refilling_a_flushed_store_does_not_free_it_at_once():
+@pytest.mark.parametrize("earlier_flushes", [0, 1])
+def test_refilling_a_flushed_store_does_not_free_it_at_once(earlier_flushes):
     store = KvStore()
+    apply(store, [(SET, b"k", b"v"), (int(Opcode.FLUSH),)] * earlier_flushes)
     writes = [(SET, b"key%d" % number, bytes(10_000)) for number in range(3000)]
     apply(store, [*writes, (int(Opcode.FLUSH),), *writes, (DEL, b"key0")])
     assert free_all(store) >= 5
+
+
+@pytest.mark.slow
+def test_replaced_unions_do_not_pile_up_during_a_snapshot():
+    store = KvStore()
+    apply(store, [(int(Opcode.SET_LEVEL), NEWEST), (int(Opcode.COMPACT), 0, 1000, MB)])
+    for key in "ab":
+        pairs = (word for number in range(5000) for word in (number, f"{key}{number}"))
+        apply(store, [command("ZADD", key, *pairs)])
+    snapshot = store.start_snapshot()
+    blocks = []
+    for _ in range(100):
+        assert apply(store, [command("ZUNIONSTORE", "d", 2, "a", "b")]) == [10_000]
+        store.free_slice()
+        blocks.append(sys.getallocatedblocks())
+    snapshot.close()
+    assert max(blocks[50:]) - max(blocks[:50]) < 100_000
