@@ -124,3 +124,24 @@ def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, remova
     cluster.wait_until_converged(120)
     assert len(cluster.running) == 3, cluster.log_tails()
     cluster.check_hashes()
+
+
+@pytest.mark.parametrize("crowd", ["consumers", "groups"])
+def test_thousands_of_acknowledgements_succeed_in_a_crowded_stream(cluster, crowd):
+    cluster.heal()
+    joins = {
+        "consumers": [("XGROUP", "CREATECONSUMER", "s", "g", number) for number in range(6000)],
+        "groups": [("XGROUP", "CREATE", "s", number, 0) for number in range(6000)],
+    }
+    ids = range(1, 4001)
+    with Wire(cluster.wait_for_leader().client, timeout_s=120) as wire:
+        wire.pipeline([("FLUSHALL",), *[("XADD", "s", id_, "f", "v") for id_ in ids]])
+        wire.pipeline([("XGROUP", "CREATE", "s", "g", 0), *joins[crowd]])
+        wire.call("XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">")
+        assert wire.pipeline(multi([("XACK", "s", "g", id_) for id_ in ids]))[-1] == [1] * 4000
+    follower = cluster.followers()[0]
+    follower.kill()
+    follower.start()
+    cluster.wait_until_converged(120)
+    assert len(cluster.running) == 3, cluster.log_tails()
+    cluster.check_hashes()

@@ -1,12 +1,12 @@
 """A consumer group with its consumers and pending entries, and the edits that revert its changes.
 
-Groups are immutable. The pending entry lists of the group and of each consumer are persistent
-sequences that share structure with earlier versions.
+Groups are immutable. The consumers and all pending entry lists are persistent: they share
+structure with earlier versions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.algorithms import persistent_dict, persistent_list
 from raftkv.kv.commands.streams.packing import Id
 
 # The active time of a consumer that has not taken any entry.
@@ -87,7 +87,7 @@ class Group(Struct, frozen=True):
     last: Id
     read: int | None
     pending: persistent_list.Node
-    consumers: dict[bytes, Consumer]
+    consumers: Mapping[bytes, Consumer]
     size: int
     weight: int
 
@@ -102,7 +102,9 @@ class Group(Struct, frozen=True):
         """Return a group with its size and weight counted."""
         names, count = 1 + len(consumers), persistent_list.size_of(pending)
         weight = _NAME_BYTES * names + sum(map(len, consumers)) + _PENDING_BYTES * count
-        return cls(last, read, pending, consumers, names + count, weight)
+        return cls(
+            last, read, pending, persistent_dict.updated({}, consumers), names + count, weight
+        )
 
     def deliveries(self, ids: Iterable[Id]) -> dict[Id, Delivery]:
         """Return the pending entries among `ids`, keyed by id."""
@@ -119,21 +121,23 @@ class Group(Struct, frozen=True):
 
     def with_seen(self, name: bytes, now_ms: int, active_ms: int | None) -> Group:
         """Return the group with a consumer's times set, creating the consumer if needed."""
-        consumers, size, weight = self.consumers.copy(), self.size, self.weight
-        if name in consumers:
-            consumers[name] = Consumer(now_ms, consumers[name].pending, active_ms)
-        else:
-            consumers[name] = Consumer(now_ms, [], active_ms)
+        before, size, weight = self.consumers.get(name), self.size, self.weight
+        if before is None:
             size, weight = size + 1, weight + _NAME_BYTES + len(name)
+        after = Consumer(now_ms, [] if before is None else before.pending, active_ms)
+        consumers = persistent_dict.updated(self.consumers, {name: after})
         return Group(self.last, self.read, self.pending, consumers, size, weight)
 
     def without_consumer(
         self, name: bytes, owned: Sequence[Delivery], update: persistent_list.Update
     ) -> Group:
         """Return the group without a consumer and its pending entries, which are `owned`."""
-        others = self.consumers.copy()
-        del others[name]
-        return Group.of(self.last, self.read, update(self.pending, owned, ()), others)
+        others = persistent_dict.without(self.consumers, name)
+        pending = update(self.pending, owned, ())
+        count = persistent_list.size_of(pending)
+        lost = self.size - 1 - len(self.consumers) - count
+        weight = self.weight - _NAME_BYTES - len(name) - _PENDING_BYTES * lost
+        return Group(self.last, self.read, pending, others, 1 + len(others) + count, weight)
 
     def updated(
         self, gone: Sequence[Delivery], added: Sequence[Delivery], update: persistent_list.Update
@@ -147,16 +151,17 @@ class Group(Struct, frozen=True):
         """
         if not gone and not added:
             return self
-        consumers = self.consumers.copy()
+        consumers, changed = self.consumers, {}
         got = _ids_by_consumer(added) if added else {}
         if gone:
             for name, lost in _ids_by_consumer(gone).items():
                 one = consumers[name]
                 owned = update(one.pending, lost, got.pop(name, ()))
-                consumers[name] = Consumer(one.seen_ms, owned, one.active_ms)
+                changed[name] = Consumer(one.seen_ms, owned, one.active_ms)
         for name, ids in got.items():
             one = consumers[name]
-            consumers[name] = Consumer(one.seen_ms, update(one.pending, (), ids), one.active_ms)
+            changed[name] = Consumer(one.seen_ms, update(one.pending, (), ids), one.active_ms)
+        consumers = persistent_dict.updated(consumers, changed)
         grown = len(added) - len(gone)
         size, weight = self.size + grown, self.weight + _PENDING_BYTES * grown
         pending = update(self.pending, gone, added)
@@ -187,12 +192,11 @@ class Group(Struct, frozen=True):
     def reverted(self, operands: Sequence[Any]) -> Group:
         """Return the group as it was before a change; `operands` are from `edit`."""
         (last_ms, last_number), read, seen, added, restored = operands
-        consumers, update = self.consumers.copy(), persistent_list.updated
+        group, update = self.moved((last_ms, last_number), read), persistent_list.updated
         for name, *times in seen:
             if times:
-                owned = consumers[name].pending if name in consumers else []
-                consumers[name] = Consumer(times[0], owned, times[1])
-        group = Group.of((last_ms, last_number), read, self.pending, consumers).updated(
+                group = group.with_seen(name, *times)
+        group = group.updated(
             list(self.deliveries(map(tuple, added)).values()),
             [
                 Delivery(ms, number, name, since_ms, count)
@@ -215,11 +219,13 @@ class Group(Struct, frozen=True):
             ValueError: A consumer is a duplicate.
         """
         before = len(self.consumers)
-        self.consumers.update(seen)
-        if len(self.consumers) != before + len(seen):
+        consumers = persistent_dict.grown(self.consumers, dict(seen))
+        if len(consumers) != before + len(seen):
             raise ValueError("duplicate consumer in a group")
         weight = sum(_NAME_BYTES + len(name) for name, _ in seen)
-        return replace(self, size=self.size + len(seen), weight=self.weight + weight)
+        return replace(
+            self, consumers=consumers, size=self.size + len(seen), weight=self.weight + weight
+        )
 
     def with_loaded_deliveries(self, deliveries: list[Delivery]) -> Group:
         """Return the group with pending entries from a snapshot added. Invalidates `self`.
@@ -234,14 +240,16 @@ class Group(Struct, frozen=True):
         owned = _ids_by_consumer(deliveries)
         if not consumers.keys() >= owned.keys():
             raise ValueError("a pending entry belongs to an unknown consumer")
+        changed = {}
         for name, ids in owned.items():
             held = consumers[name].pending
             end = persistent_list.size_of(held)
-            consumers[name] = replace(
+            changed[name] = replace(
                 consumers[name], pending=persistent_list.replaced(held, end, end, ids)
             )
         return replace(
             self,
+            consumers=persistent_dict.grown(consumers, changed),
             pending=persistent_list.replaced(self.pending, pending, pending, deliveries),
             size=self.size + len(deliveries),
             weight=self.weight + _PENDING_BYTES * len(deliveries),

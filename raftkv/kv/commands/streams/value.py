@@ -7,12 +7,12 @@ None if the history should keep the previous stream whole.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Any, Final, TypeAlias
 
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.algorithms import persistent_dict, persistent_list
 from raftkv.kv.commands.streams.group_value import Consumer, Delivery, Group
 from raftkv.kv.commands.streams.packing import (
     LOWEST,
@@ -80,13 +80,15 @@ class Stream(Collection):
         size: Number of items in a snapshot: the header, the entries and those of the groups.
     """
 
-    __slots__ = ("added", "groups", "last", "length", "removed", "size")
+    __slots__ = ("_loaded_group", "added", "groups", "last", "length", "removed", "size")
 
     type_name = "stream"
     type_code = 6
     width = 1
     overhead_bytes = _ENTRY_BYTES
     size: int
+    # Name of the group that `extended` added last.
+    _loaded_group: bytes
 
     def __init__(
         self,
@@ -97,7 +99,7 @@ class Stream(Collection):
         last: Id,
         added: int,
         removed: Id,
-        groups: dict[bytes, Group],
+        groups: Mapping[bytes, Group],
     ) -> None:
         self.root = root
         self.content_bytes = content_bytes
@@ -117,15 +119,18 @@ class Stream(Collection):
         """Return a stream without entries."""
         content = sum(len(name) + group.weight for name, group in groups.items())
         size = 1 + sum(group.size for group in groups.values())
-        return cls([], content, 0, size, last, added, removed, groups)
+        return cls([], content, 0, size, last, added, removed, persistent_dict.updated({}, groups))
 
     @property
     def encoding(self) -> bytes:
         return b"stream"
 
     def roots(self) -> tuple[object, ...]:
-        owned = (one.pending for group in self.groups.values() for one in group.consumers.values())
-        return (self.root, *(group.pending for group in self.groups.values()), *owned)
+        roots = [self.root]
+        for group in persistent_dict.values(self.groups):
+            roots.append(group.pending)
+            roots += [one.pending for one in persistent_dict.values(group.consumers)]
+        return tuple(roots)
 
     # --------------------------------------------------------- reading
 
@@ -234,13 +239,15 @@ class Stream(Collection):
 
     def _with_group(self, name: bytes, group: Group | None) -> Stream:
         """Return the stream with group `name` set, or removed if `group` is None."""
-        groups, content, size = self.groups.copy(), self.content_bytes, self.size
-        before = groups.pop(name, None)
+        groups, content, size = self.groups, self.content_bytes, self.size
+        before = groups.get(name)
         if before is not None:
             content -= len(name) + before.weight
             size -= before.size
-        if group is not None:
-            groups[name] = group
+        if group is None:
+            groups = groups if before is None else persistent_dict.without(groups, name)
+        else:
+            groups = persistent_dict.updated(groups, {name: group})
             content += len(name) + group.weight
             size += group.size
         return Stream(
@@ -315,7 +322,8 @@ class Stream(Collection):
                     self._add_group(name, Group.of((last_ms, last_number), read, [], {}))
             elif kind in (_CONSUMER, _PENDING) and self.groups:
                 # These items belong to the most recently loaded group.
-                name, group = self.groups.popitem()
+                name = self._loaded_group
+                group = self.groups[name]
                 self.content_bytes -= len(name) + group.weight
                 self.size -= group.size
                 if kind == _CONSUMER:
@@ -336,7 +344,8 @@ class Stream(Collection):
         self.size += len(entries)
 
     def _add_group(self, name: bytes, group: Group) -> None:
-        self.groups[name] = group
+        self.groups = persistent_dict.grown(self.groups, {name: group})
+        self._loaded_group = name
         self.content_bytes += len(name) + group.weight
         self.size += group.size
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import tracemalloc
 
 import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
+from raftkv.kv.algorithms import persistent_map
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
@@ -61,7 +63,9 @@ def last_edit(store):
 
 
 @pytest.mark.parametrize("seed", first_short(range(6)))
-def test_random_commands_can_be_taken_back(seed):
+@pytest.mark.parametrize("leaf_max", [1, persistent_map.LEAF_MAX])
+def test_random_commands_can_be_taken_back(seed, leaf_max, monkeypatch):
+    monkeypatch.setattr(persistent_map, "LEAF_MAX", leaf_max)
     store, draw = new_store(), Draw(seed, lambda _: "stream")
     states = {}
     for step in range(400):
@@ -150,3 +154,53 @@ def test_the_edits_are_those_of_the_snapshot_format():
     for line, edit in expected.items():
         run(store, line, at_ms=9)
         assert last_edit(store) == edit, line
+
+
+@pytest.fixture(scope="module")
+def crowded():
+    """A stream with 6,000 groups, one of them with 6,000 consumers, loaded from a snapshot."""
+    store = new_store()
+    run(store, "XADD s 1-0 f v", "XADD s 2-0 f v", "XGROUP CREATE s g 0")
+    run(store, "XREADGROUP GROUP g c COUNT 1 STREAMS s >")
+    for number in range(6000):
+        run(store, f"XGROUP CREATECONSUMER s g {number}", f"XGROUP CREATE s {number} 0")
+    return reload(store)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "line",
+    [
+        "XACK k g 1-0",
+        "XREADGROUP GROUP g 7 STREAMS k >",
+        "XREADGROUP GROUP g c STREAMS k 0",
+        "XCLAIM k g 7 0 1-0",
+        "XAUTOCLAIM k g new 0 0",
+        "XGROUP CREATECONSUMER k g new",
+        "XGROUP DELCONSUMER k g c",
+        "XGROUP CREATE k new $",
+        "XGROUP SETID k g 0",
+        "XGROUP DESTROY k 7",
+    ],
+)
+def test_a_write_and_its_edit_do_not_copy_all_consumers_or_groups(crowded, line):
+    run(crowded, "COPY s k REPLACE")
+    revision, before = crowded.revision, state(crowded._keyspace.held(b"k"))
+    tracemalloc.start()
+    try:
+        run(crowded, line, at_ms=1000)
+        past = entry_at(crowded, b"k", revision)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 100_000
+    assert state(past) == before != state(crowded._keyspace.held(b"k"))
+    assert state(crowded._keyspace.held(b"s"))[1] == before[1]
+
+
+@pytest.mark.slow
+def test_a_repeated_claim_among_many_consumers_changes_nothing(crowded):
+    run(crowded, "COPY s k REPLACE", "XCLAIM k g 7 0 1-0 JUSTID", at_ms=1000)
+    revision = crowded.revision
+    run(crowded, "XCLAIM k g 7 0 1-0 JUSTID", at_ms=1000)
+    assert crowded.revision == revision
