@@ -246,8 +246,10 @@ class RequestParser:
         count, position = self._read_length(data, position, "mbulk count")
         if position < 0:
             return position
-        if count is None or count > self._arguments_max:
+        if count is None:
             return self._fail("invalid multibulk length")
+        if count > self._arguments_max:
+            return self._fail("invalid multibulk length (see limits.request_arguments_max)")
         if count > 0:  # Redis ignores empty and null arrays.
             self._missing = count
             self._bytes_left = self._bytes_max
@@ -259,8 +261,10 @@ class RequestParser:
         length, position = self._read_length(data, position, "bulk count")
         if position < 0:
             return position
-        if length is None or length < 0 or length > self._bytes_max:
+        if length is None or length < 0:
             return self._fail("invalid bulk length")
+        if length > self._bytes_max:
+            return self._fail("invalid bulk length (see limits.request_bytes_max)")
         self._bytes_left -= length
         if self._bytes_left < 0:
             return self._fail("request exceeds limits.request_bytes_max")

@@ -82,14 +82,23 @@ def exchange(node: ClusterNode, data: bytes) -> bytes:
         return wire.read_to_end(10)
 
 
-# What Redis 7 answers before it closes the connection.
+# What Redis 7 answers before it closes the connection, plus the name of an exceeded limit.
 PROTOCOL_ERRORS = [
-    (b"*1048577\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"),
+    (
+        b"*1048577\r\n",
+        b"-ERR Protocol error: invalid multibulk length (see limits.request_arguments_max)\r\n",
+    ),
     (b"*999999999999999999999\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"),
     (b"*x\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"),
-    (b"*1\r\n$999999999999\r\n", b"-ERR Protocol error: invalid bulk length\r\n"),
+    (
+        b"*1\r\n$999999999999\r\n",
+        b"-ERR Protocol error: invalid bulk length (see limits.request_bytes_max)\r\n",
+    ),
     (b"*2\r\n$3\r\nGET\r\n$-5\r\n", b"-ERR Protocol error: invalid bulk length\r\n"),
-    (b"*1\r\n$4294967297\r\n", b"-ERR Protocol error: invalid bulk length\r\n"),
+    (
+        b"*1\r\n$4294967297\r\n",
+        b"-ERR Protocol error: invalid bulk length (see limits.request_bytes_max)\r\n",
+    ),
     (b"*2\r\n*2\r\n$1\r\na\r\n", b"-ERR Protocol error: expected '$', got '*'\r\n"),
     (b"*1\r\n" * 50_000, b"-ERR Protocol error: expected '$', got '*'\r\n"),
     (b"*3\r\n$3\r\nSET\r\n:1\r\n", b"-ERR Protocol error: expected '$', got ':'\r\n"),

@@ -89,8 +89,16 @@ CASES: dict[str, tuple[bytes, list[list[bytes]], str | None]] = {
     "count with plus": (b"*+1\r\n", [], "invalid multibulk length"),
     "count with zero": (b"*01\r\n$1\r\na\r\n", [], "invalid multibulk length"),
     "count with space": (b"* 1\r\n", [], "invalid multibulk length"),
-    "count over the limit": (b"*101\r\n", [], "invalid multibulk length"),
-    "count of 32 bits": (b"*2147483648\r\n", [], "invalid multibulk length"),
+    "count over the limit": (
+        b"*101\r\n",
+        [],
+        "invalid multibulk length (see limits.request_arguments_max)",
+    ),
+    "count of 32 bits": (
+        b"*2147483648\r\n",
+        [],
+        "invalid multibulk length (see limits.request_arguments_max)",
+    ),
     "count of 80 bits": (b"*999999999999999999999999\r\n", [], "invalid multibulk length"),
     "good then bad": (GET + b"*abc\r\n" + GET, [[b"GET", b"k"]], "invalid multibulk length"),
     "nested": (b"*1\r\n*1\r\n$1\r\na\r\n", [], "expected '$', got '*'"),
@@ -103,8 +111,16 @@ CASES: dict[str, tuple[bytes, list[list[bytes]], str | None]] = {
     "negative word": (b"*1\r\n$-9\r\n", [], "invalid bulk length"),
     "word with zero": (b"*1\r\n$01\r\na\r\n", [], "invalid bulk length"),
     "word without length": (b"*1\r\n$\r\n", [], "invalid bulk length"),
-    "word over the limit": (b"*1\r\n$1001\r\n", [], "invalid bulk length"),
-    "huge word": (b"*2\r\n$3\r\nGET\r\n$99999999999\r\n", [], "invalid bulk length"),
+    "word over the limit": (
+        b"*1\r\n$1001\r\n",
+        [],
+        "invalid bulk length (see limits.request_bytes_max)",
+    ),
+    "huge word": (
+        b"*2\r\n$3\r\nGET\r\n$99999999999\r\n",
+        [],
+        "invalid bulk length (see limits.request_bytes_max)",
+    ),
     "request over the limit": (
         b"*3\r\n$3\r\nSET\r\n$600\r\n" + b"x" * 600 + b"\r\n$600\r\n",
         [],

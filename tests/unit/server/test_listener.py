@@ -326,8 +326,16 @@ BAD_INPUT = {
     "http": (b"GET / HTTP/1.1\r\n\r\n", "ERR wrong number of arguments for 'get' command", False),
     "binary": (b"\x16\x04\x01\x02\x00\x01\n", "ERR unknown command '\x16\x04\x01\x02'", False),
     "tls": (b"\x16\x03\x01\x02\x00\x01", "ERR Protocol error: this port does not accept TLS", True),
-    "huge array": (b"*2147483647\r\n", "ERR Protocol error: invalid multibulk length", True),
-    "huge word": (b"*1\r\n$2147483647\r\n", "ERR Protocol error: invalid bulk length", True),
+    "huge array": (
+        b"*2147483647\r\n",
+        "ERR Protocol error: invalid multibulk length (see limits.request_arguments_max)",
+        True,
+    ),
+    "huge word": (
+        b"*1\r\n$2147483647\r\n",
+        "ERR Protocol error: invalid bulk length (see limits.request_bytes_max)",
+        True,
+    ),
     "nested": (b"*1\r\n" * 5000, "ERR Protocol error: expected '$', got '*'", True),
     "endless line": (b"x" * 70_000, "ERR Protocol error: too big inline request", True),
     "quotes": (b'GET "\r\n', "ERR Protocol error: unbalanced quotes in request", True),
