@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import select
+import selectors
 import signal
 import socket
 import subprocess
@@ -40,7 +41,7 @@ FULL = b"-ERR max number of clients reached\r\n"
 def connected(address: str, count: int) -> Iterator[list[socket.socket]]:
     with contextlib.ExitStack() as stack:
         yield [
-            stack.enter_context(socket.create_connection(split_address(address)))
+            stack.enter_context(socket.create_connection(split_address(address), 30))
             for _ in range(count)
         ]
 
@@ -76,7 +77,13 @@ def silent_handshakes(leader: ClusterNode) -> Iterator[None]:
         for address in (address_of(leader), leader.admin, leader.peer):
             stack.enter_context(connected(address, 200))
         clients = stack.enter_context(connected(leader.client, 360))
-        assert clients[-1].recv(100) == FULL
+        selector = stack.enter_context(selectors.DefaultSelector())
+        for client in clients:
+            selector.register(client, selectors.EVENT_READ)
+        # Which clients are rejected depends on when handshakes time out and free their descriptors.
+        surplus = len(clients) - (DESCRIPTORS - RESERVED)
+        leader.cluster.wait_until(lambda: len(selector.select(0)) >= surplus, "some are rejected")
+        assert {key.fileobj.recv(100) for key, _ in selector.select(0)} == {FULL}
         yield
 
 
