@@ -122,7 +122,16 @@ def fit_limits(values: Mapping[str, Any], given: Container[str]) -> dict[str, in
         if _key(constraint.outer) not in given:
             needed = constraint.needed(*(found[name] for name in constraint.inner))
             found[constraint.outer] = max(found[constraint.outer], needed)
-    return {_key(name): value for name, value in found.items() if value != values[_key(name)]}
+    fitted = {_key(name): value for name, value in found.items()} | _fit_timeouts(values, given)
+    return {key: value for key, value in fitted.items() if value != values[key]}
+
+
+def _fit_timeouts(values: Mapping[str, Any], given: Container[str]) -> dict[str, int]:
+    """Let the scripts of a transaction have their time, unless commands are given less."""
+    script, command = "timing.script_timeout_ms", "timing.command_timeout_ms"
+    if command in given or not values.keys() >= {script, command}:
+        return {}
+    return {command: max(values[command], 3 * values[script] + 1000)}
 
 
 def _keep_old_configs(found: dict[str, int], fixed: Container[str]) -> None:

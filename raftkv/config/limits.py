@@ -100,6 +100,17 @@ class Limits:
             "If unset, it is at least `batch_commands_max`.",
         ),
     ] = 131_072
+    command_memory_bytes_max: Annotated[
+        int,
+        Number(
+            4 * MIB,
+            1024 * GIB,
+            "bytes",
+            "How much memory a command, transaction or pipeline may add to the process before it "
+            "fails with no effect. Lowered to half of what the machine, cgroup and `ulimit` leave "
+            "free.",
+        ),
+    ] = 2 * GIB
     pipeline_commands_max: Annotated[
         int,
         Number(

@@ -222,6 +222,16 @@ class TimingConfig:
             "transaction may take three times as long in total. Other clients wait meanwhile.",
         ),
     ] = 3000
+    command_timeout_ms: Annotated[
+        int,
+        Number(
+            50,
+            3_600_000,
+            "ms",
+            "How long a command or transaction may run before it fails with no effect. Other "
+            "clients wait meanwhile. If unset, it exceeds three times `script_timeout_ms`.",
+        ),
+    ] = 90_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,7 @@
 """Decides what the leader proposes next, and gives each batch its timestamps and random seed.
 
 Queued writes are held back during a leadership transfer, until the leader knows the log time, and
-while a script waits for its barrier. If nothing is queued, an empty batch advances log time when
+while a dry run waits for its barrier. If nothing is queued, an empty batch advances log time when
 that is due.
 """
 
@@ -63,7 +63,9 @@ class Proposer:
             return []
         proposals: list[Proposal] = []
         batches.chunking_enabled = store.cluster_version >= cluster_version.VERSION_3
-        if batches.has_scripts:
+        if batches.unproven and not batches.needs_dry_run:
+            batches.weigh(store, core.log.last_index)
+        if batches.needs_dry_run:
             if not self._scripts.may_run(store):
                 batches.hold_back(now_ms)
                 return []
@@ -74,7 +76,7 @@ class Proposer:
             now_ms, in_flight=bool(batches.pending)
         ):
             return []
-        if not batches.has_scripts:
+        if not batches.needs_dry_run:
             proposals += batches.take(now_ms, partial(self._encode, store))
         clients = 0
         for proposal in proposals:

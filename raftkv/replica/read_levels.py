@@ -1,8 +1,8 @@
 """Lease reads, follower reads and bounded-staleness reads, and the tokens that order them.
 
 `engine.syncobj_reads` explains what each read level proves. Here the proof is checked first,
-against a fresh clock reading, and the read is executed immediately. The store cannot change in
-between, so however long the read takes, its result was correct at the time of the check.
+against a fresh clock reading, and the read is executed afterwards. However long it takes, its
+result is at least as new as the store was at the time of the check.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class ReadLevels(ReplicaRequests):
         # Another node may already have served entries that are committed but not applied here.
         is_current = self.stopped is None and self.store.applied_index >= core.commit_index
         if is_current and core.lease_holds(self._clock.now_ms()):
-            completion.resolve(self.store.execute_all(list(commands)))
+            self._read_turns.serve(self.store, Read(commands, completion, sliced=False))
         else:
             self.read(commands, completion)
 

@@ -38,7 +38,6 @@ from raftkv.engine.ready import (
 )
 from raftkv.errors import DamagedDataError, IdentityRefusedError, ProtocolError, StorageError
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.lua.effects import TRANSACTION_TIME_FACTOR
 from raftkv.kv.store import KvStore
 from raftkv.replica.applier import Applier
 from raftkv.replica.clock.batch_clock import BatchClock
@@ -65,6 +64,7 @@ from raftkv.replica.ports import (
 )
 from raftkv.replica.proposer import Proposer
 from raftkv.replica.read_levels import ReadLevels
+from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.reads.follower_reads import FollowerReads
 from raftkv.replica.reads.linearizable import Reads
 from raftkv.replica.recovery import Recovered
@@ -246,9 +246,8 @@ class Replica(ReadLevels):
         self.store.measure_idle_times_with(self._time_keeper.present_ms)
         self._election_ms = timing.election_timeout_ms[0]
         self._long_stall_ms = self._election_ms // _LONG_STALL_DIVISOR
-        scripts_ms = TRANSACTION_TIME_FACTOR * timing.script_timeout_ms
         self.stalls = Stalls(
-            core, clock, self._network, self._observer, self._election_ms, scripts_ms
+            core, clock, self._network, self._observer, self._election_ms, timing.command_timeout_ms
         )
 
     def _init_reads(self, group_commit_clients_min: int, stopwatches: Stopwatches) -> None:
@@ -257,6 +256,7 @@ class Replica(ReadLevels):
         self._read_group_commit = GroupCommit(group_commit_clients_min)
         self._follower_reads = FollowerReads(timeout_ms)
         self._incremental = IncrementalWork()
+        self._read_turns = ReadTurns(self._incremental, self._wake)
 
     def _init_snapshots(self, recovered: Recovered, background: Worker) -> None:
         self.backups = Backups(
@@ -512,7 +512,7 @@ class Replica(ReadLevels):
         if core.is_leader or batches.queued or batches.chunked:
             proposals = self._proposer.take(now_ms, self.store)
             if stalls.current is not None:
-                # Scripts may have run for seconds.
+                # A dry run may have lasted for seconds.
                 stalled_ms += self._end_stall()
                 now_ms = self._clock.now_ms()
             if self._tracer.followed:
@@ -554,7 +554,7 @@ class Replica(ReadLevels):
     def _end_group_commit(self, now_ms: int) -> None:
         """Wake the replica for requests that group commit delayed, once their wait has ended."""
         batches, reads = self._batches, self._reads
-        if batches.has_scripts and self._scripts.may_run(self.store):
+        if batches.needs_dry_run and self._scripts.may_run(self.store):
             # Clients that just got a reply often send again at once; let them join the batch.
             self._batch_group_commit.expect_return(now_ms, BARRIER_RETURN_MS)
             self._wake()
@@ -653,6 +653,7 @@ class Replica(ReadLevels):
             elif type(outcome.token) is PendingChange:
                 outcome.token.fail(failure, lasting=outcome.lasting)
         batches, reads = self._batches, self._reads
+        had_waiting = bool(self._read_turns.waiting)
         if ready.reads_failed:
             has_ended = True
             reads.fail_all()
@@ -664,6 +665,9 @@ class Replica(ReadLevels):
         if self._follower_reads.active:
             has_ended = True
             self._follower_reads.turn(ready, Index(self.store.applied_index), now_ms, self._execute)
+        if had_waiting:
+            has_ended = True
+            self._read_turns.take_turn(self.store)
         if batches.pending or batches.chunked:
             has_ended |= batches.expire(now_ms)
         if reads.unconfirmed or reads.confirmed:
@@ -671,7 +675,11 @@ class Replica(ReadLevels):
         if self._membership.pending:
             has_ended = True
             self._membership.expire(now_ms)
-        if batches.has_scripts or self._batch_group_commit.active or self._read_group_commit.active:
+        if (
+            batches.needs_dry_run
+            or self._batch_group_commit.active
+            or self._read_group_commit.active
+        ):
             self._end_group_commit(now_ms)
         return has_ended
 
@@ -814,6 +822,7 @@ class Replica(ReadLevels):
             self.stopped = Stopped(0, "closed")
         self.stalls.close()
         self._snapshots.snapshotter.close(SHUTTING_DOWN)
+        self._read_turns.close(SHUTTING_DOWN)
         self._incremental.close(SHUTTING_DOWN)
         self._leader_transfer.close(SHUTTING_DOWN)
         self._membership.close(SHUTTING_DOWN)

@@ -15,20 +15,18 @@ from raftkv.kv.lua.host import ScriptHost
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership, new_role_refusal
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
-from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import Stopped
+from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.reads.linearizable import Read, Reads
 from raftkv.replica.tracing import Tracer
 from raftkv.replica.views import ReplicaViews
-from raftkv.replica.writes.delivery import deliver
 from raftkv.replica.writes.proposals import Batches
 from raftkv.replica.writes.script_barrier import ScriptBarrier
 from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Completion, Failure
 from raftkv.types import MembershipChange, NodeId
 
 Command = tuple[Any, ...]
-_GET = int(Opcode.GET)
 _ONCE = int(Opcode.ONCE)
 
 
@@ -44,7 +42,7 @@ class ReplicaRequests(ReplicaViews):
     _version_upgrade: VersionUpgrade
     _scripts: ScriptBarrier
     _tracer: Tracer
-    _incremental: IncrementalWork
+    _read_turns: ReadTurns
     _wake: Callable[[], None]
     _draining: bool
     _awaited: Collection[bytes] = ()
@@ -70,9 +68,9 @@ class ReplicaRequests(ReplicaViews):
         else:
             self._batches.add(list(commands), completion)
             if not self._batch_group_commit.active:
-                # While a script waits for its barrier, waking the replica would not propose
+                # While a dry run waits for its barrier, waking the replica would not propose
                 # anything.
-                if not self._batches.has_scripts or self._scripts.may_run(self.store):
+                if not self._batches.needs_dry_run or self._scripts.may_run(self.store):
                     self._wake()
 
     def follow(self, asker: object, on_stage: Callable[[str, str], None] | None) -> None:
@@ -113,11 +111,15 @@ class ReplicaRequests(ReplicaViews):
         if linearizable:
             self._add_read(read)
         else:
-            self._execute_one(read)
+            self._read_turns.serve(self.store, read)
 
     def read_stale(self, command: Command) -> object:
         """Evaluate one read on this node's store immediately."""
         return self.store.execute(command)
+
+    def read_in_turn(self, command: Command, completion: Completion) -> None:
+        """Evaluate one read on this node's store, after the clients that already wait."""
+        self._read_turns.serve(self.store, Read([command], completion, sliced=False))
 
     def await_keys(self, keys: Collection[bytes]) -> None:
         """Watch `keys` for blocked clients, recording when a collection is created or removed."""
@@ -184,31 +186,11 @@ class ReplicaRequests(ReplicaViews):
                 self._wake()
 
     def _execute(self, reads: Sequence[Read]) -> None:
-        """Evaluate reads that a quorum has confirmed. Single GETs share one call into the store."""
+        """Evaluate reads that a quorum has confirmed."""
         if len(reads) == 1:
-            self._execute_one(reads[0])
-            return
-        gets: list[Command] = []
-        completions: list[Completion] = []
-        others: list[Read] = []
-        for read in reads:
-            commands = read.commands
-            if len(commands) == 1 and commands[0][0] == _GET:
-                gets.append(commands[0])
-                completions.append(read.completion)
-            else:
-                others.append(read)
-        for completion, result in zip(completions, self.store.execute_all(gets), strict=True):
-            deliver(completion, [result])
-        for read in others:
-            self._execute_one(read)
-
-    def _execute_one(self, read: Read) -> None:
-        if read.sliced:
-            self._incremental.add(self.store.sliced(read.commands[0]), read.completion)
-            self._wake()
+            self._read_turns.serve(self.store, reads[0])
         else:
-            deliver(read.completion, self.store.execute_all(read.commands))
+            self._read_turns.serve_all(self.store, reads)
 
 
 class _Refusal:

@@ -1,9 +1,9 @@
-"""Interrupts long commands with a timer signal, so that `replica.runtime.stalls` can announce them.
+"""Interrupts long commands with a timer signal, to announce and to measure them.
 
 The timer counts CPU time, and Python runs the handler on the main thread between two bytecodes. So
 a process that is idle, frozen or waiting for its disk announces nothing, and no lock is needed. The
-handler acts only if the interrupted code could itself have sent a frame at that point: never in the
-engine, the storage, a link or TLS.
+handler announces only if the interrupted code could itself have sent a frame at that point: never
+in the engine, the storage, a link or TLS.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Final
 
+from raftkv.kv.guard import GUARD, CommandStopped
 from raftkv.replica import event_loop
 from raftkv.replica.runtime import stalls
+from raftkv.replica.runtime.command_meter import CommandMeter
 
 TICK_S: Final = 0.01
 
@@ -37,28 +39,41 @@ _PROTECTED: Final = (
 
 
 @contextlib.contextmanager
-def ticking(loop: asyncio.AbstractEventLoop, announcer: stalls.Stalls) -> Iterator[None]:
+def ticking(
+    loop: asyncio.AbstractEventLoop, announcer: stalls.Stalls, meter: CommandMeter
+) -> Iterator[None]:
     """Run the timer. Does nothing off the main thread, because only that thread gets signals."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
 
+    def loop_ran() -> None:
+        announcer.end()
+        meter.loop_ran()
+
     def interrupted(_number: int, frame: FrameType | None) -> None:
+        # A second signal must not abandon this handler in the middle of a busy frame.
+        may_stop, GUARD.may_stop = GUARD.may_stop, False
         try:
             if may_interrupt(frame):
                 if announcer.current is None:
-                    loop.call_soon(announcer.end)
+                    loop.call_soon(loop_ran)
                 announcer.tick()
+            meter.tick()
         except Exception:
             # Out of memory or stack. The command must not see it; the next tick tries again.
-            return
+            pass
+        GUARD.may_stop = may_stop
+        if may_stop and GUARD.verdict is not None:
+            raise CommandStopped
 
     # Not SIGPROF, which profilers use.
     signal.signal(signal.SIGVTALRM, interrupted)
     signal.siginterrupt(signal.SIGVTALRM, False)
     signal.setitimer(signal.ITIMER_VIRTUAL, TICK_S, TICK_S)
     try:
-        yield
+        with meter.installed():
+            yield
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         # A signal may still be pending, and its default action terminates the process.

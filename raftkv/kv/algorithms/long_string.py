@@ -17,6 +17,8 @@ from sys import getrefcount
 from typing import Any, Final, TypeAlias
 from weakref import ref
 
+from raftkv.kv.guard import uninterruptible
+
 # Copying a string of this size takes about as long as editing a piece.
 SHORT_BYTES_MAX: Final = 64 * 1024
 PIECE_BYTES: Final = 4096
@@ -128,6 +130,7 @@ class JoinedCopies:
         self._queue: deque[tuple[ref[LongString], int]] = deque()
         self.byte_count = 0
 
+    @uninterruptible
     def keep(self, value: LongString, joined: bytes) -> None:
         """Cache the copy of `value`, and release others with as much work as it took to join."""
         self.release(value.size)

@@ -17,6 +17,7 @@ from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
+    INTERNAL_ERROR,
     OUT_OF_MEMORY,
     Command,
     Opcode,
@@ -110,6 +111,11 @@ def cut(command: Command, number: int, bytes_max: Callable[[], int]) -> Iterator
         yield (int(Opcode.PART), number, 0, *args)
 
 
+def discarding(number: int) -> Command:
+    """Return a chunk that fits no command, and so makes every release discard the earlier ones."""
+    return (int(Opcode.PART), number, 1, None)
+
+
 def store_chunk(keyspace: Keyspace, command: Command) -> object:
     """Execute PART, which stores one chunk of the large command with the given number.
 
@@ -129,6 +135,9 @@ def keep(keyspace: Keyspace, command: Command, ends_ms: int) -> None:
     # If the chunk does not fit, every node discards the earlier ones, even a node that has just
     # loaded them from a snapshot.
     keyspace.system.chunks = others
+    if command == discarding(number):
+        # The result that 0.3.0 has for it, without the alarm.
+        raise CommandError(INTERNAL_ERROR.message)
     assembler.add(command)
     while len(others) >= KEPT_MAX:
         del others[next(iter(others))]

@@ -44,6 +44,7 @@ from raftkv.kv.catalog.result_keys import (
 from raftkv.kv.catalog.utf8 import utf8_result
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES, rename_listed
 from raftkv.kv.commands.strings import Handler
+from raftkv.kv.guard import GUARD, uninterruptible
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, OnceSession, size_of
@@ -87,6 +88,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
 
     Operands: session id, write number, lowest unfinished write number, opcode, argument, ...
     """
+    GUARD.may_stop = False
     number, lowest = command[2:4]
     inner = command[ONCE_HEAD:]
     handler = (_INSIDE if keyspace.local.events is None else _RECORDING_INSIDE).get(inner[0])
@@ -111,7 +113,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
         try:
             if keyspace.dataset_bytes > keyspace.dataset_bound and inner[0] in GROWING_OPCODES:
                 raise CommandError(OUT_OF_MEMORY)
-            result = handler(keyspace, inner)
+            result = GUARD.run(handler, keyspace, inner)
             if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
                 transactions.charge_result(keyspace, inner, result)
         except AbortError as error:
@@ -167,6 +169,7 @@ def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:
     return of_transaction(result, branches, partial(_rename_keys, to_stored=to_stored))
 
 
+@uninterruptible
 def outcome(keyspace: Keyspace, command: Command) -> object:
     """Report whether the write with the given number in a session was executed.
 
@@ -245,6 +248,7 @@ def _opcode_error(opcode: object) -> Exception:
     return ProtocolError(f"opcode {opcode!r} is not known to this version")
 
 
+@uninterruptible
 def open_session(keyspace: Keyspace, command: Command) -> object:
     """Open an exactly-once session.
 
@@ -259,6 +263,7 @@ def open_session(keyspace: Keyspace, command: Command) -> object:
     return session.id
 
 
+@uninterruptible
 def keep_alive(keyspace: Keyspace, command: Command) -> object:
     """Restart the TTL of an exactly-once session. Operands: session id."""
     session = _own_session(keyspace, command[1])
@@ -268,6 +273,7 @@ def keep_alive(keyspace: Keyspace, command: Command) -> object:
     return 1
 
 
+@uninterruptible
 def close_session(keyspace: Keyspace, command: Command) -> object:
     """Close an exactly-once session. Operands: session id."""
     session = _own_session(keyspace, command[1])

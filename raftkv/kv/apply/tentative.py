@@ -19,13 +19,14 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.commands.strings import Handler
+from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.savepoints import Savepoint
 
 # A savepoint cannot undo these; they change no key.
-_IRREVERSIBLE: Final = (Opcode.COMPACT, Opcode.PART)
+IRREVERSIBLE: Final = (Opcode.COMPACT, Opcode.PART)
 # These reads need a history that is as new as the keys, and tentative changes are not in it. A
 # range read would also copy them into the sorted key index, which no rollback restores.
 NEEDS_HISTORY: Final = frozenset(map(int, (Opcode.KV_GET_AT, Opcode.KV_RANGE)))
@@ -55,7 +56,7 @@ def execute(
     try:
         if keyspace.dataset_bytes > keyspace.dataset_bound and command[0] in GROWING_OPCODES:
             return ErrorReply(OUT_OF_MEMORY)
-        result = handlers[command[0]](keyspace, command)
+        result = GUARD.run(handlers[command[0]], keyspace, command)
         if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
             charge_result(keyspace, command, result)
     except AbortError as error:
@@ -96,7 +97,7 @@ def commands_up_to(
             return None
         for position, command in enumerate(batch.commands):
             savepoint.end_command()
-            if command and command[0] in _IRREVERSIBLE:
+            if command and command[0] in IRREVERSIBLE:
                 continue
             key_count = keyspace.key_count() if keyspace.revision == revision else 0
             execute(keyspace, handlers, command, lambda _command, _error: None)
@@ -138,7 +139,7 @@ def steps_of(
         for command in batch.commands:
             savepoint.end_command()
             flush_count = keyspace.local.flush_count
-            if command and command[0] not in _IRREVERSIBLE:
+            if command and command[0] not in IRREVERSIBLE:
                 execute(keyspace, handlers, command, lambda _command, _error: None)
             has_changed = keyspace.revision > steps[-1].revision
             has_flushed = has_changed and keyspace.local.flush_count > flush_count

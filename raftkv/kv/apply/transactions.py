@@ -35,6 +35,7 @@ from raftkv.kv.catalog.opcodes import (
     Opcode,
 )
 from raftkv.kv.commands.strings import Handler, string_of
+from raftkv.kv.guard import GUARD
 from raftkv.kv.state.entries import CREATE_REVISION, MODIFY_REVISION, VERSION, Entry
 from raftkv.kv.state.entry_memory import WRITTEN_BYTES_FREE, AbortError
 from raftkv.kv.state.keyspace import Keyspace
@@ -128,6 +129,7 @@ def apply_script_effects(
     cluster version 4 no limit may reject the writes here.
     """
     commands, _ = _commands_at(command, 2)
+    GUARD.may_stop = False
     is_old = keyspace.cluster_version < cluster_version.VERSION_4
     if is_old:
         _check_room(keyspace, commands)
@@ -155,6 +157,11 @@ def commands_inside(command: Command) -> list[Command]:
         return _commands_at(command, 2 + 2 * command[1])[0]
     chosen, end = _commands_at(command, 2 + _COMPARE_SIZE * command[1])
     return chosen + _commands_at(command, end)[0]
+
+
+def compared_keys(command: Command) -> Command:
+    """Return the keys in the conditions of KV TXN."""
+    return command[2 : 2 + _COMPARE_SIZE * command[1] : _COMPARE_SIZE]
 
 
 def _commands_at(command: Command, position: int) -> tuple[list[Command], int]:
@@ -212,6 +219,7 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     Raises:
         CommandError: They need too much memory; nothing has changed.
     """
+    GUARD.may_stop = False
     _check_room(keyspace, commands)
     results: list[object] = []
     revision, scripts, users = keyspace.revision, keyspace.system.scripts, keyspace.system.users
@@ -258,14 +266,17 @@ def _run(
     """
     names: frozenset[bytes] | None = None
     before, usage = keyspace.revision, keyspace.batch.usage
-    written, changed = usage.written, False
+    written, changed, is_tried = usage.written, False, GUARD.is_active
     handlers = _INSIDE if keyspace.local.events is None else _RECORDING_INSIDE
     for command in commands:
         opcode = command[0]
         if opcode not in handlers:
             raise _opcode_error(opcode)
         try:
-            result = handlers[opcode](keyspace, command)
+            handler = handlers[opcode]
+            result = (
+                GUARD.run(handler, keyspace, command) if is_tried else handler(keyspace, command)
+            )
         except AbortError:
             raise
         except CommandError as error:

@@ -23,7 +23,7 @@ from raftkv.kv.catalog.arguments import (
     integer_argument,
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler, put_string, string_of
+from raftkv.kv.commands.strings import NOT_A_FLOAT, Handler, put_string, stored_string, string_of
 from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
@@ -31,6 +31,7 @@ INFINITE_SUM: Final = "ERR increment would produce NaN or Infinity"
 SUM_OVERFLOW: Final = "ERR increment or decrement would overflow"
 DECREMENT_OVERFLOW: Final = "ERR decrement would overflow"
 
+_INTEGER_BYTES_END: Final = len(str(INT64_MIN)) + 1
 _INCRBY: Final = int(Opcode.INCRBY)
 
 
@@ -61,8 +62,8 @@ def incrby(keyspace: Keyspace, command: Command) -> object:
     """Execute INCRBY. Operands: key, increment."""
     _, key, increment = command
     entry = keyspace.find_for_write(key)
-    before = string_of(entry)
-    number = 0 if before is None else parse_integer(before)
+    # Enough to reject a longer string, without joining its pieces.
+    number = 0 if entry is None else parse_integer(stored_string(entry)[:_INTEGER_BYTES_END])
     if number is None:
         raise CommandError(NOT_AN_INTEGER)
     number += increment

@@ -33,6 +33,7 @@ from raftkv.kv.catalog.databases import DATABASES, MARK, database_of, prefix_in,
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.strings import Handler
+from raftkv.kv.guard import GUARD
 from raftkv.kv.state.buckets import BUCKET_COUNT, SLOT_SHIFT
 from raftkv.kv.state.database_counts import (
     expiring_count,
@@ -40,7 +41,7 @@ from raftkv.kv.state.database_counts import (
     has_other_databases,
     key_counts,
 )
-from raftkv.kv.state.entries import DEADLINE, VALUE
+from raftkv.kv.state.entries import DEADLINE, VALUE, Bucket
 from raftkv.kv.state.keyspace import Keyspace
 
 SlicedHandler: TypeAlias = Callable[[Keyspace, Command], Generator[None, None, object]]
@@ -171,10 +172,9 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
         matches = compile_pattern(command[1])
         hidden = _hidden_prefixes(keyspace, command[1])
         key_filter = command[2:]
-        now_ms = view.log_time_ms
-        for _ in range(BUCKET_COUNT):
-            bucket = view.take_next_held()
-            found += [
+
+        def matching(bucket: Bucket, now_ms: int) -> list[bytes]:
+            return [
                 key
                 for key, entry in bucket.items()
                 if not 0 < entry[DEADLINE] <= now_ms
@@ -182,6 +182,11 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
                 and not (hidden and key.startswith(hidden))
                 and (not key_filter or key_filter[0](key))
             ]
+
+        for _ in range(BUCKET_COUNT):
+            bucket = view.take_next_held()
+            if bucket:
+                found += GUARD.run(matching, bucket, view.log_time_ms)
             examined += len(bucket)
             if examined >= SLICE_KEYS:
                 examined = 0

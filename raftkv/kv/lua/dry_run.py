@@ -1,4 +1,4 @@
-"""Executes the next log entry provisionally to learn its scripts' effects, then rolls it back.
+"""Executes the next log entry provisionally to learn its effects and cost, then rolls it back.
 
 The leader does this on a store that has applied its whole log, with the times and the seed that the
 entry will have. Commands that precede a script in the entry are executed too, by their normal
@@ -11,23 +11,31 @@ A dry run may expire fewer keys than its entry, so it can only be stricter about
 that it rejects is therefore logged as that rejection. Otherwise apply might accept it, although a
 later script ran as if it had failed.
 
+Commands that are not known to be small run under `kv.guard`. One that exceeds a limit is logged as
+its error, so no other node ever executes it.
+
 Nothing else may read the store until `close`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
 
 from raftkv.kv.apply import tentative
+from raftkv.kv.apply.chunked_commands import discarding
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, RESULT_TOO_LARGE
 from raftkv.kv.apply.forward_markers import ANSWER_BYTES_MAX, NOT_KEPT
+from raftkv.kv.apply.small_commands import SMALL, cost_of
+from raftkv.kv.apply.state_hash import hash_results
 from raftkv.kv.apply.transactions import ABORTED_PREFIX, NO_REPLY, commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     INTERNAL_ERROR,
+    MACHINE_ERRORS,
     OUT_OF_MEMORY,
     AnswerKind,
     Command,
@@ -36,6 +44,7 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.commands.leases import LEASE_EXISTS, TOO_MANY_KEYS, TOO_MANY_LEASES
 from raftkv.kv.commands.strings import Handler
+from raftkv.kv.guard import GUARD, Baseline, CommandStopped
 from raftkv.kv.lua.effects import (
     NO_OUTCOME,
     TOO_LARGE_FOR_ENTRY,
@@ -45,11 +54,12 @@ from raftkv.kv.lua.effects import (
 )
 from raftkv.kv.scripts.eval import with_user
 from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
+from raftkv.kv.state.history import History
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.savepoints import Savepoint
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX, pack_result, size_of
+from raftkv.kv.state.undo import move_to_history
 
-_COMPACT: Final = int(Opcode.COMPACT)
 _EXEC: Final = int(Opcode.EXEC)
 _ONCE: Final = int(Opcode.ONCE)
 _SCRIPTED: Final = int(Opcode.SCRIPTED)
@@ -77,6 +87,10 @@ _REFUSALS: Final = (
 # Accounted overhead per operand in a log entry.
 _OPERAND_BYTES: Final = 5
 _PACK: Final = msgspec.msgpack.Encoder()
+
+# The accounted size of a pipeline's unsent script replies, and its memory baseline.
+Spent = tuple[int, Baseline | None]
+NOTHING_SPENT: Final[Spent] = (0, None)
 
 
 class DryRunResult(msgspec.Struct, frozen=True):
@@ -120,7 +134,11 @@ def as_user(command: Command, user: int) -> Command:
 
 
 class DryRun:
-    """Executes commands provisionally to learn the effects of scripts; `close` rolls them back."""
+    """Executes commands provisionally; `close` rolls them back.
+
+    Attributes:
+        cleanup: Commands for a later entry, which free the chunks of a refused command.
+    """
 
     def __init__(
         self,
@@ -146,6 +164,11 @@ class DryRun:
         self._scripting = scripting
         self._report = report
         self._version = version
+        self.cleanup: list[Command] = []
+        # Apply holds all results of an entry at once, so they count against the memory limit.
+        self._results: list[object] = []
+        self._stopped: tuple[int, str] | None = None
+        GUARD.baseline = None
         self._savepoint = Savepoint(keyspace, stamp)
         keyspace.batch.run_script = scripting.run
         scripting.begin(version)
@@ -159,13 +182,14 @@ class DryRun:
         self._savepoint.end_command()
 
     @property
-    def reply_bytes(self) -> int:
-        """Accounted size of the script replies that the current client has not received yet."""
-        return self._scripting.reply_bytes
+    def spent(self) -> Spent:
+        """What the current client's commands have used so far."""
+        return self._scripting.reply_bytes, GUARD.baseline
 
-    def set_client(self, asker: object, reply_bytes: int = 0) -> None:
-        """Set the client of the next commands, and the size of its unsent replies."""
-        self._scripting.asker, self._scripting.reply_bytes = asker, reply_bytes
+    def set_client(self, asker: object, spent: Spent = NOTHING_SPENT) -> None:
+        """Set the client of the next commands, and what its pipeline used in earlier entries."""
+        self._scripting.asker = asker
+        self._scripting.reply_bytes, GUARD.baseline = spent
 
     def perform(self, command: Command, *, logs_reply: bool = False) -> DryRunResult:
         """Execute the next command of the entry.
@@ -174,10 +198,10 @@ class DryRun:
             command: A command from a client or from the leader itself.
             logs_reply: Also log the reply of a script.
         """
-        if command[0] in _SCRIPTS:
-            performed = self._perform_script(command, logs_reply=logs_reply)
-        else:
+        if command[0] not in _SCRIPTS and cost_of((command,)) == SMALL:
             performed = self._perform(command)
+        else:
+            performed = self._try(command, logs_reply=logs_reply)
         if self._keyspace.batch.usage.examined or command[0] in tentative.NEEDS_HISTORY:
             # KEYS, SCAN and a read that was skipped here may return more in apply. A large result
             # counts against the entry's limits, and a session rolls back a transaction that has
@@ -185,11 +209,52 @@ class DryRun:
             return msgspec.structs.replace(performed, size=_FILLS_ENTRY)
         return performed
 
+    def _try(self, command: Command, *, logs_reply: bool) -> DryRunResult:
+        """Execute a command under the guard; if it exceeds a limit, log its error instead."""
+        chunks, published = self._keyspace.system.chunks, len(self._scripting.messages)
+        # Earlier cluster versions cannot log an error.
+        if self._version >= cluster_version.VERSION_3:
+            GUARD.begin()
+        try:
+            if command[0] in _SCRIPTS:
+                performed = self._perform_script(command, logs_reply=logs_reply)
+            else:
+                performed = self._perform(command)
+        except CommandStopped:
+            pass
+        finally:
+            verdict = GUARD.end()
+        if verdict is None:
+            return performed
+        del self._scripting.messages[published:]
+        if command[0] == _WHOLE and command[1] in chunks:
+            self.cleanup.append(discarding(command[1]))
+            # Without its exactly-once wrapper, a late copy could run after "not executed".
+            command = chunks[command[1]][2].finish()
+        self._stopped = (command[ONCE_HEAD if command[0] == _ONCE else 0], verdict)
+        # The store holds a part of the command until `close`, so nothing may follow.
+        return DryRunResult(_refused(command, ErrorReply(verdict)), size=_FILLS_ENTRY)
+
+    def _execute(self, command: Command, *, holds_scripts: bool) -> object:
+        """Execute a command, leaving its statistics and alarms to apply unless it has scripts."""
+        keyspace, local = self._keyspace, self._keyspace.local
+        hits, misses, denied = local.hits, local.misses, len(local.denied)
+        report = self._report if holds_scripts else _ignore
+        result = tentative.execute(keyspace, self._handlers, command, report)
+        if not self._scripting.done:
+            local.hits, local.misses = hits, misses
+            del local.denied[denied:]
+        if GUARD.is_active:
+            self._results.append(result)
+            GUARD.run(_imitate_apply, keyspace, result)
+        self._savepoint.end_command()
+        return result
+
     def _perform(self, command: Command) -> DryRunResult:
         """Execute any command but a standalone script."""
         opcode = command[0]
-        if opcode == _COMPACT:
-            # Compaction cannot be rolled back, and scripts cannot observe it.
+        if opcode in tentative.IRREVERSIBLE:
+            # No other command of the entry can observe it.
             return DryRunResult(command)
         keyspace, scripting = self._keyspace, self._scripting
         holds_scripts = opcode in SCRIPTING_OPCODES and has_script(command)
@@ -198,8 +263,7 @@ class DryRun:
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, random_state = len(scripting.messages), keyspace.batch.random_state
         scripts, users = keyspace.system.scripts, keyspace.system.users
-        result = tentative.execute(keyspace, self._handlers, command, self._report)
-        self._savepoint.end_command()
+        result = self._execute(command, holds_scripts=holds_scripts)
         if type(result) is ErrorReply and self._must_pin(command, result):
             if opcode == _WHOLE:
                 # Its chunks must be consumed, so log it unchanged and end the entry here.
@@ -246,8 +310,31 @@ class DryRun:
 
     def close(self) -> None:
         """Roll everything back."""
-        self._keyspace.batch.run_script = None
+        if GUARD.is_confined:
+            GUARD.meter.release()
+        self._keyspace.batch.run_script = self._keyspace.local.events = None
+        self._results.clear()
         self._savepoint.roll_back()
+        if self._stopped is not None:
+            self._scripting.done = []
+            GUARD.meter.refused(*self._stopped)
+
+
+def _ignore(_command: Command, _error: Exception) -> None:
+    """Report nothing, because the command will fail again when it is applied."""
+
+
+def _imitate_apply(keyspace: Keyspace, result: object) -> None:
+    """Spend the time and memory that apply needs for a command's history and state hash."""
+    if GUARD.ticks and keyspace.undo:
+        move_to_history([*keyspace.undo], History(), keyspace.revision, keyspace.held, 0)
+    if isinstance(result, list):
+        try:
+            hash_results(blake2b().update, result, [])
+        except MACHINE_ERRORS:
+            raise
+        except Exception:
+            return  # Apply reports a result that has no encoding.
 
 
 def _bytes_beside(command: Command) -> int:

@@ -21,6 +21,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.apply.exactly_once import RESULT_TOO_LARGE
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.scripts.eval import Budget, UndoneError
 from raftkv.kv.state.entry_memory import AbortError
@@ -215,11 +216,16 @@ class Scripting:
         return Budget(limit_ms, max(room, _SMALL_REPLY_BYTES))
 
     def _runner(self) -> Runner:
-        """Return the runner, importing Lua at the first call.
+        """Prepare for a script and return the runner, importing Lua at the first call.
 
         Raises:
             CommandError: Lua cannot be imported.
         """
+        # No exception may surface inside lupa. `Calls` stops the script for the guard.
+        GUARD.may_stop = False
+        if not GUARD.is_confined:
+            # One call from Lua can copy the same long string thousands of times.
+            GUARD.meter.confine()
         if self._lua is None and self._import_error is None:
             try:
                 from raftkv.kv.lua.runner import Runner

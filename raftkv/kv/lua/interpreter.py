@@ -229,6 +229,9 @@ class Interpreter:
 
     def message_of(self, thrown: object) -> bytes:
         """Return the error text for a Python object that Lua has caught."""
+        if isinstance(thrown, MemoryError):
+            # lupa could not copy the arguments of a host function.
+            raise ScriptStoppedError(NO_MEMORY)
         text = self._error_text if thrown is self._error else INTERNAL_ERROR.message
         return text.encode("utf-8", "surrogateescape")
 

@@ -20,6 +20,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from sortedcontainers import SortedList
 
+from raftkv.kv.guard import uninterruptible
+
 # The largest integer that clients with only floating-point numbers represent exactly.
 LEASE_ID_MAX: Final = 2**53 - 1
 TTL_MS_MIN: Final = 100
@@ -294,6 +296,7 @@ class Leases:
         undo.clear()
         self.counted = None
 
+    @uninterruptible
     def _change(self, lease_id: int, lease: Lease | None) -> None:
         before = self.held.get(lease_id)
         self.undo.append(_Changed(lease_id, before))
@@ -308,6 +311,7 @@ class Leases:
             self.held[lease_id] = lease
             self.due.add((lease.deadline_ms, lease_id))
 
+    @uninterruptible
     def _rebind(self, number: int, key: bytes, lease_id: int) -> None:
         bucket = self.bindings[number]
         before = bucket.get(key, 0)

@@ -20,6 +20,7 @@ from typing import Final
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerBusy
 from raftkv.errors import ProtocolError
+from raftkv.kv.guard import GUARD
 from raftkv.seams import PEER_BUSY, PEER_RAFT, Clock, Network, Observer
 from raftkv.types import NodeId
 
@@ -30,12 +31,12 @@ FRAME_INTERVAL_MS: Final = 50
 HOLD_FACTOR: Final = 8
 # Shorter than the silence after which a link counts as lost.
 HOLD_MS_MAX: Final = 1500
-# Limit: how long one stall is announced. Applying gets more, since a new leader would have to
-# apply the same entry.
+# Limit: how long one stall is announced. Commands get more: the guard ends those that it covers,
+# and a new leader would have to apply the same entry.
 APPLY_MS_MAX: Final = 60_000
 OTHER_MS_MAX: Final = 10_000
-# Time allowed for other work in addition to the scripts of a transaction.
-_BESIDE_SCRIPTS_MS: Final = 1000
+# A command that passed its dry run may take this multiple of the time limit on a slower node.
+TIMEOUT_FACTOR: Final = 2
 # Stalls of at least this length are logged.
 LOGGED_MS: Final = 1000
 
@@ -71,8 +72,8 @@ class _Stall:
         ticked_ms: Time of the latest tick.
         announced_ms: Time of the latest frame, or of the first tick if none was sent.
         patience_ms: Minimum time that the peers wait after `announced_ms`.
-        other_ms_max: Time limit for work other than applying.
-        applying_ms: Time spent applying entries.
+        applying_ms_max: Limit on `applying_ms`.
+        applying_ms: Time spent applying entries, or under the guard.
         has_notified: The followers were sent the commit index.
         failure: The error from a frame that could not be sent.
     """
@@ -81,7 +82,7 @@ class _Stall:
     ticked_ms: int
     announced_ms: int
     patience_ms: int
-    other_ms_max: int
+    applying_ms_max: int
     applying_ms: int = 0
     is_announced: bool = False
     has_notified: bool = False
@@ -91,7 +92,7 @@ class _Stall:
     def is_past_bound(self) -> bool:
         """Whether this node has been blocked for too long to keep reporting itself as busy."""
         other_ms = self.ticked_ms - self.begun_ms - self.applying_ms
-        return self.applying_ms > APPLY_MS_MAX or other_ms > self.other_ms_max
+        return self.applying_ms > self.applying_ms_max or other_ms > OTHER_MS_MAX
 
 
 class Stalls:
@@ -110,7 +111,7 @@ class Stalls:
         network: Network,
         observer: Observer,
         timeout_ms: int,
-        scripts_ms: int = 0,
+        command_ms: int = 0,
     ) -> None:
         """Start without a stall.
 
@@ -120,7 +121,7 @@ class Stalls:
             network: Carries the frames.
             observer: Notified of long stalls when they end.
             timeout_ms: The shortest election timeout.
-            scripts_ms: Longest continuous run of scripts; raises the time limit if necessary.
+            command_ms: The guard's time limit, which the announcements outlast.
         """
         self.is_applying = False
         self._core = core
@@ -128,7 +129,7 @@ class Stalls:
         self._network = network
         self._observer = observer
         self._timeout_ms = timeout_ms
-        self._other_ms_max = max(OTHER_MS_MAX, scripts_ms + _BESIDE_SCRIPTS_MS)
+        self._applying_ms_max = max(APPLY_MS_MAX, TIMEOUT_FACTOR * command_ms)
         self.current: _Stall | None = None
         self.covered_ms = 0
         self._is_closed = False
@@ -173,7 +174,9 @@ class Stalls:
         try:
             now_ms = self._clock.now_ms()
             if stall is None:
-                self.current = _Stall(now_ms, now_ms, now_ms, self._timeout_ms, self._other_ms_max)
+                self.current = _Stall(
+                    now_ms, now_ms, now_ms, self._timeout_ms, self._applying_ms_max
+                )
             else:
                 self._continue(stall, now_ms)
         except Exception as error:
@@ -181,7 +184,7 @@ class Stalls:
                 stall.failure = error
 
     def _continue(self, stall: _Stall, now_ms: int) -> None:
-        if self.is_applying:
+        if self.is_applying or GUARD.is_active:
             stall.applying_ms += now_ms - stall.ticked_ms
         stall.ticked_ms = now_ms
         pause_ms = FRAME_INTERVAL_MS if stall.is_announced else FIRST_FRAME_MS

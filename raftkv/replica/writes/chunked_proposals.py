@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from raftkv.kv.apply.chunked_commands import cut
+from raftkv.kv.apply.small_commands import SMALL, cost_of
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Completion, Failure
 
@@ -52,6 +53,7 @@ class ChunkedRun:
         behind: Later runs from the same client.
         size: Bytes of this run and the later ones.
         sent: Approximate bytes sent so far.
+        is_small: Its commands need no dry run.
     """
 
     def __init__(self, owner: ChunkedRuns, completion: Completion, since_ms: int) -> None:
@@ -62,6 +64,7 @@ class ChunkedRun:
         self.commands: list[Command] = []
         self.behind: list[Run] = []
         self.size = self.sent = 0
+        self.is_small = False
 
     def cut(self, command: Command, number: int, bytes_max: Callable[[], int]) -> None:
         """Add a command to be sent in chunks."""
@@ -134,6 +137,7 @@ class ChunkedRuns:
         """Queue a request, and split the commands for which `is_large` is true into chunks."""
         completion, commands = run
         large = ChunkedRun(self, completion, now_ms)
+        large.is_small = cost_of(commands) == SMALL
         for command in commands:
             if is_large(command):
                 large.cut(command, self._make_number(), lambda: self._chunk_bytes)

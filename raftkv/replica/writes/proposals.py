@@ -21,8 +21,10 @@ from typing import Any, Final
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import Proposal
 from raftkv.kv.apply.batch_codec import round_trips
+from raftkv.kv.apply.small_commands import SMALL, UNKNOWN, are_light, cost_of
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, DryRun, has_script
+from raftkv.kv.lua.dry_run import NOTHING_SPENT, DryRun, Spent, has_script
+from raftkv.kv.store import KvStore
 from raftkv.replica.ports import Stopwatch
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns, asker_of, bytes_of
 from raftkv.replica.writes.delivery import deliver
@@ -31,7 +33,7 @@ from raftkv.seams import TIMEOUT, Completion, Failure
 Command = tuple[Any, ...]
 Encode = Callable[[Sequence[Command]], bytes]
 
-# Longest time that scripts run back to back before the leader contacts its followers again.
+# After this time, a dry run takes no further command, so that the leader can contact its followers.
 SCRIPTS_MS: Final = 20
 
 _HEADER_BYTES_MAX: Final = 9
@@ -44,10 +46,10 @@ class _SplitRun:
     """Collects the results of a client's commands that were split across several log entries.
 
     Attributes:
-        reply_bytes: Size counted so far for the replies of its scripts.
+        spent: What its dry runs have used so far.
     """
 
-    __slots__ = ("_completion", "_failure", "_results", "_waiting", "asker", "reply_bytes")
+    __slots__ = ("_completion", "_failure", "_results", "_waiting", "asker", "spent")
 
     def __init__(self, completion: Completion, parts: int) -> None:
         self.asker = asker_of(completion)
@@ -55,7 +57,7 @@ class _SplitRun:
         self._waiting = parts
         self._results: list[object] = []
         self._failure: Failure | None = None
-        self.reply_bytes = 0
+        self.spent = NOTHING_SPENT
 
     def split_last(self) -> None:
         """Expect one more result group, because the last unproposed part is being split in two."""
@@ -86,6 +88,16 @@ class _SplitRun:
             completion.resolve(self._results)
         else:
             completion.fail(Failure(failure.reason, definite=False) if self._results else failure)
+
+
+class _Unawaited:
+    """The completion of commands whose results nobody needs."""
+
+    def resolve(self, _results: Sequence[object]) -> None:
+        """Drop the results."""
+
+    def fail(self, _failure: Failure) -> None:
+        """Drop the failure."""
 
 
 class Batch:
@@ -143,7 +155,8 @@ class Batches:
         pending: The proposed batches that await their outcome, oldest first.
         errors: What delivering results has raised; the owner logs and clears it.
         chunking_enabled: Commands too large for one entry are split into chunks.
-        has_scripts: A queued run contains a script.
+        needs_dry_run: The queue cannot be proposed without a dry run.
+        unproven: Number of queued runs up to the last one that is not known to be small.
         uncommitted_bytes: Bytes proposed and not yet known to be committed or lost.
     """
 
@@ -179,7 +192,8 @@ class Batches:
         self._held_back_ms: int | None = None
         self.pending: deque[Batch] = deque()
         self.errors: list[str] = []
-        self.has_scripts = False
+        self.needs_dry_run = False
+        self.unproven = 0
         self.uncommitted_bytes = 0
 
     @property
@@ -204,9 +218,19 @@ class Batches:
         if self._large.waiting and self._large.queue_after_chunked((completion, commands)):
             return
         self.queued.append((completion, commands))
-        for command in commands:
-            if command[0] in SCRIPTING_OPCODES and not self.has_scripts:
-                self.has_scripts = has_script(command)
+        cost = cost_of(commands)
+        if cost != SMALL:
+            self.unproven = len(self.queued)
+            self.needs_dry_run |= cost == UNKNOWN
+
+    def weigh(self, store: KvStore, last_index: int) -> None:
+        """Require a dry run unless the values that the queued commands visit are small."""
+        in_flight = [batch.commands for batch in self.pending if batch.commands is not None]
+        self.needs_dry_run = len(in_flight) != last_index - store.applied_index or not are_light(
+            chain.from_iterable(map(_commands_of, self.queued[: self.unproven])),
+            [*chain.from_iterable(in_flight)],
+            store.held,
+        )
 
     def expect_large(self, now_ms: int) -> None:
         """For a while, check for commands that need chunking before encoding a batch."""
@@ -221,11 +245,12 @@ class Batches:
         """Convert all queued requests into proposals."""
         proposals: list[Proposal] = []
         runs, self.queued = self.queued, []
+        were_weighed, self.unproven = self.unproven > 0, 0
         large = self._large
         if self.chunking_enabled and now_ms < self._check_size_until_ms:
             runs = self._set_aside(runs, now_ms)
         if large.waiting:
-            self._take_large(now_ms, encode, proposals)
+            self._take_large(now_ms, encode, proposals, may_overtake=not were_weighed)
         now_ms = self._waiting_since(now_ms)
         if large.waiting or (
             len(runs) > 1
@@ -303,7 +328,9 @@ class Batches:
         """Whether a command needs chunking. Script arguments never enter the log."""
         return not has_script(command) and bytes_of(command) > self._limits.batch_bytes_max
 
-    def _take_large(self, now_ms: int, encode: Encode, proposals: list[Proposal]) -> None:
+    def _take_large(
+        self, now_ms: int, encode: Encode, proposals: list[Proposal], *, may_overtake: bool
+    ) -> None:
         """Propose the chunks that may be sent, and then the request that they complete."""
         parts, whole = self._large.take(now_ms)
         for run, part in parts:
@@ -311,14 +338,14 @@ class Batches:
             batch = self._begin([(run, [part])], [part], len(payload), now_ms)
             proposals.append(Proposal(payload, batch))
         if whole is not None:
-            if any(map(has_script, whole.commands)):
-                # Scripts never enter the log; they wait for a dry run.
+            if not (whole.is_small and may_overtake):
+                # The cost of WHOLE is unknown, so it waits for a dry run.
                 self.add(whole.commands, whole.completion)
             else:
                 group = [(whole.completion, whole.commands)]
                 self._encode_group(group, whole.since_ms, encode, proposals)
             for completion, commands in whole.behind:
-                # Queue them for the next iteration, because they may contain a script.
+                # Queue them for the next iteration, because they may need a dry run.
                 self.add(commands, completion)
             self._wake()
 
@@ -345,14 +372,14 @@ class Batches:
             now_ms, self._held_back_ms = self._held_back_ms, None
         return now_ms
 
-    def take_with_scripts(
+    def take_tried(
         self, now_ms: int, dry_run: DryRun, encode: Encode, clock_ms: Callable[[], int]
     ) -> tuple[bytes, Batch]:
-        """Dry-run the queued scripts, and build one log entry from as many requests as fit.
+        """Dry-run the queue, and build one log entry from as many requests as fit.
 
         Args:
             now_ms: Monotonic time.
-            dry_run: Executes the scripts and all commands before them.
+            dry_run: Executes the unproven commands and all before them.
             encode: Encodes the payload with the dry run's times and seed.
             clock_ms: Clock that limits how long the dry run takes.
 
@@ -364,23 +391,26 @@ class Batches:
         if self.chunking_enabled:
             # Under overload, most of the queue is left over from the last call.
             measured = self._measured
+            count = len(self.queued)
             self.queued[measured:] = self._set_aside(self.queued[measured:], now_ms)
-        left = _count_to_last_script(self.queued)
+            if len(self.queued) < count:
+                self.unproven = _count_unproven(self.queued)
         ends_ms = clock_ms() + SCRIPTS_MS
         waiting, self.queued = deque(self.queued), []
         group: list[Run] = []
         entry: list[Command] = []
         answers: dict[int, object] = {}
         size = 0
-        while left:
+        is_full = False
+        while self.unproven and not is_full:
             completion, commands = waiting.popleft()
-            left -= 1
             first = len(entry)
             # If this leader fails, the node that forwarded the run looks for the results in the
             # log.
             is_marked = commands[0][0] == _MARK
             dry_run.set_client(
-                asker_of(completion), completion.reply_bytes if type(completion) is _SplitRun else 0
+                asker_of(completion),
+                completion.spent if type(completion) is _SplitRun else NOTHING_SPENT,
             )
             for position, command in enumerate(commands):
                 if entry and (
@@ -389,20 +419,21 @@ class Batches:
                     or clock_ms() > ends_ms
                 ):
                     if position:
-                        completion = _split(completion, dry_run.reply_bytes)
+                        completion = _split(completion, dry_run.spent)
                     waiting.appendleft((completion, commands[position:]))
-                    left = 0
+                    is_full = True
                     break
                 performed = dry_run.perform(command, logs_reply=is_marked)
                 if performed.answers:
                     answers[len(entry)] = performed.result
                 entry.append(performed.command)
                 size += performed.size or _encoded_bytes_max(command)
+            self.unproven -= not is_full
             if len(entry) > first:
                 group.append((completion, entry[first:]))
-        self.has_scripts = _count_to_last_script(waiting) > 0
-        # No script sees the commands after the last script, so they need no dry run.
-        while waiting and not self.has_scripts:
+        self.needs_dry_run = self.unproven > 0
+        # No script sees the remaining commands, which are small, so they need no dry run.
+        while waiting and not self.needs_dry_run:
             commands = waiting[0][1]
             size += sum(map(_encoded_bytes_max, commands))
             count = len(entry) + len(commands)
@@ -411,12 +442,23 @@ class Batches:
             group.append(waiting.popleft())
             entry += commands
         self.queued = [*waiting]
-        # Without scripts, `take` empties the queue next.
-        self._measured = len(waiting) if self.chunking_enabled and self.has_scripts else 0
+        if is_full:
+            self._yield_turn(group)
+        # Without a dry run, `take` empties the queue next.
+        self._measured = len(waiting) if self.chunking_enabled and self.needs_dry_run else 0
         payload = encode(entry)
         batch = self._begin(group, entry, len(payload), now_ms)
         batch.answers = answers
+        if dry_run.cleanup:
+            self.add(dry_run.cleanup, _Unawaited())
         return payload, batch
+
+    def _yield_turn(self, group: list[Run]) -> None:
+        """Move a client that had a whole entry to itself behind all others in the queue."""
+        asker = asker_of(group[0][0])
+        if all(asker_of(run[0]) is asker for run in (self.queued[0], *group)):
+            self.queued.sort(key=lambda run: asker_of(run[0]) is asker)
+            self.unproven = len(self.queued)
 
     def resolve(self, batch: Batch, results: Sequence[object]) -> None:
         """Deliver the results of an applied batch."""
@@ -447,7 +489,8 @@ class Batches:
     def fail_new(self, failure: Failure) -> None:
         """Fail the requests that have not been proposed yet."""
         self._held_back_ms = None
-        self.has_scripts = False
+        self.needs_dry_run = False
+        self.unproven = 0
         self._measured = 0
         runs, self.queued = self.queued, []
         for completion, _ in runs:
@@ -502,13 +545,13 @@ class Batches:
         return True
 
 
-def _split(completion: Completion, reply_bytes: int) -> _SplitRun:
+def _split(completion: Completion, spent: Spent) -> _SplitRun:
     """Return a callback that joins the results of a request split across log entries."""
     if type(completion) is _SplitRun:
         completion.split_last()
     else:
         completion = _SplitRun(completion, 2)
-    completion.reply_bytes = reply_bytes
+    completion.spent = spent
     return completion
 
 
@@ -517,10 +560,10 @@ def _encoded_bytes_max(command: Command) -> int:
     return bytes_of(command) + _HEADER_BYTES_MAX * len(command)
 
 
-def _count_to_last_script(runs: Sequence[Run]) -> int:
-    """Return the number of requests up to and including the last one with a script."""
+def _count_unproven(runs: Sequence[Run]) -> int:
+    """Return the number of requests up to and including the last one that is not small."""
     for behind, (_, commands) in enumerate(reversed(runs)):
-        if any(map(has_script, commands)):
+        if cost_of(commands) != SMALL:
             return len(runs) - behind
     return 0
 

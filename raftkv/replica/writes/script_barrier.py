@@ -2,7 +2,8 @@
 
 The barrier makes other writes wait for the entries in flight. So all scripts that have arrived by
 then run back to back, and share one entry with the other clients' writes. `kv.lua.dry_run` explains
-why the entry can contain the scripts' effects.
+why the entry can contain the scripts' effects. Commands that are not known to be small wait here
+too, to be tried under the guard.
 """
 
 from __future__ import annotations
@@ -79,7 +80,7 @@ class ScriptBarrier:
         log = self._core.log
         dry_run = store.start_dry_run(self._scripting, stamp, version)
         try:
-            payload, batch = self._batches.take_with_scripts(
+            payload, batch = self._batches.take_tried(
                 now_ms,
                 dry_run,
                 lambda commands: encode_batch(*stamp, commands, batch_version),

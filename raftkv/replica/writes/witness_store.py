@@ -15,7 +15,7 @@ from raftkv.kv.apply import chunked_commands
 from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import MACHINE_ERRORS, USER_OPCODES, Command, ErrorReply, Opcode
-from raftkv.kv.store import KvStore
+from raftkv.kv.store import KvStore, ReadProgress
 
 NO_DATA: Final = ErrorReply("ERR this node is a witness, which holds no data")
 
@@ -105,7 +105,9 @@ class WitnessStore(KvStore):
             chunk = (_PART, number, 0, b"")
         chunked_commands.keep(self._keyspace, chunk, ends_ms)
 
-    def execute_all(self, commands: Sequence[Command]) -> list[object]:
+    def execute_all(
+        self, commands: Sequence[Command], progress: ReadProgress | None = None
+    ) -> list[object]:
         """Execute the reads of users, and refuse all others."""
         return [
             KvStore.execute_all(self, (command,))[0] if command[0] in _READS else NO_DATA

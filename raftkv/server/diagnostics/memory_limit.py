@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import resource
+import sys
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
@@ -59,6 +60,17 @@ class MemoryLimits:
     def smallest_bytes(self) -> int:
         """Return the size of the smallest limit."""
         return min(limit.limit_bytes for limit in self._all())
+
+    def bounds(self) -> tuple[int, int, int]:
+        """Return the limits on the three values of `process_memory.sizes`."""
+        limits = [*self._all()]
+        virtual = {one.name: one.limit_bytes for one in limits if one.name.startswith("ulimit")}
+        resident = min(one.limit_bytes for one in limits if one.name not in virtual)
+        return (
+            resident,
+            virtual.get("ulimit -d", sys.maxsize),
+            virtual.get("ulimit -v", sys.maxsize),
+        )
 
     def nearest(self) -> MemoryLimit:
         """Return the limit of which the process uses the largest share."""

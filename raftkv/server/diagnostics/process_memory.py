@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import resource
 import sys
+from functools import cache
 from typing import Final
 
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE") if hasattr(os, "sysconf") else 4096
@@ -28,6 +29,24 @@ def mapped_bytes() -> tuple[int, int]:
     except OSError:
         return peak_bytes(), peak_bytes()
     return int(pages[0]) * _PAGE_BYTES, int(pages[5]) * _PAGE_BYTES
+
+
+def sizes() -> tuple[int, int, int]:
+    """Return the resident memory, data segment and address space; the last two are 0 if unknown."""
+    descriptor = _statm()
+    if descriptor is None:
+        return peak_bytes(), 0, 0
+    pages = os.pread(descriptor, 256, 0).split()
+    return int(pages[1]) * _PAGE_BYTES, int(pages[5]) * _PAGE_BYTES, int(pages[0]) * _PAGE_BYTES
+
+
+@cache
+def _statm() -> int | None:
+    """Open the kernel's report once: it is read often, and also when no descriptor is free."""
+    try:
+        return os.open("/proc/self/statm", os.O_RDONLY)
+    except OSError:
+        return None
 
 
 def peak_bytes() -> int:

@@ -611,6 +611,11 @@ class RequestPipeline:
         return not self.replies.queue and not self._backlog and not self.replies.ready
 
     @property
+    def is_closed(self) -> bool:
+        """Whether the connection is gone, so that its waiting reads need not be executed."""
+        return isinstance(self.client, ClosedSink)
+
+    @property
     def waits_long(self) -> bool:
         """Whether the backlog waits for a leader or a blocking command, which may take long."""
         return self.is_held or self.blocked is not None

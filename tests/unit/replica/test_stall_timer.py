@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -68,15 +69,17 @@ def test_a_command_is_interrupted_and_does_not_notice() -> None:
         while announcer.ticks < 3:
             pass
 
-    with ticking(announcer, announcer):
+    with ticking(announcer, announcer, MagicMock()):
         called_through("raftkv.kv.store", command)
-    assert announcer.soon == [announcer.end]
+    (loop_ran,) = announcer.soon
+    loop_ran()
+    assert announcer.current is None
     assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
 
 
 def test_off_the_main_thread_there_is_no_timer() -> None:
     def timer() -> tuple[float, float]:
-        with ticking(Announcer(), Announcer()):
+        with ticking(Announcer(), Announcer(), MagicMock()):
             return signal.getitimer(signal.ITIMER_VIRTUAL)
 
     with ThreadPoolExecutor(1) as threads:

@@ -10,6 +10,7 @@ from raftkv.engine.ready import Ready
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.read_levels import ReadLevels
+from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.reads.follower_reads import FollowerReads
 from raftkv.replica.reads.linearizable import Reads
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN
@@ -55,7 +56,7 @@ class FakeStore:
         self.clock.advance(self.takes_ms)
         return b"value"
 
-    def execute_all(self, commands: list[Any]) -> list[object]:
+    def execute_all(self, commands: list[Any], _progress) -> list[object]:
         return [self.execute(command) for command in commands]
 
 
@@ -68,6 +69,7 @@ class Levels(ReadLevels):
         self._read_group_commit = GroupCommit()
         self._follower_reads = FollowerReads(1000)
         self._wake = lambda: None
+        self._read_turns = ReadTurns(None, self._wake)
         self.stopped = None
 
 

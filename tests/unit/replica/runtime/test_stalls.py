@@ -7,6 +7,7 @@ import pytest
 from raftkv.encoding.framing import encode_frame
 from raftkv.engine.ready import PeerBusy
 from raftkv.errors import ProtocolError
+from raftkv.kv.guard import GUARD
 from raftkv.replica.runtime.stalls import (
     APPLY_MS_MAX,
     HOLD_MS_MAX,
@@ -27,10 +28,10 @@ GOLDEN_FILE = GOLDEN / "peer-busy-v5.txt"
 class Busy:
     """The stalls of a leader."""
 
-    def __init__(self, scripts_ms: int = 0) -> None:
+    def __init__(self, command_ms: int = 0) -> None:
         self.clock, self.network, self.observer = FakeClock(5000), FakeNetwork(), FakeObserver()
         core = Cluster.led_by_first()["A"].core
-        self.stalls = Stalls(core, self.clock, self.network, self.observer, TIMEOUT_MS, scripts_ms)
+        self.stalls = Stalls(core, self.clock, self.network, self.observer, TIMEOUT_MS, command_ms)
 
     def work(self, duration_ms: int, tick_ms: int = 10) -> None:
         self.stalls.tick()
@@ -94,10 +95,13 @@ def test_past_the_bound_a_node_is_silent(busy: Busy, applying: bool, bound_ms: i
     assert len(busy.holds()) == bound_ms // 100
 
 
-def test_the_bound_outlasts_the_scripts_that_are_allowed() -> None:
-    busy = Busy(scripts_ms=30_000)
-    busy.work(30_500, tick_ms=100)
-    assert busy.stalls.take_ms() == 30_500
+@pytest.mark.parametrize("is_applying", [False, True], ids=["dry run", "apply"])
+def test_the_bound_outlasts_the_time_limit_of_commands(monkeypatch, is_applying) -> None:
+    busy = Busy(command_ms=100_000)
+    busy.stalls.is_applying = is_applying
+    monkeypatch.setattr(GUARD, "is_active", not is_applying)
+    busy.work(150_000, tick_ms=100)
+    assert busy.stalls.take_ms() == 150_000
 
 
 def test_encoding_the_result_of_a_long_apply_has_its_own_bound(busy: Busy) -> None:

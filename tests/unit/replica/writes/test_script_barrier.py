@@ -46,7 +46,7 @@ class Stop:
         """Build one entry from the queued runs, apply it, and return its number of commands."""
         stamp = (1, 1, self.store.applied_index + 1)
         dry_run = self.store.start_dry_run(self.scripts, stamp, 3)
-        payload, batch = self.batches.take_with_scripts(
+        payload, batch = self.batches.take_tried(
             0, dry_run, lambda commands: encode_batch(*stamp, commands), lambda: self.clock_ms
         )
         dry_run.close()
@@ -59,7 +59,7 @@ class Stop:
 def test_one_entry_takes_what_is_around_a_script_as_far_as_it_has_room() -> None:
     stop = Stop(batch_commands_max=4)
     completions = [stop.add(SET, GET), stop.add(script(INCR, b"k")), stop.add(SET), stop.add(GET)]
-    assert stop.batches.has_scripts
+    assert stop.batches.needs_dry_run
     assert stop.take() == 4
     assert [completion.answers for completion in completions] == [
         [["OK", b"1"]],
@@ -67,7 +67,7 @@ def test_one_entry_takes_what_is_around_a_script_as_far_as_it_has_room() -> None
         [["OK"]],
         [],
     ]
-    assert not stop.batches.has_scripts
+    assert not stop.batches.needs_dry_run
     assert len(stop.batches.queued) == 1
 
 
@@ -142,7 +142,7 @@ def test_a_run_with_more_than_one_entry_takes_goes_on_in_the_next() -> None:
     completion = stop.add(*[script(INCR, b"k")] * 10)
     later = stop.add(GET)
     counts = []
-    while stop.batches.has_scripts:
+    while stop.batches.needs_dry_run:
         counts.append(stop.take())
     assert counts == [4, 4, 3]
     assert completion.answer == [*range(1, 11)]
@@ -154,7 +154,7 @@ def test_what_scripts_write_counts_for_the_size_of_an_entry() -> None:
     large = b"return redis.call('SET', KEYS[1], string.rep('x', 3000))"
     completions = [stop.add(script(large, b"%d" % number)) for number in range(5)]
     counts = []
-    while stop.batches.has_scripts:
+    while stop.batches.needs_dry_run:
         counts.append(stop.take())
     assert counts == [2, 2, 1]
     assert all(completion.answer == ["OK"] for completion in completions)
@@ -168,10 +168,10 @@ def test_scripts_of_many_clients_do_not_keep_the_leader_from_the_others() -> Non
     ticks = iter((0, 0, SCRIPTS_MS + 1))
     stamp = (1, 1, 1)
     dry_run = stop.store.start_dry_run(stop.scripts, stamp, 3)
-    _, batch = tick.take_with_scripts(0, dry_run, lambda _: b"", lambda: next(ticks))
+    _, batch = tick.take_tried(0, dry_run, lambda _: b"", lambda: next(ticks))
     dry_run.close()
     assert len(batch.answers) == 2
-    assert tick.has_scripts
+    assert tick.needs_dry_run
 
 
 def test_a_long_queue_of_scripts_is_measured_once_and_not_for_each_entry(monkeypatch) -> None:
@@ -180,7 +180,7 @@ def test_a_long_queue_of_scripts_is_measured_once_and_not_for_each_entry(monkeyp
     stop = Stop(batch_commands_max=2)
     stop.batches.chunking_enabled = True
     completions = [stop.add(script(INCR, b"k")) for _ in range(100)]
-    while stop.batches.has_scripts:
+    while stop.batches.needs_dry_run:
         stop.take()
     assert [completion.answer for completion in completions] == [[n] for n in range(1, 101)]
     assert len(measured) < 3 * len(completions)
@@ -264,7 +264,7 @@ def test_what_a_script_calls_is_what_all_members_know() -> None:
 def test_a_pipeline_of_scripts_may_be_spread_over_a_thousand_entries() -> None:
     stop = Stop(batch_commands_max=1)
     completion = stop.add(*[script(INCR, b"k")] * 1024)
-    while stop.batches.has_scripts:
+    while stop.batches.needs_dry_run:
         stop.take()
     assert completion.answers == [list(range(1, 1025))]
 
@@ -272,6 +272,6 @@ def test_a_pipeline_of_scripts_may_be_spread_over_a_thousand_entries() -> None:
 def test_the_replies_that_a_pipeline_is_owed_are_bounded_across_entries() -> None:
     stop = Stop(batch_commands_max=1)
     completion = stop.add(*[script(b"return string.rep('x', 1e7)")] * 8)
-    while stop.batches.has_scripts:
+    while stop.batches.needs_dry_run:
         stop.take()
     assert [type(result) for result in completion.answers[0]] == [bytes] * 6 + [ErrorReply] * 2

@@ -1,0 +1,157 @@
+"""The commands that may enter the log without a dry run. The leader tries any other first.
+
+A command that is missing here is only slower. tests/unit/kv/apply/test_small_commands.py holds
+every listed one against huge values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from raftkv.kv.apply.exactly_once import ONCE_HEAD
+from raftkv.kv.apply.transactions import commands_inside, compared_keys
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.entries import VALUE, Entry
+
+# What is known about a command's cost. `SMALL`: it is bounded by the size of the request, or of
+# what the command removes, so the limits of a log entry bound a batch. `LINEAR`: it is at most
+# proportional to one value, and `are_light` decides.
+SMALL: Final = 0
+LINEAR: Final = 1
+UNKNOWN: Final = 2
+
+# Limits of one untried command or transaction.
+OPERANDS_MAX: Final = 16_384
+COMMANDS_MAX: Final = 1024
+COUNT_MAX: Final = 256
+# Limit: elements that the linear commands of one batch may visit.
+WEIGHT_MAX: Final = 65_536
+# Copying this many bytes costs about as much as visiting an element.
+_BYTES_PER_ELEMENT: Final = 1024
+
+
+def _opcodes(names: str) -> frozenset[int]:
+    return frozenset(int(Opcode[name]) for name in names.split())
+
+
+SMALL_OPCODES: Final = _opcodes(
+    """
+    SET SET_WITH GET MGET MSET MSETNX GETSET GETDEL GETEX INCRBY STRLEN GETBIT
+    DEL EXISTS TYPE EXPIRE PERSIST TTL PTTL EXPIRETIME PEXPIRETIME
+    HSET HDEL HINCRBY HINCRBYFLOAT HGET HMGET HEXISTS HLEN HSTRLEN
+    SADD SREM SMOVE SISMEMBER SMISMEMBER SCARD
+    LIST_PUSH LIST_POP_FIRST LTRIM LLEN LINDEX
+    ZADD ZREM ZPOP_FIRST ZSCORE ZMSCORE ZCARD ZRANK ZCOUNT
+    XADD XTRIM XDEL XACK XLEN
+    KV_GET REVISIONS ANSWER EXEC_TIME LEASE_GRANT LEASE_KEEPALIVE LEASED
+    OUTCOME SESSION_OPEN SESSION_KEEPALIVE SESSION_CLOSE
+    CHECKPOINT COMPACT LIMIT_DATASET SET_LEVEL CONFIGURE PART MARK
+    """
+)
+# Small if the count at this position is.
+COUNT_POSITIONS: Final[dict[int, int]] = {
+    **dict.fromkeys(_opcodes("LIST_POP ZPOP"), 3),
+    **dict.fromkeys(_opcodes("LMPOP ZMPOP SPOP"), 2),
+}
+# The linear commands, with the position of their key.
+KEY_POSITIONS: Final[dict[int, int]] = {
+    **dict.fromkeys(_opcodes("APPEND GETRANGE SETBIT INCRBYFLOAT DELEX PFADD RENAME"), 1),
+    **dict.fromkeys(_opcodes("HGETALL HKEYS HVALS SMEMBERS LMOVE LREM LRANGE ZRANGE ZREMRANGE"), 1),
+    int(Opcode.SET_IF): 3,
+    int(Opcode.LEASE_SET): 5,
+    int(Opcode.XREADGROUP): 6,
+}
+# These visit few elements, which may be long.
+_LINEAR_IN_BYTES: Final = _opcodes("LMOVE XREADGROUP")
+# These may add their value to another key.
+_MOVES: Final = _opcodes("LMOVE RENAME")
+_TRANSACTIONS: Final = _opcodes("EXEC TXN")
+_DELEX: Final = int(Opcode.DELEX)
+_LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
+_ONCE: Final = int(Opcode.ONCE)
+_SETBIT: Final = int(Opcode.SETBIT)
+_TXN: Final = int(Opcode.TXN)
+_XREADGROUP: Final = int(Opcode.XREADGROUP)
+
+
+def cost_of(commands: Iterable[Command]) -> int:
+    """Return `SMALL`, `LINEAR` or `UNKNOWN`, for the most expensive of the commands."""
+    cost = SMALL
+    for command in commands:
+        if len(command) > OPERANDS_MAX:
+            return UNKNOWN
+        if command[0] not in SMALL_OPCODES:
+            own = _cost_by_operands(command)
+            if own == UNKNOWN:
+                return UNKNOWN
+            cost = cost or own
+    return cost
+
+
+def _cost_by_operands(command: Command) -> int:
+    opcode = command[0]
+    if opcode == _ONCE:
+        return SMALL if command[ONCE_HEAD] in SMALL_OPCODES else cost_of((command[ONCE_HEAD:],))
+    if opcode in _TRANSACTIONS:
+        inner = commands_inside(command)
+        cost = cost_of(inner) if len(inner) <= COMMANDS_MAX else UNKNOWN
+        return max(cost, LINEAR) if opcode == _TXN else cost
+    if opcode in COUNT_POSITIONS:
+        return SMALL if (command[COUNT_POSITIONS[opcode]] or 0) <= COUNT_MAX else UNKNOWN
+    if opcode == _XREADGROUP:
+        count, key_count = command[1], command[5]
+        return LINEAR if 0 < count <= COUNT_MAX and key_count == 1 else UNKNOWN
+    if opcode == _LEASE_REVOKE and len(command) == 2:
+        # With a user, it checks every key and may remove none.
+        return SMALL
+    return LINEAR if opcode in KEY_POSITIONS else UNKNOWN
+
+
+def are_light(
+    queued: Iterable[Command], in_flight: list[Command], held: Callable[[bytes], Entry | None]
+) -> bool:
+    """Whether linear commands stay within `WEIGHT_MAX`, however those before them grow a value.
+
+    Args:
+        queued: The next commands for the log, none of unknown cost.
+        in_flight: All commands in the log that the store has not applied.
+        held: Returns a key's entry in the store.
+    """
+    if cost_of(in_flight) == UNKNOWN:
+        return False
+    growth = weight = 0
+    for commands in (in_flight, queued):
+        weight = 0
+        for outer in commands:
+            growth += len(outer)
+            if outer[0] in SMALL_OPCODES:
+                continue
+            for command in _linear_in(outer):
+                opcode = command[0]
+                own = _weight_of(opcode, held(command[KEY_POSITIONS[opcode]]))
+                if opcode == _SETBIT:
+                    growth += command[2] // (8 * _BYTES_PER_ELEMENT)
+                weight += own + growth + (command[1] if opcode == _XREADGROUP else 0)
+                if opcode in _MOVES:
+                    growth += own
+    return weight <= WEIGHT_MAX
+
+
+def _linear_in(command: Command) -> Iterator[Command]:
+    if command[0] == _ONCE:
+        command = command[ONCE_HEAD:]
+    if command[0] == _TXN:
+        # A comparison costs what that of DELEX does.
+        yield from ((_DELEX, key) for key in compared_keys(command))
+    for inner in commands_inside(command) if command[0] in _TRANSACTIONS else (command,):
+        if inner[0] in KEY_POSITIONS:
+            yield inner
+
+
+def _weight_of(opcode: int, entry: Entry | None) -> int:
+    value = b"" if entry is None else entry[VALUE]
+    if isinstance(value, bytes):
+        return len(value) // _BYTES_PER_ELEMENT
+    elements = 0 if opcode in _LINEAR_IN_BYTES else value.size
+    return int(elements + value.content_bytes // _BYTES_PER_ELEMENT)

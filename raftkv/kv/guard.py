@@ -1,0 +1,140 @@
+"""Stops a dry run or a read that takes too much real time or memory.
+
+A timer signal measures the running command (`replica.runtime.command_meter`) and, past a limit,
+raises `CommandStopped` wherever the handler happens to be. Handlers only build
+immutable values, so they can be abandoned at any point.
+
+Invariants:
+* The guard is never active while a log entry is applied, because its verdict differs between nodes.
+* `may_stop` is true only inside `Guard.run`. Code that a handler calls to change shared state
+  clears it first, usually through `uninterruptible`.
+
+Design: docs/adr/0072-command-guard.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from typing import Final, ParamSpec, TypeVar
+
+NO_MEMORY: Final = (
+    "ERR not executed: the command needs more memory than limits.command_memory_bytes_max allows, "
+    "or than this node has free"
+)
+
+Params = ParamSpec("Params")
+First = TypeVar("First")
+Second = TypeVar("Second")
+Result = TypeVar("Result")
+
+
+class CommandStopped(BaseException):
+    """Abandons a command. It is no `Exception`, so that no handler turns it into a result."""
+
+
+class Baseline:
+    """The memory of the process before a pipeline, whose commands share one limit.
+
+    Attributes:
+        was_exceeded: One of its commands was stopped, so each later one is measured at its start.
+    """
+
+    __slots__ = ("data_bytes", "resident_bytes", "was_exceeded")
+
+    def __init__(self, resident_bytes: int, data_bytes: int) -> None:
+        self.resident_bytes = resident_bytes
+        self.data_bytes = data_bytes
+        self.was_exceeded = False
+
+
+class Meter:
+    """What the guard asks of the operating system. This base class sets no limits."""
+
+    def measure(self) -> None:
+        """Set the verdict if the running command has exceeded a limit."""
+
+    def confine(self) -> None:
+        """Make allocations far beyond the limit fail, until `release`."""
+
+    def release(self) -> None:
+        """Undo `confine`."""
+
+    def refused(self, opcode: int, verdict: str) -> None:
+        """Report a command that was stopped, once it has been rolled back."""
+
+
+class Guard:
+    """The state that the store shares with the timer signal.
+
+    Attributes:
+        is_active: A command that may be refused is running.
+        may_stop: The running code may be abandoned between any two instructions.
+        is_torn: Memory ran out while shared state was being changed, so the node must stop.
+        is_confined: `Meter.release` is due when the dry run or the reads end.
+        verdict: The error for the command, once it has exceeded a limit.
+        ticks: How often the command has been measured.
+        command_count: Commands begun so far.
+        baseline: That of the command's pipeline; None until it is first measured.
+        must_yield: Commands have kept the event loop from other clients for long enough.
+    """
+
+    def __init__(self) -> None:
+        self.meter = Meter()
+        self.is_active = self.may_stop = self.is_torn = self.is_confined = self.must_yield = False
+        self.verdict: str | None = None
+        self.ticks = self.command_count = 0
+        self.baseline: Baseline | None = None
+
+    def begin(self) -> None:
+        """Start measuring a command or a transaction."""
+        self.ticks = 0
+        self.command_count += 1
+        self.is_active = True
+        if self.baseline is not None and self.baseline.was_exceeded:
+            self.meter.measure()
+
+    def end(self) -> str | None:
+        """Stop measuring, and return the verdict, which may come after the handler has returned."""
+        self.is_active = self.may_stop = self.is_torn = False
+        verdict, self.verdict = self.verdict, None
+        return verdict
+
+    def run(
+        self, handler: Callable[[First, Second], Result], first: First, second: Second
+    ) -> Result:
+        """Call a function that may be abandoned; `may_stop` is false afterwards.
+
+        Raises:
+            CommandStopped: The guard is active, and a limit was exceeded.
+        """
+        if self.verdict is not None:
+            raise CommandStopped
+        try:
+            self.may_stop = self.is_active
+            return handler(first, second)
+        except MemoryError:
+            if not self.may_stop:
+                self.is_torn = self.is_active
+                raise
+        finally:
+            self.may_stop = False
+        self.verdict = NO_MEMORY
+        raise CommandStopped
+
+
+GUARD: Final = Guard()
+
+
+def uninterruptible(function: Callable[Params, Result]) -> Callable[Params, Result]:
+    """Decorate a function that changes shared state, so that the guard waits for its end."""
+
+    @wraps(function)
+    def call(*args: Params.args, **kwargs: Params.kwargs) -> Result:
+        may_stop, GUARD.may_stop = GUARD.may_stop, False
+        result = function(*args, **kwargs)
+        # Not after an exception, which may have left the state half changed.
+        GUARD.may_stop = may_stop
+        return result
+
+    return call
