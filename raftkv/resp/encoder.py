@@ -24,10 +24,15 @@ LARGE_BYTES = 2 * 1024
 _ENDLESS = 1 << 62
 # Number of elements that `encode_slices` encodes at a time.
 SLICE_ELEMENTS = 2048
+# Limit: elements, including nested ones, that are encoded without a pause; about 2 ms.
+BULKY_ELEMENTS = 8192
+# Elements that `_walk` examines together; even, so that no pair is split.
+_CHUNK_ELEMENTS = 256
 
+_PAIR = b"*2\r\n"
 _LINE_END = b"\r\n"
 _BULK_HEADERS = [b"$%d\r\n" % size for size in range(LARGE_BYTES)]
-_are_scalars = frozenset((bytes, int, type(None))).issuperset
+_are_scalars = frozenset((bytes, int, float, str, type(None))).issuperset
 
 OK_BYTES = b"+OK\r\n"
 NULL_2 = b"$-1\r\n"
@@ -81,13 +86,19 @@ def copied_bytes(value: object) -> int:
     return size
 
 
-def _is_too_large(value: object, bytes_max: int) -> bool:
-    """Whether `copied_bytes` exceeds `bytes_max`; a short, flat array need not be measured."""
-    if not isinstance(value, list) or (
-        len(value) * LARGE_BYTES <= bytes_max and _are_scalars(map(type, value))
-    ):
-        return False
-    return copied_bytes(value) > bytes_max
+def is_bulky(value: object) -> bool:
+    """Whether a reply has too many elements to be encoded without a pause."""
+    room = BULKY_ELEMENTS
+    lists = [value] if isinstance(value, list) else []
+    for items in lists:
+        room -= len(items)
+        if room < 0:
+            return True
+        if not _are_scalars(map(type, items)):
+            for one in items:
+                if isinstance(one, list):
+                    lists.append(one)
+    return False
 
 
 def encode_error(message: str) -> bytes:
@@ -129,7 +140,7 @@ def encode_results(
         protocol: RESP version, 2 or 3.
         parts: Receives the bytes; the client is sent their concatenation.
         room: Byte budget for large values and collections; small replies do not count. Encoding
-            stops after the reply that exhausts it.
+            stops after the reply that exhausts it, and before one that `is_bulky`.
         bytes_max: Limit on `copied_bytes` for one reply.
 
     Returns:
@@ -166,9 +177,11 @@ def encode_results(
         elif value.__class__ is int:
             append(b":%d\r\n" % value)
         else:
-            if _is_too_large(value, bytes_max):
-                raise ReplyTooLargeError
             _join_into(small, parts)
+            if is_bulky(value):
+                return len(results) - length_hint(remaining) - 1, room
+            if bytes_max < BULKY_ELEMENTS * LARGE_BYTES and copied_bytes(value) > bytes_max:
+                raise ReplyTooLargeError
             before = len(parts)
             encode_into(value, protocol, parts)
             room -= sum(map(len, parts[before:]))
@@ -205,13 +218,13 @@ def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
 
 def encode_slices(
     elements: list[object], protocol: int, convert: Callable[[Any], object] | None = None
-) -> Iterator[bytes]:
+) -> Iterator[list[bytes]]:
     """Encode an array incrementally, yielding the output after about every 1 ms of work.
 
     The list is emptied along the way, because freeing a million elements at once would take about
     10 ms. `convert` is applied to each element first.
     """
-    yield b"*%d\r\n" % len(elements)
+    yield [b"*%d\r\n" % len(elements)]
     elements.reverse()
     while elements:
         piece = elements[: -SLICE_ELEMENTS - 1 : -1]
@@ -219,7 +232,37 @@ def encode_slices(
         parts: list[bytes] = []
         for element in piece if convert is None else map(convert, piece):
             encode_into(element, protocol, parts)
-        yield b"".join(parts)
+        yield parts
+
+
+def encode_bulky(value: list[object], protocol: int) -> Iterator[list[bytes]]:
+    """Like `encode_slices`, for any kind of list, which may be nested and is left unchanged."""
+    parts: list[bytes] = []
+    for _ in _walk(value, protocol, parts):
+        if len(parts) >= BULKY_ELEMENTS:
+            yield parts.copy()
+            parts.clear()
+    yield parts
+
+
+def _walk(value: list[Any], protocol: int, parts: list[bytes]) -> Iterator[None]:
+    """Encode a list into `parts`, yielding after each bounded amount of work."""
+    header, is_paired = _layout(value, protocol == 3)
+    parts.append(header)
+    for first in range(0, len(value), _CHUNK_ELEMENTS):
+        chunk = value[first : first + _CHUNK_ELEMENTS]
+        if not is_bulky(chunk):
+            _encode_content(chunk, protocol, parts, is_paired=is_paired)
+            yield
+            continue
+        for position, element in enumerate(chunk):
+            if is_paired and not position % 2:
+                parts.append(_PAIR)
+            if is_bulky(element):
+                yield from _walk(element, protocol, parts)
+            else:
+                encode_into(element, protocol, parts)
+                yield
 
 
 def encode(value: object, protocol: int) -> bytes:
@@ -289,28 +332,39 @@ def _encode_rare_into(value: object, protocol: int, parts: list[bytes]) -> None:
 
 def _encode_list_into(value: Sequence[object], resp3: bool, parts: list[bytes]) -> None:
     """Encode a list subclass that has its own RESP3 representation."""
-    protocol, size = (3 if resp3 else 2), len(value)
     if isinstance(value, NullArray):
         parts.append(NULL_3 if resp3 else b"*-1\r\n")
-    elif isinstance(value, Series):
-        _encode_elements(b"", value, protocol, parts)
     elif resp3 and isinstance(value, Decimals):
-        parts.append(b"*%d\r\n" % size + b"".join(b",%b\r\n" % number for number in value))
-    elif isinstance(value, Table) and not resp3:
-        parts.append(b"*%d\r\n" % (size // 2))
-        for position in range(0, size, 2):
-            _encode_elements(b"*2\r\n", value[position : position + 2], protocol, parts)
-    elif resp3 and isinstance(value, (Pairs, Table)):
-        _encode_elements(b"%%%d\r\n" % (size // 2), value, protocol, parts)
-    elif resp3 and isinstance(value, PairList):
-        parts.append(b"*%d\r\n" % (size // 2))
-        for position in range(0, size, 2):
-            _encode_elements(b"*2\r\n", value[position : position + 2], protocol, parts)
+        parts.append(b"*%d\r\n" % len(value) + b"".join(b",%b\r\n" % number for number in value))
     else:
-        mark = b"*"
-        if resp3 and isinstance(value, (Push, Members)):
-            mark = b">" if isinstance(value, Push) else b"~"
-        _encode_elements(b"%b%d\r\n" % (mark, size), value, protocol, parts)
+        header, is_paired = _layout(value, resp3)
+        parts.append(header)
+        _encode_content(value, 3 if resp3 else 2, parts, is_paired=is_paired)
+
+
+def _layout(value: Sequence[object], resp3: bool) -> tuple[bytes, bool]:
+    """Return the header of a list, and whether each two of its elements form an array."""
+    size = len(value)
+    if isinstance(value, Series):
+        return b"", False
+    if isinstance(value, PairList if resp3 else Table):
+        return b"*%d\r\n" % (size // 2), True
+    if resp3 and isinstance(value, (Pairs, Table)):
+        return b"%%%d\r\n" % (size // 2), False
+    mark = b"*"
+    if resp3 and isinstance(value, (Push, Members)):
+        mark = b">" if isinstance(value, Push) else b"~"
+    return b"%b%d\r\n" % (mark, size), False
+
+
+def _encode_content(
+    elements: Sequence[object], protocol: int, parts: list[bytes], *, is_paired: bool
+) -> None:
+    if is_paired:
+        for position in range(0, len(elements), 2):
+            _encode_elements(_PAIR, elements[position : position + 2], protocol, parts)
+    else:
+        _encode_elements(b"", elements, protocol, parts)
 
 
 def _format_float(value: float) -> bytes:

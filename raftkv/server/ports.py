@@ -164,6 +164,10 @@ class ReplicaControl(Protocol):
         """Evaluate one read on this node's store, at once."""
         ...
 
+    def read_in_turn(self, command: Command, completion: Completion) -> None:
+        """Evaluate one read on this node's store, after the clients that already wait."""
+        ...
+
     def staleness_ms(self) -> int | None:
         """Return an upper bound on the staleness of this node's store; None if unknown."""
         ...

@@ -11,12 +11,22 @@ writer could replace it. This module does no I/O.
 
 from __future__ import annotations
 
+import copy
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import RESULT_LOST, ErrorReply
-from raftkv.resp.encoder import ReplyTooLargeError, encode_error, encode_results, encode_small
+from raftkv.resp.encoder import (
+    BULKY_ELEMENTS,
+    LARGE_BYTES,
+    ReplyTooLargeError,
+    encode_bulky,
+    encode_error,
+    encode_results,
+    encode_small,
+    is_bulky,
+)
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
 from raftkv.server.clients.runs import Run
 
@@ -29,6 +39,8 @@ _READY_BYTES_MAX = 1024 * 1024
 _PIECE_BYTES_MAX = 1024 * 1024
 # Fixed cost added to each immediate reply, for the time it takes to produce.
 _READY_REPLY_BYTES = 1024
+# Estimated memory of an element of a result, besides its bytes.
+_ELEMENT_BYTES = 16
 
 NO_LEADER_REPLY = encode_error("CLUSTERDOWN no leader elected")
 NOT_LEADER_REPLY = encode_error("NOTAPPLIED not leader")
@@ -43,6 +55,7 @@ class ReplyQueue:
         is_ready_deferred: The client does not wait for `ready`, so it can share a write with the
             next reply.
         goes_on: The last `take` stopped at its size limit, so more may be ready.
+        has_paused: The last `take` has encoded so much that other clients come before the next.
         unanswered: Number of requests in `queue`.
         waiting_bytes: Size of the encoded replies in `queue`.
         reads_pending: Unfinished runs that bypass the log.
@@ -61,6 +74,7 @@ class ReplyQueue:
         "_report",
         "goes_on",
         "has_messages",
+        "has_paused",
         "has_unknown",
         "is_ready_deferred",
         "queue",
@@ -95,7 +109,7 @@ class ReplyQueue:
         self._ready_bytes = 0  # size plus fixed cost of the immediate replies in `ready`
         self.unanswered = self.waiting_bytes = 0
         self.reads_pending = self.writes_pending = 0
-        self.has_unknown = False
+        self.has_unknown = self.has_paused = False
         self.returned: tuple[Run, list[list[bytes]]] | None = None
         self._messages: list[bytes] = []  # push messages that wait for the current reply to end
         self.has_messages = False
@@ -184,7 +198,7 @@ class ReplyQueue:
                 queue.clear()
                 self.unanswered = 0
                 return ready
-        room = _PIECE_BYTES_MAX
+        room, self.has_paused = _PIECE_BYTES_MAX, False
         while queue and room > 0:
             head = queue[0]
             if head.__class__ is bytes:
@@ -210,22 +224,49 @@ class ReplyQueue:
                         head.results = results[done:]
                         head.first += done
                         self.unanswered -= done
+                        if room > 0:
+                            self._start_slices(head)
+                            room = 0
                         break
                 elif head.replies is not None:
                     piece = None if head.slices is None else next(head.slices, None)
                     if piece is not None:
                         # Yield to other clients before encoding more of this reply.
-                        ready.append(piece)
-                        room = 1
-                        break
+                        ready += piece
+                        self.has_paused = True
+                        return ready
                     ready += head.replies
                     room -= sum(map(len, head.replies))
                 elif head.failure is None or not self._answer_failure(head, head.failure, ready):
                     break
                 self.unanswered -= head.end - head.first
             queue.popleft()
-        self.goes_on = room <= 0
+        if room <= 0:
+            self.has_paused = len(ready) > BULKY_ELEMENTS
+            self.goes_on = not self.has_paused
         return ready
+
+    def _start_slices(self, run: Any) -> None:
+        """Move a run's next result, which is bulky, into a run of its own before it."""
+        result, own = run.results[0], copy.copy(run)
+        own.end = run.first = run.first + 1
+        run.results = run.results[1:]
+        if not run.results:
+            self.queue.popleft()
+        self.queue.appendleft(own)
+        copied, shared, count = _measure(result)
+        if copied > self._bytes_max:
+            own.results, own.sizes = [self._too_large(run)], None
+            return
+        own.count_errors([result])
+        own.results, own.replies, own.slices = None, [], encode_bulky(result, run.protocol)
+        own.sizes = [(copied + shared, copied + count * _ELEMENT_BYTES)]
+
+    def _too_large(self, run: Run) -> ErrorReply:
+        start = "UNKNOWN the command was executed, but its" if run.logged else "ERR the"
+        return ErrorReply(
+            f"{start} reply exceeds limits.output_buffer_bytes_max ({self._bytes_max} bytes)"
+        )
 
     def _encodable(self, run: Run, result: object) -> object:
         """Return `result`, or an error reply if it cannot be encoded.
@@ -236,10 +277,7 @@ class ReplyQueue:
         try:
             encode_results([result], run.protocol, [], bytes_max=self._bytes_max)
         except ReplyTooLargeError:
-            start = "UNKNOWN the command was executed, but its" if run.logged else "ERR the"
-            return ErrorReply(
-                f"{start} reply exceeds limits.output_buffer_bytes_max ({self._bytes_max} bytes)"
-            )
+            return self._too_large(run)
         except Exception as error:
             if not run.logged or isinstance(error, MemoryError):
                 raise
@@ -281,8 +319,14 @@ class ReplyQueue:
             elif not head.finished:
                 break
             else:
-                size += _size_of(head.results or head.replies or ())
+                size += sum(sent for sent, _ in _unsent_sizes(head))
+                size += sum(map(len, head.replies or ()))
         return size
+
+    def results_bytes(self) -> int:
+        """Estimate the memory of the results that wait to be encoded."""
+        runs = (head for head in self.queue if head.__class__ is not bytes)
+        return sum(held for run in runs for _, held in _unsent_sizes(run))
 
     # ------------------------------------------------------------ failures
 
@@ -325,12 +369,40 @@ class ReplyQueue:
         return True
 
 
-def _size_of(results: Sequence[object]) -> int:
-    """Return the total length of the byte strings in `results`, including nested ones."""
-    size = 0
-    for value in results:
-        if isinstance(value, bytes):
-            size += len(value)
-        elif isinstance(value, (list, tuple)):
-            size += _size_of(value)
-    return size
+def is_large(result: list[object]) -> bool:
+    """Whether a result must be encoded by `take` instead of at once."""
+    return is_bulky(result) or sizes_of(result)[0] > _PIECE_BYTES_MAX
+
+
+def sizes_of(result: object) -> tuple[int, int]:
+    """Return the length of a result's strings, and the memory that it may hold beside the store."""
+    if not isinstance(result, list):
+        return len(result) if isinstance(result, bytes) else 0, 0
+    copied, shared, count = _measure(result)
+    return copied + shared, copied + count * _ELEMENT_BYTES
+
+
+def _unsent_sizes(run: Run) -> list[tuple[int, int]]:
+    if not run.results:
+        return (run.sizes or []) if run.slices else []
+    if run.sizes is None:
+        run.sizes = list(map(sizes_of, run.results))
+    return run.sizes[-len(run.results) :]
+
+
+def _measure(result: list[object]) -> tuple[int, int, int]:
+    """Return the bytes of a result's short strings and of its long ones, and its element count."""
+    copied = shared = count = 0
+    lists = [result]
+    while lists:
+        items = lists.pop()
+        count += len(items)
+        for one in items:
+            if one.__class__ is bytes:
+                if len(one) < LARGE_BYTES:
+                    copied += len(one)
+                else:
+                    shared += len(one)
+            elif isinstance(one, list):
+                lists.append(one)
+    return copied, shared, count

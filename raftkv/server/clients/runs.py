@@ -71,6 +71,7 @@ class Run:
         results: One result per request, once available.
         replies: Encoded replies from another node, instead of `results`.
         slices: Output that precedes `replies`, encoded incrementally over loop iterations.
+        sizes: Cache of `reply_queue.sizes_of` for each result, including those already sent.
         failure: Why the run has no results.
     """
 
@@ -83,7 +84,8 @@ class Run:
     is_noted = False
     results: Sequence[object] | None = None
     replies: list[bytes] | None = None
-    slices: Iterator[bytes] | None = None
+    slices: Iterator[list[bytes]] | None = None
+    sizes: list[tuple[int, int]] | None = None
     failure: Failure | None = None
 
     def __init__(self, asker: RunOwner, requests: list[list[bytes]], first: int, end: int) -> None:

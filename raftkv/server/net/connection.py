@@ -571,6 +571,8 @@ class ClientConnection(asyncio.Protocol):
         session, stream = self.session, self.stream
         held = self._parser.held_bytes + self._held_bytes + stream.replies.waiting_bytes
         held += len(self._waiting_input)
+        if not self.writable:
+            held += stream.replies.results_bytes()
         held += len(session.name) + len(session.library_name) + len(session.library_version)
         if stream.blocked is not None:
             held += stream.blocked.size

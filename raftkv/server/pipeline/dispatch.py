@@ -23,6 +23,7 @@ from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Command, ErrorReply, InfoKind, Opcode
 from raftkv.kv.catalog.result_keys import client_result
 from raftkv.kv.commands.acl import UnpreparedError
+from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.dry_run import as_user, has_script
 from raftkv.resp.encoder import Push, Series, encode, encode_error
 from raftkv.server.auth.acl_log import DeniedError
@@ -42,7 +43,7 @@ from raftkv.server.clients.multi import (
     with_report_limit,
 )
 from raftkv.server.clients.redirect_close import RedirectedClients
-from raftkv.server.clients.reply_queue import NO_LEADER_REPLY, NOT_LEADER_REPLY
+from raftkv.server.clients.reply_queue import NO_LEADER_REPLY, NOT_LEADER_REPLY, is_large
 from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.runs import AclCheckedRun, DeferredResult, Run, SlicedRun
 from raftkv.server.cluster.topology import redis_address
@@ -316,17 +317,21 @@ class RequestDispatcher:
         spec.calls += 1
         session, replica = pipeline.session, self._replica
         is_bound = session.bound_ms is not None or session.floor_index > 0
-        if spec.kind == _SLICED:
+        if spec.kind == _SLICED or GUARD.must_yield:
             value = None
             if is_bound:
                 value = replica.local_refusal(session.bound_ms, session.floor_index)
             if value is None:
-                self._read_sliced(pipeline, single, linearizable=False)
+                self._read_later(pipeline, single)
                 return 0
         elif is_bound:
             value = replica.read_local(command, session.bound_ms, session.floor_index)
         else:
             value = replica.read_stale(command)
+        if isinstance(value, list) and is_large(value):
+            pipeline.begin(Run(pipeline, requests, position, position + 1)).resolve([value])
+            pipeline.flush_soon()
+            return 1
         if value.__class__ is ErrorReply:
             spec.failed += 1
         if self._slow_requests.logs_all:
@@ -335,6 +340,16 @@ class RequestDispatcher:
             value = client_result(requests[position], value, session.database)
         pipeline.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
         return 1
+
+    def _read_later(self, pipeline: RequestPipeline, single: Single) -> None:
+        """Read the local store in turns with other clients; later requests wait."""
+        requests, position, spec, command = single
+        if spec.kind == _SLICED:
+            self._read_sliced(pipeline, single, linearizable=False)
+            return
+        run = Run(pipeline, requests, position, position + 1)
+        self._replica.read_in_turn(command, pipeline.begin_alone(run))
+        pipeline.wait(requests, position + 1)
 
     def _read_sliced(
         self, pipeline: RequestPipeline, single: Single, *, linearizable: bool

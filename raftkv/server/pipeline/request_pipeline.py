@@ -539,7 +539,7 @@ class RequestPipeline:
         if client.writable:
             ready = replies.take()
             if replies.queue:
-                if replies.is_amid_reply:
+                if replies.has_paused:
                     self.flush_soon()
             elif replies.returned is not None:
                 self._route_again()

@@ -229,6 +229,9 @@ class FakeReplica:
     def read_stale(self, command: Command) -> object:
         return self._execute(command)
 
+    def read_in_turn(self, command: Command, completion) -> None:
+        completion.resolve([self._execute(command)])
+
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Report each step of a client's completions, with a detail; None stops tracing."""
         self.followed[asker] = tell

@@ -148,7 +148,7 @@ def test_large_results_are_encoded_as_far_as_there_is_room() -> None:
 def test_slices_of_an_array_are_the_array(count: int) -> None:
     elements: list[object] = [b"%d" % number if number % 3 else None for number in range(count)]
     whole = encode(list(elements), 3)
-    pieces = list(encode_slices(elements, 3))
+    pieces = [b"".join(parts) for parts in encode_slices(elements, 3)]
     assert b"".join(pieces) == whole
     assert len(pieces) == 1 + -(-count // SLICE_ELEMENTS)
     assert not elements
