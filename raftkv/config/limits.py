@@ -74,6 +74,16 @@ class Limits:
         Number(1, 16 * MIB, "bytes", "Maximum key size. Delete longer keys before you lower it."),
     ] = 64 * KIB
     value_bytes_max: Annotated[int, Number(1, 512 * MIB, "bytes", "Maximum value size.")] = 32 * MIB
+    consumer_name_bytes_max: Annotated[
+        int,
+        Number(
+            64,
+            512 * MIB,
+            "bytes",
+            "Maximum length of the name of a stream consumer or a new group. A snapshot repeats a "
+            "consumer's name for each of its pending entries.",
+        ),
+    ] = KIB
     request_bytes_max: Annotated[
         int,
         Number(

@@ -72,6 +72,14 @@ def check_key(key: bytes, limits: Limits) -> None:
         raise CommandError(f"ERR key exceeds limits.key_bytes_max ({limits.key_bytes_max} bytes)")
 
 
+def check_consumer_name(name: bytes, limits: Limits) -> None:
+    """Raise `CommandError` if the name of a consumer or a group is too long to be stored."""
+    check_value(name, limits)
+    limit = limits.consumer_name_bytes_max
+    if len(name) > limit:
+        raise CommandError(f"ERR name exceeds limits.consumer_name_bytes_max ({limit} bytes)")
+
+
 def check_value(value: bytes, limits: Limits) -> None:
     """Raise `CommandError` if the value exceeds `limits.value_bytes_max`."""
     if len(value) > limits.value_bytes_max:

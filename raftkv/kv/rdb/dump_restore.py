@@ -18,6 +18,7 @@ from raftkv.kv.algorithms.numbers import INT64_MAX
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
     Parser,
+    check_consumer_name,
     check_key,
     check_value,
     integer_argument,
@@ -129,6 +130,7 @@ def _read(payload: bytes, limits: Limits) -> tuple[int, bytes]:
         if kind == "stream":
             stored = read_stream(code, reader)
             texts = [item for entry in stored.entries for item in entry[2]]
+            _check_names(stored, limits)
             value: Any = stored
         elif code in EXPIRING_HASHES:
             texts, value = _checked_fields(read_expiring_hash(code, reader))
@@ -159,6 +161,17 @@ def _checked_fields(items: list[Any]) -> tuple[list[bytes], list[Any]]:
     texts = [item for item in items if type(item) is bytes]
     _checked("hash", texts)
     return texts, items if any(items[2::3]) else texts
+
+
+def _check_names(stored: StoredStream, limits: Limits) -> None:
+    """Check a stream's names before they are encoded, once for each pending entry."""
+    repeated_bytes = 0
+    for group in stored.groups:
+        for name in (group.name, *group.consumers):
+            check_consumer_name(name, limits)
+        repeated_bytes += sum(len(one.consumer) for one in group.pending)
+    if repeated_bytes > limits.request_bytes_max:
+        raise CommandError(TOO_LARGE)
 
 
 def _checked(kind: str, items: list[Any]) -> list[Any]:

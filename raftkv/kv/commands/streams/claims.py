@@ -13,8 +13,8 @@ from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import (
     SYNTAX_ERROR,
     Parser,
+    check_consumer_name,
     check_key,
-    check_value,
     integer_argument,
 )
 from raftkv.kv.catalog.opcodes import Command, Opcode
@@ -80,7 +80,7 @@ def parse_xclaim(arguments: list[bytes], limits: Limits) -> Command:
     """XCLAIM key group consumer milliseconds id [id ...] [option ...]"""
     _, key, name, consumer, idle, *args = arguments
     check_key(key, limits)
-    check_value(consumer, limits)
+    check_consumer_name(consumer, limits)
     claim = _Claim(_idle(idle, "XCLAIM"))
     ids: list[int] = []
     position = 0
@@ -166,7 +166,7 @@ def parse_xautoclaim(arguments: list[bytes], limits: Limits) -> Command:
     """XAUTOCLAIM key group consumer milliseconds start [COUNT count] [JUSTID]"""
     _, key, name, consumer, idle, start, *args = arguments
     check_key(key, limits)
-    check_value(consumer, limits)
+    check_consumer_name(consumer, limits)
     idle_ms = _idle(idle, "XAUTOCLAIM")
     first = parse_bound(start, is_end=False)
     max_count, only_ids = 100, 0

@@ -9,6 +9,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.catalog.arguments import (
     Parser,
+    check_consumer_name,
     check_key,
     check_value,
 )
@@ -54,8 +55,8 @@ LAST_ID_IN_GROUP: Final = (
 def parse_xreadgroup(arguments: list[bytes], limits: Limits) -> Command:
     """XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key ... id ..."""
     request = parse_read_request(arguments, limits)
-    for name in request.group:
-        check_value(name, limits)
+    check_value(request.group[0], limits)
+    check_consumer_name(request.group[1], limits)
     ids: list[int | None] = []
     for text in request.ids:
         if text in (b"$", b"+"):

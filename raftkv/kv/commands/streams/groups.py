@@ -8,6 +8,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.arguments import (
     Parser,
+    check_consumer_name,
     check_key,
     check_value,
     integer_argument,
@@ -59,6 +60,8 @@ def parse_xgroup(arguments: list[bytes], limits: Limits) -> Command:
     check_key(key, limits)
     check_value(name, limits)
     opcode = int(Opcode[f"XGROUP_{subcommand.decode()}"])
+    if subcommand.startswith(b"CREATE"):
+        check_consumer_name(name if subcommand == b"CREATE" else args[0], limits)
     if subcommand == b"DESTROY":
         return (opcode, key, name)
     if subcommand in (b"CREATECONSUMER", b"DELCONSUMER"):

@@ -68,6 +68,15 @@ def _pack_all(items: Iterable[Sequence[Any]]) -> tuple[list[Packed], int]:
     return packed, total
 
 
+def _deliveries_of(items: list[Any]) -> list[Delivery]:
+    """Convert pending entries from a snapshot; those of one consumer share its name."""
+    names: dict[bytes, bytes] = {}
+    return [
+        Delivery(ms, number, names.setdefault(name, name), since_ms, times)
+        for _, ms, number, name, since_ms, times in items
+    ]
+
+
 class Stream(Collection):
     """A Redis stream; `root` is a sequence of packed entries in id order.
 
@@ -331,7 +340,7 @@ class Stream(Collection):
                         [(one, Consumer(seen, [], *active)) for _, one, seen, *active in items]
                     )
                 else:
-                    group = group.with_loaded_deliveries([Delivery(*one) for _, *one in items])
+                    group = group.with_loaded_deliveries(_deliveries_of(items))
                 self._add_group(name, group)
             else:
                 raise ValueError("unknown or misplaced item in a stream")
