@@ -23,12 +23,13 @@ from raftkv.deploy.restore_marker import RESTORE_MARKER, unfinished_restore
 from raftkv.file_writing import create_file, sync_directory
 from raftkv.replica.offline.new_cluster import NewCluster, write_node
 from raftkv.seams import DataKeys
+from raftkv.storage.apply_marker import MARKER_NAME
 from raftkv.storage.disk import LOCK_NAME, RealDisk
 from raftkv.storage.identity import IDENTITY_NAME
 from raftkv.types import MemberRole
 
 # What a new file system and a node that failed to start leave in a directory.
-_HARMLESS: Final = frozenset(("lost+found", LOCK_NAME))
+_HARMLESS: Final = frozenset(("lost+found", LOCK_NAME, MARKER_NAME))
 
 
 def check_empty(directory: Path, *, own: str = "") -> None:

@@ -232,6 +232,16 @@ class TimingConfig:
             "clients wait meanwhile. If unset, it exceeds three times `script_timeout_ms`.",
         ),
     ] = 90_000
+    hang_timeout_ms: Annotated[
+        int,
+        Number(
+            1000,
+            86_400_000,
+            "ms",
+            "A node that makes no progress for this long prints its stacks and exits. It waits at "
+            "least 2.5 times `command_timeout_ms`, and 80 % of systemd's `WatchdogSec`.",
+        ),
+    ] = 240_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

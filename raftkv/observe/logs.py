@@ -59,6 +59,8 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "clients_refused": logging.WARNING,
     "clock_error": logging.WARNING,
     "command_failed": logging.ERROR,
+    "hung": logging.ERROR,
+    "entry_interrupted": logging.WARNING,
     "command_refused": logging.WARNING,
     "config_refused": logging.CRITICAL,
     "connection_failed": logging.ERROR,

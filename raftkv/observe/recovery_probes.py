@@ -11,10 +11,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from raftkv.seams import Observer
@@ -30,10 +31,12 @@ STALL_S: Final = 300.0
 CONNECTIONS_MAX: Final = 16
 # Limit: the request line and headers.
 _REQUEST_BYTES_MAX: Final = 16 * 1024
+_BUSY_REASON: Final = "busy: this node is executing long commands"
+_ANSWERING_S: Final = 0.2
 _POLL_S: Final = 0.02
 
 
-def response_to(request: bytes, stalled_s: float = 0.0) -> bytes:
+def response_to(request: bytes, stalled_s: float = 0.0, reason: str = REASON) -> bytes:
     """Return the HTTP response to a request: 503, except for `/livez` while recovery progresses."""
     method, _, rest = request.partition(b" ")
     path = rest.partition(b" ")[0].partition(b"?")[0]
@@ -46,15 +49,32 @@ def response_to(request: bytes, stalled_s: float = 0.0) -> bytes:
         status, document = "200 OK", {"live": True, "reasons": []}
     elif path == b"/readyz":
         status = "503 Service Unavailable"
-        document = {"ready": False, "reasons": [REASON], "warnings": [], "leader": None}
+        document = {"ready": False, "reasons": [reason], "warnings": [], "leader": None}
     else:
-        status, document = "503 Service Unavailable", {"error": REASON}
+        status, document = "503 Service Unavailable", {"error": reason}
     body = json.dumps(document, indent=2) + "\n"
     head = (
         f"HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n"
         "Cache-Control: no-store\r\nConnection: close\r\nServer: raftkv\r\n\r\n"
     )
     return (head if method == b"HEAD" else head + body).encode()
+
+
+def answer_waiting(
+    connections: Iterable[socket.socket], tls: Callable[[], ssl.SSLContext] | None
+) -> None:
+    """Answer probes in place of a busy event loop, for a bounded time."""
+    ends_s = time.monotonic() + _ANSWERING_S
+    for plain in connections:
+        plain.settimeout(_ANSWERING_S)
+        with (
+            contextlib.suppress(OSError),
+            plain if tls is None else tls().wrap_socket(plain, server_side=True) as connection,
+        ):
+            request = connection.recv(_REQUEST_BYTES_MAX)
+            connection.sendall(response_to(request, reason=_BUSY_REASON))
+        if time.monotonic() > ends_s:
+            return
 
 
 class _Progress:

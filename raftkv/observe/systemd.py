@@ -3,8 +3,8 @@
 Invariants:
 * Nothing but the status text depends on a leader or on other nodes: a restart cannot cure their
   absence, and a new cluster has no leader until its last node has started.
-* Only the event loop feeds the watchdog, and only progress extends the start timeout, so a node
-  that hangs is restarted.
+* Only progress feeds the watchdog and extends the start timeout, so a node that hangs is
+  restarted. `last_resort` makes one exception.
 * Sending never blocks and never raises. Without `NOTIFY_SOCKET`, nothing runs.
 """
 
@@ -31,9 +31,11 @@ class Notifier:
         self._name = environment.get("NOTIFY_SOCKET", "")
         self._observer = observer
         self._interval_s = INTERVAL_S
+        self.watchdog_s = 0.0
         with contextlib.suppress(ValueError):
             if (watchdog_us := int(environment.get("WATCHDOG_USEC", ""))) > 0:
                 self._interval_s = min(INTERVAL_S, watchdog_us / 4e6)
+                self.watchdog_s = watchdog_us / 1e6
         self._timer: asyncio.TimerHandle | None = None
         self._is_ready_sent = False
         self._is_failing = False
@@ -74,6 +76,12 @@ class Notifier:
             self._send(*lines)
         else:
             self._is_ready_sent = self._send("READY=1", *lines)
+
+    def vouch(self) -> None:
+        """Keep the service manager waiting, from any thread, while the event loop is busy."""
+        if self._name:
+            extension = f"EXTEND_TIMEOUT_USEC={int(STALL_S * 1e6)}"
+            self._send("WATCHDOG=1" if self._is_ready_sent else extension)
 
     def stopping(self) -> None:
         """Report that the node is shutting down, and send nothing more."""

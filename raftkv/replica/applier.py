@@ -21,6 +21,7 @@ from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.writes.apply import EntryFailedError
 from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.seams import Clock, Observer
+from raftkv.storage.apply_marker import APPLYING
 from raftkv.types import Term
 
 # The garbage collector is notified when a replica iteration applies at least this many bytes.
@@ -117,13 +118,15 @@ class Applier:
     def _apply_commands(
         self, entry: CommittedEntry, store: KvStore, listener: ReplicaListener | None
     ) -> None:
-        batch = entry.token
+        batch, marker = entry.token, APPLYING.entry
+        marker[1], marker[0] = entry.term, entry.index
         try:
             # A token means that this node proposed the entry, so it need not be decoded.
             commands = batch.commands if type(batch) is Batch else None
             results = store.apply(entry.index, entry.payload, commands)
         except Exception as error:
             raise EntryFailedError((entry.index, entry.term), error) from error
+        marker[0] = 0
         if type(batch) is Batch:
             self._batches.resolve(batch, results)
             if batch.messages and listener is not None:

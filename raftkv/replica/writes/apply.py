@@ -14,6 +14,7 @@ from raftkv.engine.ready import KIND_COMMANDS
 from raftkv.errors import ProtocolError, format_traceback
 from raftkv.kv.store import KvStore
 from raftkv.seams import Disk, Observer
+from raftkv.storage.apply_marker import APPLYING
 from raftkv.types import EntryId
 
 
@@ -33,15 +34,21 @@ class EntryFailedError(Exception):
 
 def report_failed_entry(error: EntryFailedError, disk: Disk, observer: Observer) -> str:
     """Log the traceback; return an exit message with the cause and how to skip the entry."""
-    (index, term), cause = error.entry, error.cause
+    index, cause = error.entry[0], error.cause
     observer.event("entry_failed", log_index=index, traceback=format_traceback(cause))
     text = f"{error}: {type(cause).__name__}"
     if isinstance(cause, ProtocolError):
         return f"{text}: {cause}"
     if isinstance(cause, MemoryError):
         text += " - no more memory is available; set limits.maxmemory to bound the data"
+    return f"{text}. {skip_advice(error.entry, disk)}"
+
+
+def skip_advice(entry: EntryId, disk: Disk) -> str:
+    """Return what to do about an entry that ends every node."""
+    index, term = entry
     return (
-        f"{text}. If every node stops at this entry, see what skipping it would lose: "
+        "If every node stops at this entry, see what skipping it would lose: "
         f"raftkv wal skip {shlex.quote(disk.path(''))} --index {index} --term {term}"
     )
 
@@ -57,7 +64,9 @@ def replay_entry(
     if record[0] != KIND_COMMANDS or entry in skipped:
         store.skip(entry[0])
         return
+    APPLYING.entry[1], APPLYING.entry[0] = entry[1], entry[0]
     try:
         store.apply(entry[0], memoryview(record)[1:])
     except Exception as error:
         raise EntryFailedError(entry, error) from error
+    APPLYING.entry[0] = 0

@@ -5,11 +5,14 @@ from __future__ import annotations
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import MagicMock
+from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv.replica.stall_timer import may_interrupt, ticking
+
+NO_METER = SimpleNamespace(installed=nullcontext, tick=int, loop_ran=int)
 
 
 def called_through(modules: str, action):
@@ -69,7 +72,7 @@ def test_a_command_is_interrupted_and_does_not_notice() -> None:
         while announcer.ticks < 3:
             pass
 
-    with ticking(announcer, announcer, MagicMock()):
+    with ticking(announcer, announcer, NO_METER):
         called_through("raftkv.kv.store", command)
     (loop_ran,) = announcer.soon
     loop_ran()
@@ -79,7 +82,7 @@ def test_a_command_is_interrupted_and_does_not_notice() -> None:
 
 def test_off_the_main_thread_there_is_no_timer() -> None:
     def timer() -> tuple[float, float]:
-        with ticking(Announcer(), Announcer(), MagicMock()):
+        with ticking(Announcer(), Announcer(), NO_METER):
             return signal.getitimer(signal.ITIMER_VIRTUAL)
 
     with ThreadPoolExecutor(1) as threads:

@@ -1,0 +1,142 @@
+"""Ends a node that has stopped making progress, and vouches for one that is merely slow.
+
+A thread looks for progress: a pass of the event loop, another log entry or another command. If it
+finds none for too long, it prints all stacks and exits. If the thread itself cannot run, because C
+code holds the GIL, an alarm does the same. Neither counts a pause of the whole process.
+
+The entry in which the previous process ended gets as long as it needs, or a supervisor would turn
+a slow replay into a loop. Design: docs/adr/0070-supervision.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import faulthandler
+import os
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from raftkv.config.schema import Config
+from raftkv.kv.guard import GUARD
+from raftkv.seams import Observer
+from raftkv.storage.apply_marker import APPLYING
+
+# The code that `faulthandler` exits with.
+EXIT_HUNG: Final = 1
+_STANDARD_ERROR: Final = 2
+_LOOK_S: Final = 1.0
+# The limit is divided into at least this many looks, and the alarm is set this often.
+_LOOKS_MIN: Final = 25
+# Looks without a pass of the loop after which the thread answers the supervisor.
+_VOUCH_LOOKS: Final = 10
+# It keeps answering for this many looks after any progress, so that a periodic probe meets it.
+_PROBE_LOOKS: Final = 30
+
+
+def hang_limit_s(config: Config, watchdog_s: float) -> float:
+    """Return how long a node may make no progress: longer than any command, even on a slow node."""
+    timing = config.timing
+    return max(timing.hang_timeout_ms, 2.5 * timing.command_timeout_ms, 800 * watchdog_s) / 1000
+
+
+class LastResort:
+    """Watches the event loop of the main thread."""
+
+    def __init__(
+        self,
+        limit_s: float,
+        observer: Observer,
+        *,
+        is_excused: Callable[[], bool],
+        vouch: Callable[[], None],
+    ) -> None:
+        """Create the watcher, which calls both functions on its own thread.
+
+        Args:
+            limit_s: Time without progress after which the process ends.
+            observer: Receives `hung`.
+            is_excused: Whether the entry in which the previous process ended is still to finish.
+            vouch: Tells the supervisor that the node is alive, in place of the loop.
+        """
+        self._limit_s = limit_s
+        self._look_s = min(_LOOK_S, limit_s / _LOOKS_MIN)
+        self._observer = observer
+        self._is_excused = is_excused
+        self._vouch = vouch
+        self._passes = 0
+        self._is_stopped = threading.Event()
+        self._libc = ctypes.CDLL(None)
+        # Process 1 of a container is immune to a signal's default action.
+        self._has_alarm = hasattr(self._libc, "sysv_signal") and os.getpid() != 1
+
+    @contextlib.contextmanager
+    def watching(self, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+        """Watch inside the block, unless the node is a thread of another program."""
+        if threading.current_thread() is not threading.main_thread():
+            yield
+            return
+        self._count_pass(loop)
+        self._set_alarm()
+        thread = threading.Thread(target=self._watch, name="raftkv-last-resort", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            self._is_stopped.set()
+            thread.join(_LOOK_S)
+            faulthandler.cancel_dump_traceback_later()
+            signal.setitimer(signal.ITIMER_REAL, 0)
+
+    def _count_pass(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._passes += 1
+        loop.call_later(self._look_s, self._count_pass, loop)
+
+    def _watch(self) -> None:
+        looks_max = round(self._limit_s / self._look_s)
+        looks = still_looks = blocked_looks = 0
+        seen = (0, 0, 0)
+        while not self._is_stopped.wait(self._look_s):
+            # If this thread ended, the alarm would end a healthy node.
+            with contextlib.suppress(Exception):
+                before, seen = seen, (self._passes, APPLYING.entry[0], GUARD.command_count)
+                looks += 1
+                still_looks = still_looks + 1 if seen == before else 0
+                blocked_looks = blocked_looks + 1 if seen[0] == before[0] else 0
+                if not looks % (looks_max // _LOOKS_MIN):
+                    self._set_alarm()
+                APPLYING.save()
+                is_excused = seen[1] > 0 and self._is_excused()
+                if still_looks and not still_looks % looks_max:
+                    self._report(seen[1], exits=not is_excused)
+                has_advanced = still_looks < min(_PROBE_LOOKS, blocked_looks - 1)
+                if blocked_looks >= _VOUCH_LOOKS and (has_advanced or is_excused):
+                    self._vouch()
+
+    def _report(self, index: int, *, exits: bool) -> None:
+        try:
+            faulthandler.dump_traceback(_STANDARD_ERROR)
+            limit_ms = round(self._limit_s * 1000)
+            self._observer.event("hung", hang_timeout_ms=limit_ms, log_index=index, exits=exits)
+        finally:
+            if exits:
+                # Another thread writes the log.
+                self._is_stopped.wait(self._look_s)
+                os._exit(EXIT_HUNG)
+
+    def _set_alarm(self) -> None:
+        """Arrange for stacks and an end that need no GIL, unless this is called again in time."""
+        exits, delay_s = not self._is_excused(), 1.05 * self._limit_s
+        if exits and self._has_alarm:
+            # The first signal only restores the default action, so the second ends the process.
+            # A paused process receives just one when it resumes, and then has time to get here.
+            self._libc.sysv_signal(signal.SIGALRM, self._libc.abs)
+            signal.setitimer(signal.ITIMER_REAL, delay_s, max(self._limit_s / 8, _LOOK_S))
+        # This starts a thread, which fails at the limit on processes.
+        with contextlib.suppress(RuntimeError):
+            faulthandler.dump_traceback_later(
+                delay_s, file=_STANDARD_ERROR, exit=exits and not self._has_alarm
+            )

@@ -1,0 +1,75 @@
+"""Names the log entry that is being applied, in a file that outlives the process however it ends.
+
+The file is mapped, so marking an entry costs no system call. It is only advice for the operator
+and the supervisor: it is never synced, and no entry is ever skipped because of it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+import re
+import struct
+from pathlib import Path
+from typing import Final
+
+from raftkv.types import EntryId
+
+MARKER_NAME: Final = "applying"
+_ENTRY: Final = struct.Struct("=QQ")
+# These overwrite a block in place. On others, writing to a mapping of a full disk raises SIGBUS.
+_MAPPED_ON: Final = "ext[234]|xfs|tmpfs|overlay"
+
+
+class ApplyMarker:
+    """The marker of this process.
+
+    Attributes:
+        entry: The index and term; the applier assigns them. The index is 0 between entries.
+    """
+
+    def __init__(self) -> None:
+        self.entry = memoryview(bytearray(_ENTRY.size)).cast("Q")
+        self._path = ""
+        self._unmapped: bytes | None = None
+
+    def open(self, path: str) -> EntryId:
+        """Keep the marker in a file, if possible; return what the previous process left there."""
+        index = term = 0
+        self._path, self._unmapped = path, None
+        with contextlib.suppress(OSError, ValueError), contextlib.ExitStack() as stack:
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+            stack.callback(os.close, descriptor)
+            if len(content := os.pread(descriptor, _ENTRY.size + 1, 0)) == _ENTRY.size:
+                index, term = _ENTRY.unpack(content)
+            self._unmapped = bytes(_ENTRY.size)
+            os.pwrite(descriptor, self._unmapped, 0)
+            os.ftruncate(descriptor, _ENTRY.size)
+            if _may_map(os.fstat(descriptor).st_dev):
+                self.entry = memoryview(mmap.mmap(descriptor, _ENTRY.size)).cast("Q")
+                self._unmapped = None
+        return index, term
+
+    def save(self) -> None:
+        """Write the marker if its file is not mapped; any thread may call this."""
+        if self._unmapped not in (None, content := bytes(self.entry)):
+            with contextlib.suppress(OSError), open(self._path, "r+b", buffering=0) as file:
+                file.write(content)
+                self._unmapped = content
+
+    def close(self) -> None:
+        """Remove the file, because this process can report for itself why it ends."""
+        self.entry, self._unmapped = memoryview(bytearray(_ENTRY.size)).cast("Q"), None
+        with contextlib.suppress(OSError):
+            os.unlink(self._path)
+        self._path = ""
+
+
+def _may_map(device: int) -> bool:
+    mounts = Path("/proc/self/mountinfo").read_text("utf-8", "replace")
+    line = rf"^\d+ \d+ {os.major(device)}:{os.minor(device)} .* - ({_MAPPED_ON}) "
+    return re.search(line, mounts, re.MULTILINE) is not None
+
+
+APPLYING: Final = ApplyMarker()
