@@ -1,0 +1,119 @@
+"""A command that skips the dry run costs little, however large the value that it meets."""
+
+import cProfile
+import tracemalloc
+from itertools import chain
+
+import pytest
+
+from raftkv.errors import CommandError
+from raftkv.kv.apply import small_commands
+from raftkv.kv.apply.small_commands import LINEAR, SMALL, UNKNOWN, are_light, cost_of
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.store import KvStore
+from tests.support.kv.commands import command, multi
+from tests.support.kv.driver import apply, words
+from tests.support.sweep.large_states import LONG, MANY, RESET, STATES, requests_for
+
+# They return a string in pieces as one copy, which all results share.
+JOINING = {Opcode.GET, Opcode.MGET, Opcode.GETEX}
+
+
+def parsed(*lines):
+    return [command(*words(line)) for line in lines]
+
+
+def store_with(requests):
+    store = KvStore()
+    apply(store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+    assert ErrorReply not in map(type, apply(store, [command(*one) for one in requests]))
+    return store
+
+
+def listed_for(state):
+    for request in chain.from_iterable(requests_for(state).values()):
+        try:
+            one = command(*request)
+        except (KeyError, CommandError):
+            continue
+        if len(one) < 100 and cost_of([one]) != UNKNOWN:
+            yield one
+    yield from (
+        (int(opcode), b"k:1") for opcode in (Opcode.KV_GET, Opcode.REVISIONS, Opcode.LEASED)
+    )
+
+
+def calls_and_bytes(store, one):
+    tracemalloc.start()
+    try:
+        with cProfile.Profile() as profile:
+            apply(store, [one])
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    return sum(entry.callcount for entry in profile.getstats()), peak
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", STATES)
+def test_listed_commands_are_cheap_on_huge_values(name):
+    store, costly = store_with(STATES[name].requests()), []
+    for one in listed_for(STATES[name]):
+        apply(store, [command(*request) for request in RESET])
+        if not are_light([one] * 100, [], store.held):
+            continue
+        before = store.dataset_bytes
+        calls, peak = calls_and_bytes(store, one)
+        removed = max(0, before - store.dataset_bytes)
+        joined = 5 * LONG * (one[0] in JOINING and name == "string in pieces")
+        if calls > MANY // 4 + removed // 8 or peak > LONG // 8 + 4 * removed + joined:
+            costly.append((Opcode(one[0]).name, one[1:], calls, peak))
+    assert not costly
+
+
+def test_incr_rejects_a_long_string_without_joining_it():
+    store = store_with([("SETRANGE", "k", LONG, "1")])
+    assert calls_and_bytes(store, command("INCR", "k"))[1] < LONG // 8
+
+
+@pytest.mark.slow
+def test_every_listed_command_on_a_key_meets_a_huge_value():
+    listed = {*small_commands.SMALL_OPCODES, *small_commands.COUNT_POSITIONS}
+    states = {state.kind: state for state in STATES.values() if state.kind != "keys"}
+    met = {one[0] for state in states.values() for one in listed_for(state)}
+    without_key = """ANSWER EXEC_TIME LEASE_GRANT LEASE_KEEPALIVE OUTCOME SESSION_OPEN SESSION_CLOSE
+        SESSION_KEEPALIVE CHECKPOINT COMPACT LIMIT_DATASET SET_LEVEL CONFIGURE PART MARK"""
+    assert {Opcode(one).name for one in listed - met} == set(without_key.split())
+
+
+@pytest.mark.parametrize(
+    ("lines", "cost"),
+    [
+        (["INCR k", "EXPIRE k 9", "LPUSH l a", "LPOP l 256", "XADD s MAXLEN 9 * f v"], SMALL),
+        (["HSET h f v", "LREM l 1 a"], LINEAR),
+        (["LPOP l 257"], UNKNOWN),
+        (["SET k v", "BITCOUNT k"], UNKNOWN),
+        (["XREADGROUP GROUP g c STREAMS s >"], UNKNOWN),
+    ],
+)
+def test_wrappers_cost_what_their_dearest_command_does(lines, cost):
+    commands = parsed(*lines)
+    once = (int(Opcode.ONCE), 1, 1, 1, *multi(*commands))
+    assert cost_of(commands) == cost_of([multi(*commands)]) == cost_of([once]) == cost
+
+
+def test_long_commands_and_transactions_are_tried():
+    assert cost_of([command("DEL", *range(small_commands.OPERANDS_MAX))]) == UNKNOWN
+    assert cost_of([multi(*parsed("GET k") * (small_commands.COMMANDS_MAX + 1))]) == UNKNOWN
+
+
+@pytest.mark.parametrize(
+    "earlier",
+    ["RENAME big l", "COPY big l", "SETBIT l 200000000 1", "RPUSH l" + " a" * 3000],
+    ids=lambda line: line.split()[0],
+)
+def test_a_value_may_have_grown_by_the_time_that_it_is_visited(earlier):
+    store, visits = store_with([("RPUSH", "big", *range(3000))]), parsed("LREM l 0 x") * 50
+    assert are_light(visits, parsed("SET k v"), store.held)
+    assert not are_light(visits, parsed(earlier), store.held)
