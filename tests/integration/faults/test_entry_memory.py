@@ -22,6 +22,12 @@ FAR = [("SETBIT", f"far{number}", 8 * 30 * MB, 1) for number in range(100)]
 LONG = "local long = redis.call('get','long') local t = {} "
 SET_LONG = ("SETRANGE", "long", 10 * MB, "x")
 MEMBERS = ("SADD", "s", *range(20_000))
+FIELD = ("HSET", "h:1", "f", "v" * 1000)
+SCORES = ("ZADD", "z", *(word for number in range(10_000) for word in (number / 7, number)))
+CONSUMERS = [
+    ("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM"),
+    *[("XGROUP", "CREATECONSUMER", "s", "g", number) for number in range(2000)],
+]
 
 
 def multi(requests):
@@ -64,6 +70,29 @@ CASES = {
         *script("local t={} for i=1,5000 do t[i]='k' end return redis.call('mget',unpack(t))"),
     ],
     "DUMP": [SET_LONG, *multi([("DUMP", "long")] * 200)],
+    "stale MGET": [
+        ("SET", "k", "x" * 2000),
+        ("RAFT", "READS", "stale"),
+        ("MGET", *["k"] * 600_000),
+    ],
+    "repeated argument": [
+        SET_LONG,
+        *script(LONG + "for i=1,120 do t[i]=long end redis.call('del',unpack(t))"),
+    ],
+    "HGETEX": [FIELD, ("HGETEX", "h:1", "PERSIST", "FIELDS", MB, *["f"] * MB)],
+    "SORT STORE": [
+        FIELD,
+        ("RPUSH", "l", *[1] * 10_000),
+        ("SORT", "l", *("GET", "h:*->f") * 100, "STORE", "d"),
+    ],
+    "XINFO": [*CONSUMERS, *multi([("SET", "k", "v"), *[("XINFO", "CONSUMERS", "s", "g")] * 3000])],
+    "ZSCAN": [SCORES, *multi([("SET", "k", "v"), *[("ZSCAN", "z", 0, "COUNT", 10_000)] * 2000])],
+    "long consumer name": [
+        CONSUMERS[0],
+        *[("XADD", "s", "*", "f", "v")] * 2000,
+        ("XREADGROUP", "GROUP", "g", "c" * MB, "STREAMS", "s", ">"),
+        ("SAVE",),
+    ],
 }
 
 

@@ -4,16 +4,23 @@
 
 STRLEN (a read) and GETDEL (a write) of the key `spin:MS` first spin for MS milliseconds. The
 environment variable `BUSY_BOUND_MS` overrides both limits on announcing a stall.
+
+BITCOUNT (a read) and SETRANGE (a write) of a key in `RUNAWAYS` never return. Nor does GETDEL of the
+key `hang`, which holds the GIL.
 """
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import os
 import time
 
 from raftkv.cli.main import main
 from raftkv.kv import store
+from raftkv.kv.apply import exactly_once, registry, transactions
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.lua import calls
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.replica.runtime import stalls
 
@@ -26,7 +33,31 @@ def slowed(handler):
             end_s = time.monotonic() + int(command[1].removeprefix(PREFIX)) / 1000
             while time.monotonic() < end_s:
                 sum(range(1000))
+        if command[1] == b"hang":
+            sum(range(1 << 62))
         return handler(keyspace, command)
+
+    return run
+
+
+def loop() -> None:
+    while True:
+        with contextlib.suppress(Exception):
+            sum(range(100))
+
+
+RUNAWAYS = {
+    b"loop": loop,
+    b"small objects": lambda: [[number] for number in itertools.count()],
+    b"large objects": lambda: [b"%d" % number * 5_000_000 for number in itertools.count()],
+    b"one object": lambda: bytearray(1 << 50),
+}
+
+
+def runaway(handler):
+    def run(keyspace: Keyspace, command: Command) -> object:
+        result = handler(keyspace, command)
+        return RUNAWAYS[command[1]]() if command[1] in RUNAWAYS else result
 
     return run
 
@@ -34,7 +65,11 @@ def slowed(handler):
 if __name__ == "__main__":
     for opcode in (int(Opcode.STRLEN), int(Opcode.GETDEL)):
         store._HANDLERS[opcode] = slowed(store._HANDLERS[opcode])
+    tables = registry.HANDLERS, store._HANDLERS, transactions._INSIDE, exactly_once._INSIDE
+    for table in (*tables, calls._READERS):
+        for opcode in table.keys() & {Opcode.BITCOUNT, Opcode.SETRANGE}:
+            table[opcode] = runaway(table[opcode])
     if "BUSY_BOUND_MS" in os.environ:
         stalls.APPLY_MS_MAX = stalls.OTHER_MS_MAX = int(os.environ["BUSY_BOUND_MS"])
-        os.environ["RAFTKV_TIMING_SCRIPT_TIMEOUT_MS"] = "100"
+        stalls.TIMEOUT_FACTOR = 0
     main()
