@@ -23,7 +23,7 @@ from tests.support.sim.clients.sessions import SessionClients
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.clients.workload import Workload
 from tests.support.sim.cluster import Cluster, Violation
-from tests.support.sim.faults import encryption_keys, hardware, stalls
+from tests.support.sim.faults import encryption_keys, guard, hardware, stalls
 from tests.support.sim.faults.encryption_keys import hand_out_keys
 from tests.support.sim.faults.hardware import HardwareNemesis
 from tests.support.sim.faults.membership import MembershipNemesis
@@ -81,7 +81,7 @@ def fault_kinds() -> list[str]:
         disk.TORN_WRITE,
         "memory_limit",
     ]
-    kinds += stalls.KINDS
+    kinds += [*stalls.KINDS, *guard.KINDS]
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 
@@ -125,8 +125,10 @@ def run_seed(
     )
     if mix.is_encrypted:
         hand_out_keys(cluster)
+    limits = guard.RandomGuard(seed)
     try:
-        return _run(cluster, seed, duration_ms, history)
+        with limits.installed():
+            return _run(cluster, seed, duration_ms, history, limits)
     except Violation as error:
         raise Violation(
             f"{error.detail} (replay: {replay_command(seed, duration_ms)})",
@@ -134,7 +136,9 @@ def run_seed(
         ) from error
 
 
-def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) -> Report:
+def _run(
+    cluster: Cluster, seed: int, duration_ms: float, history: Path | None, limits: guard.RandomGuard
+) -> Report:
     started_s = time.process_time()
     cluster.start()
     cluster.run_until(
@@ -156,6 +160,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
         cluster.run(1000)
     changes.stop()
     long_commands.stop()
+    limits.stop()
     for _ in range(2):
         machines.stop()
         nemesis.stop()
@@ -183,7 +188,7 @@ def _run(cluster: Cluster, seed: int, duration_ms: float, history: Path | None) 
         workload.history().save(history)
     result = workload.judge()
     faults = nemesis.fired + changes.fired + machines.fired + cluster.noted + readers.counts
-    faults += long_commands.fired
+    faults += long_commands.fired + limits.fired
     faults += watchers.counts
     faults += past_readers.counts
     faults += sessions.counts

@@ -1,0 +1,86 @@
+"""A guard that fires at random, since simulated commands take neither time nor memory.
+
+It stops a command before or after any of its handlers, has small transactions and numbered writes
+tried too, and makes reads yield. Uses its own random generator.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections import Counter
+from collections.abc import Iterator
+
+import pytest
+
+from raftkv.kv.apply.small_commands import UNKNOWN, cost_of
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
+from raftkv.kv.guard import GUARD, CommandStopped, Guard
+from raftkv.kv.lua import dry_run
+from raftkv.kv.store import KvStore
+from raftkv.replica.read_turns import USERS_CHANGED
+from raftkv.replica.writes import proposals
+
+KINDS = WRITE, READ, YIELD = ("guard_stops_write", "guard_stops_read", "reads_yield")
+STOPPED = ErrorReply("ERR not executed: simulated limit")
+REFUSALS = (STOPPED, USERS_CHANGED)
+SHARE = 0.03
+
+
+class RandomGuard:
+    """Fires inside `installed`, until `stop`."""
+
+    def __init__(self, seed: int) -> None:
+        self.fired: Counter[str] = Counter()
+        self._random = random.Random(f"guard of seed {seed}")
+        self._share = SHARE
+        self._is_client_read = False
+
+    def stop(self) -> None:
+        self._share = 0.0
+
+    def _fires(self, kind: str) -> bool:
+        fires = self._random.random() < self._share
+        self.fired[kind] += fires
+        return fires
+
+    def _tick(self, keyspace, command) -> None:
+        if not GUARD.is_active or type(command) is not tuple:
+            return
+        if self._is_client_read:
+            # The workload compares SCAN with the DBSIZE after it.
+            GUARD.must_yield |= command[0] != Opcode.SCAN and self._fires(YIELD)
+            stops = command[0] != Opcode.GET and self._fires(READ)
+        else:
+            stops = keyspace.batch.run_script is not None and self._fires(WRITE)
+        if stops:
+            GUARD.verdict = STOPPED.message
+            raise CommandStopped
+
+    @contextlib.contextmanager
+    def installed(self) -> Iterator[None]:
+        run, execute_all = Guard.run, KvStore.execute_all
+
+        def ticking(guard, handler, first, second):
+            self._tick(first, second)
+            result = run(guard, handler, first, second)
+            self._tick(first, second)
+            return result
+
+        def reading(store, commands, progress=None):
+            self._is_client_read = progress is not None
+            results = execute_all(store, commands, progress)
+            self._is_client_read = False
+            return results
+
+        def doubting(commands):
+            is_wrapped = commands and commands[0][0] in (Opcode.EXEC, Opcode.ONCE)
+            return UNKNOWN if is_wrapped and len(commands[0]) % 3 == 0 else cost_of(commands)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Guard, "run", ticking)
+            patch.setattr(KvStore, "execute_all", reading)
+            patch.setattr(GUARD, "must_yield", False)
+            for module in (dry_run, proposals):
+                patch.setattr(module, "cost_of", doubting)
+            yield
