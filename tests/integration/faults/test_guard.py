@@ -112,3 +112,14 @@ def test_a_sample_of_the_amplification_sweep():
             for forms in list(requests_for(STATES[name]).values())[::8]:
                 assert not any(one.failure for one in amplification.sweep(target, name, forms))
         target.snapshot_and_restart()
+
+
+def test_a_script_that_reads_similar_strings_ends_near_its_time_limit(tmp_path):
+    # Lua hashes only every 16th byte of these, and none of those differs.
+    jobs = [b"x" * 20 + b"%08d" % number + b"x" * 472 for number in range(60_000)]
+    with Cluster(tmp_path, size=1, overrides=["timing.script_timeout_ms=200"]) as cluster:
+        cluster.start()
+        with Wire(cluster.wait_for_leader().client, timeout_s=WAIT_S) as wire:
+            wire.pipeline([("RPUSH", "l", *jobs[first::60]) for first in range(60)])
+            reply = wire.call("EVAL", "return #redis.call('lrange', 'l', 0, -1)", 0)
+        assert "timing.script_timeout_ms" in str(reply)

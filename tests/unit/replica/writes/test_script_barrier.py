@@ -13,7 +13,8 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode, ScriptKind
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes import proposals
 from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
-from tests.support.kv.driver import scripting
+from tests.support.kv.commands import command
+from tests.support.kv.driver import apply, scripting
 from tests.support.replica.fakes import TestSlot
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.sim.healthy_cluster import healthy, leader_of
@@ -146,7 +147,7 @@ def test_a_run_with_more_than_one_entry_takes_goes_on_in_the_next() -> None:
         counts.append(stop.take())
     assert counts == [4, 4, 3]
     assert completion.answer == [*range(1, 11)]
-    assert later.answer == [b"10"]
+    assert later.answer == [b"4"], "another client gets its turn after the first entry"
 
 
 def test_what_scripts_write_counts_for_the_size_of_an_entry() -> None:
@@ -275,3 +276,16 @@ def test_the_replies_that_a_pipeline_is_owed_are_bounded_across_entries() -> Non
     while stop.batches.needs_dry_run:
         stop.take()
     assert [type(result) for result in completion.answers[0]] == [bytes] * 6 + [ErrorReply] * 2
+
+
+@pytest.mark.parametrize(
+    ("size", "unknown_entries", "is_tried"), [(9, 0, False), (9, 1, True), (9000, 0, True)]
+)
+def test_a_linear_command_is_tried_unless_its_value_is_known_to_be_small(
+    size, unknown_entries, is_tried
+):
+    stop = Stop()
+    apply(stop.store, [command("RPUSH", "l", *range(size))])
+    stop.add(*[command("LREM", "l", 1, "x")] * 10)
+    stop.batches.weigh(stop.store, stop.store.applied_index + unknown_entries)
+    assert stop.batches.needs_dry_run is is_tried

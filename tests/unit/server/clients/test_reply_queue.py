@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftkv.config.schema import Config
-from raftkv.resp.encoder import SLICE_ELEMENTS
+from raftkv.resp.encoder import BULKY_ELEMENTS, SLICE_ELEMENTS, encode
 from raftkv.seams import DISK_FULL, LEADERSHIP_LOST, NO_LEADER, NOT_LEADER
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.clients.session import ClientSession
+from raftkv.types import PairList, Pairs, Table
 from tests.support.server.fake_replica import FakeClock, config_for, members
 
 MEMBERS = members([7001])
@@ -112,3 +115,33 @@ def test_what_was_overtaken_is_not_given_back() -> None:
     second.resolve([b"2"])
     assert b"".join(replies.take()) == b"-NOTAPPLIED not leader\r\n$1\r\n2\r\n"
     assert replies.returned is None
+
+
+def taken_in_pieces(replies):
+    pieces = []
+    while replies.queue:
+        pieces.append(replies.take())
+        assert replies.goes_on or replies.has_paused or not replies.queue
+    assert replies.unanswered == 0
+    return pieces
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("kind", [list, Pairs, PairList, Table])
+def test_a_bulky_reply_is_encoded_in_slices_between_its_neighbors(kind, protocol):
+    bulky = kind([b"key", kind(range(3 * BULKY_ELEMENTS)), 1.5, [None]])
+    replies, results = ReplyQueue(100), [b"before", bulky, "after"]
+    run = expect(replies, 3)
+    run.protocol = protocol
+    run.resolve(results)
+    assert replies.results_bytes() > 16 * BULKY_ELEMENTS
+    pieces = taken_in_pieces(replies)
+    assert max(map(len, pieces)) < 2 * BULKY_ELEMENTS
+    assert b"".join(map(b"".join, pieces)) == b"".join(encode(one, protocol) for one in results)
+
+
+def test_a_pipeline_of_collections_pauses_for_other_clients():
+    replies = ReplyQueue(100)
+    expect(replies, 50).resolve([[b"x" * 50] * 1000] * 50)
+    replies.take()
+    assert (replies.has_paused, replies.goes_on) == (True, False)
