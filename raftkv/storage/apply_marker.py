@@ -27,10 +27,12 @@ class ApplyMarker:
 
     Attributes:
         entry: The index and term; the applier assigns them. The index is 0 between entries.
+        found: What the previous process left; the node clears it once it has started.
     """
 
     def __init__(self) -> None:
         self.entry = memoryview(bytearray(_ENTRY.size)).cast("Q")
+        self.found = b""
         self._path = ""
         self._unmapped: bytes | None = None
 
@@ -43,6 +45,7 @@ class ApplyMarker:
             stack.callback(os.close, descriptor)
             if len(content := os.pread(descriptor, _ENTRY.size + 1, 0)) == _ENTRY.size:
                 index, term = _ENTRY.unpack(content)
+                self.found = content
             self._unmapped = bytes(_ENTRY.size)
             os.pwrite(descriptor, self._unmapped, 0)
             os.ftruncate(descriptor, _ENTRY.size)
@@ -59,11 +62,14 @@ class ApplyMarker:
                 self._unmapped = content
 
     def close(self) -> None:
-        """Remove the file, because this process can report for itself why it ends."""
+        """Remove the file, or leave it as it was found if the node has not started."""
         self.entry, self._unmapped = memoryview(bytearray(_ENTRY.size)).cast("Q"), None
         with contextlib.suppress(OSError):
-            os.unlink(self._path)
-        self._path = ""
+            if self.found:
+                Path(self._path).write_bytes(self.found)
+            else:
+                os.unlink(self._path)
+        self._path, self.found = "", b""
 
 
 def _may_map(device: int) -> bool:

@@ -21,6 +21,7 @@ from raftkv.resp.encoder import (
     encode,
     encode_bulk,
     encode_error,
+    encode_bulky,
     encode_results,
     encode_slices,
 )
@@ -159,7 +160,8 @@ def test_a_value_repeated_as_often_as_a_request_may_is_not_copied_into_gigabytes
     tracemalloc.start()
     try:
         parts: list[bytes] = []
-        encode_results([[value] * 10_000], 2, parts)
+        for piece in encode_bulky([value] * 10_000, 2):
+            parts += piece
         assert tracemalloc.get_traced_memory()[1] < 8 << 20
     finally:
         tracemalloc.stop()
