@@ -191,7 +191,7 @@ class Service(Generic[C]):
         self._warn_if_open()
 
     def _build_push(self) -> None:
-        self.subscriptions = Subscriptions()
+        self.subscriptions = Subscriptions(self.clock.now_ms)
         self.watches = WatchHub(self._history, self.replica.held, self._wake_watches)
         self.tracking = Tracking(
             self.table,
@@ -579,6 +579,7 @@ class Service(Generic[C]):
         self.remote_calls.tick(now_ms)
         self.activity.tick(now_ms)
         self._keyspace_events.tick()
+        self.statistics.messages_dropped += self.subscriptions.matcher.renew()
         self.watches.tick(now_ms - self._ticked_ms)
         self._ticked_ms = now_ms
         if self.flush_queue.dirty or self.relay.replies.unsent:

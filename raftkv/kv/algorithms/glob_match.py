@@ -28,8 +28,7 @@ def compile_pattern(pattern: bytes) -> Matcher:
     Raises:
         CommandError: The pattern is longer than `PATTERN_BYTES_MAX`.
     """
-    if len(pattern) > PATTERN_BYTES_MAX:
-        raise CommandError(f"ERR pattern exceeds {PATTERN_BYTES_MAX} bytes")
+    check_pattern(pattern)
     if pattern == b"*":
         return _matches_all
     if pattern and not pattern.strip(b"*"):
@@ -42,6 +41,12 @@ def compile_pattern(pattern: bytes) -> Matcher:
     middle = b"".join(b"(?>.*?" + segment + b")" for segment in segments[1:-1])
     expression = segments[0] + middle + b".*" + segments[-1]
     return re.compile(expression, re.DOTALL).fullmatch
+
+
+def check_pattern(pattern: bytes) -> None:
+    """Raise `CommandError` if `compile_pattern` would."""
+    if len(pattern) > PATTERN_BYTES_MAX:
+        raise CommandError(f"ERR pattern exceeds {PATTERN_BYTES_MAX} bytes")
 
 
 def _matches_all(_key: bytes) -> bool:
@@ -82,20 +87,20 @@ def _character_class(pattern: bytes, position: int) -> tuple[bytes, int]:
     """
     negated = pattern[position : position + 1] == b"^"
     position += negated
-    members: set[int] = set()
+    members: set[tuple[int, int]] = set()
     size = len(pattern)
     while position < size and pattern[position] != ord("]"):
         if pattern[position] == ord("\\") and position + 1 < size:
-            members.add(pattern[position + 1])
+            members.add((pattern[position + 1], pattern[position + 1]))
             position += 2
         elif position + 2 < size and pattern[position + 1] == ord("-"):
             first, last = sorted((pattern[position], pattern[position + 2]))
-            members.update(range(first, last + 1))
+            members.add((first, last))
             position += 3
         else:
-            members.add(pattern[position])
+            members.add((pattern[position], pattern[position]))
             position += 1
     if not members:
         return (b"." if negated else b"(?!)"), position + 1
-    body = b"".join(re.escape(bytes((member,))) for member in sorted(members))
+    body = b"".join(rb"\x%02x-\x%02x" % span for span in sorted(members))
     return b"[" + (b"^" if negated else b"") + body + b"]", position + 1

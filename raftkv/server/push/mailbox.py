@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.config.schema import Limits
-from raftkv.kv.algorithms.glob_match import compile_pattern
+from raftkv.kv.algorithms.glob_match import check_pattern
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import Observer
 from raftkv.server.clients.memory_budget import MemoryBudget
@@ -61,6 +61,12 @@ class PushSources:
 
     def __post_init__(self) -> None:
         self.buffer_bytes_max = self.limits.push_buffer_bytes_max
+
+
+def _subscription_bytes(kind: str, name: bytes) -> int:
+    """Return the accounted size of a subscription; a long pattern is far larger once compiled."""
+    compiled = 16 * max(0, len(name) - 64) if kind == "patterns" else 0
+    return len(name) + _SUBSCRIPTION_BYTES + compiled
 
 
 class Mailbox:
@@ -128,8 +134,8 @@ class Mailbox:
         own: dict[bytes, None] = getattr(self, kind)
         if kind == "patterns":
             for name in names:
-                compile_pattern(name)
-        size = sum(len(name) + _SUBSCRIPTION_BYTES for name in names if name not in own)
+                check_pattern(name)
+        size = sum(_subscription_bytes(kind, name) for name in names if name not in own)
         self._senders.memory_budget.check(size)
         subscriptions = self._senders.subscriptions
         listeners = getattr(subscriptions, kind)
@@ -137,7 +143,7 @@ class Mailbox:
             if name not in own:
                 subscriptions.add(listeners, name, self)
                 own[name] = None
-                self._changed(len(name) + _SUBSCRIPTION_BYTES)
+                self._changed(_subscription_bytes(kind, name))
 
     def unsubscribe(self, kind: str, name: bytes) -> None:
         """Unsubscribe from a channel or pattern, if subscribed."""
@@ -146,7 +152,7 @@ class Mailbox:
             del own[name]
             subscriptions = self._senders.subscriptions
             subscriptions.remove(getattr(subscriptions, kind), name, self)
-            self._changed(-len(name) - _SUBSCRIPTION_BYTES)
+            self._changed(-_subscription_bytes(kind, name))
 
     def clear(self) -> None:
         """Remove all subscriptions and watches."""

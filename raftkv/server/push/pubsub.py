@@ -10,11 +10,12 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
-from raftkv.kv.algorithms.glob_match import Matcher, compile_pattern
+from raftkv.kv.algorithms.glob_match import check_pattern
 from raftkv.resp.encoder import Push, encode
+from raftkv.server.push.channel_patterns import PatternMatching, Patterns
 
 # The kinds of subscriptions; their positions are part of the peer protocol.
 KINDS: Final = ("channels", "shard_channels", "patterns")
@@ -104,17 +105,19 @@ class Subscriptions:
         shard_channels: The same for SSUBSCRIBE.
         patterns: Pattern -> subscribers.
         by_kind: These three, in the order of `KINDS`.
+        matcher: Matches channels against patterns, also those of other nodes.
         elsewhere: The subscriptions on other nodes; the service sets it.
     """
 
     elsewhere: Elsewhere
 
-    def __init__(self) -> None:
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self.matcher = PatternMatching(now_ms)
         self.channels: dict[bytes, _Listeners] = {}
         self.shard_channels: dict[bytes, _Listeners] = {}
         self.patterns: dict[bytes, _Listeners] = {}
         self.by_kind = (self.channels, self.shard_channels, self.patterns)
-        self._matchers: dict[bytes, Matcher] = {}
+        self._matchers: Patterns = {}
 
     def add(self, kind: dict[bytes, _Listeners], name: bytes, listener: Subscriber) -> None:
         """Add a subscription; adding it again has no effect.
@@ -128,7 +131,8 @@ class Subscriptions:
             CommandError: The pattern is too long.
         """
         if kind is self.patterns:
-            self._matchers[name] = compile_pattern(name)
+            check_pattern(name)
+            self._matchers.setdefault(name, None)
         kind.setdefault(name, {})[listener] = None
         self._changed(kind, name)
 
@@ -166,7 +170,7 @@ class Subscriptions:
         count = self.remote_receivers(channel, sharded=sharded)
         if sharded:
             return count + len(self.shard_channels.get(channel, ()))
-        matching = (name for name, matches in self._matchers.items() if matches(channel))
+        matching = self.matcher.matching(self._matchers, channel)
         count += sum(len(self.patterns[name]) for name in matching)
         return count + len(self.channels.get(channel, ()))
 
@@ -197,8 +201,7 @@ class Subscriptions:
             kind = b"smessage" if sharded else b"message"
             count += _push_to(listeners, Message(kind, channel, text), key, tls)
         if self._matchers and not sharded:
-            matching = [name for name, matches in self._matchers.items() if matches(channel)]
-            for pattern in matching:
+            for pattern in self.matcher.matching(self._matchers, channel):
                 # The pattern's last subscriber may have just been disconnected.
                 if (listeners := self.patterns.get(pattern)) is not None:
                     message = Message(b"pmessage", pattern, channel, text)

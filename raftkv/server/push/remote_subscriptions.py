@@ -19,11 +19,12 @@ from typing import Annotated, Final
 import msgspec
 
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms.glob_match import Matcher, compile_pattern
+from raftkv.kv.algorithms.glob_match import check_pattern
 from raftkv.kv.catalog import cluster_version
 from raftkv.seams import PEER_SUBSCRIPTIONS
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
+from raftkv.server.push.channel_patterns import Patterns
 from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
 from raftkv.types import NodeId
 
@@ -70,7 +71,7 @@ class RemoteSubscriptions:
         self._local = local
         self._network = network
         self._peers: dict[NodeId, _Peer] = {}
-        self._matchers: dict[bytes, Matcher] = {}
+        self._matchers: Patterns = {}
         self._is_scheduled = False
         self.totals: tuple[dict[bytes, int], ...] = tuple({} for _ in KINDS)
 
@@ -82,7 +83,7 @@ class RemoteSubscriptions:
     def pattern_subscribers(self, channel: bytes) -> int:
         """Return the number of subscriptions on other nodes whose pattern matches a channel."""
         totals = self.totals[PATTERNS]
-        return sum(totals[name] for name, matches in self._matchers.items() if matches(channel))
+        return sum(totals[name] for name in self._local.matcher.matching(self._matchers, channel))
 
     # ------------------------------------------------------------ links
 
@@ -166,7 +167,8 @@ class RemoteSubscriptions:
             return
         totals = self.totals[kind]
         if kind == PATTERNS and name not in totals:
-            self._matchers[name] = compile_pattern(name)
+            check_pattern(name)
+            self._matchers.setdefault(name, None)
         peer.size_bytes = size
         peer.counts[kind, name] = count
         totals[name] = totals.get(name, 0) + count - before

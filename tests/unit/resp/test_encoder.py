@@ -20,8 +20,8 @@ from raftkv.resp.encoder import (
     Verbatim,
     encode,
     encode_bulk,
-    encode_error,
     encode_bulky,
+    encode_error,
     encode_results,
     encode_slices,
 )
