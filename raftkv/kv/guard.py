@@ -14,9 +14,11 @@ Design: docs/adr/0072-command-guard.md.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import wraps
-from typing import Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
+
+from raftkv.errors import CommandError
 
 NO_MEMORY: Final = (
     "ERR not executed: the command needs more memory than limits.command_memory_bytes_max allows, "
@@ -60,8 +62,8 @@ class Meter:
     def release(self) -> None:
         """Undo `confine`."""
 
-    def refused(self, opcode: int, verdict: str) -> None:
-        """Report a command that was stopped, once it has been rolled back."""
+    def refused(self, command: int | bytes, verdict: str) -> None:
+        """Report the opcode or name of a stopped command, once it has been rolled back."""
 
 
 class Guard:
@@ -124,6 +126,33 @@ class Guard:
 
 
 GUARD: Final = Guard()
+
+
+def guarded(
+    handler: Callable[[First, Any], object], state: First, command: Sequence[Any]
+) -> object:
+    """Execute a read under the guard.
+
+    Raises:
+        CommandError: It exceeded a limit, or failed.
+    """
+    GUARD.begin()
+    try:
+        result = GUARD.run(handler, state, command)
+    except CommandStopped:
+        pass
+    except CommandError:
+        if GUARD.verdict is None:
+            raise
+    finally:
+        verdict = GUARD.end()
+        if GUARD.is_confined:
+            GUARD.meter.release()
+    if verdict is None:
+        return result
+    result = None
+    GUARD.meter.refused(command[0], verdict)
+    raise CommandError(verdict)
 
 
 def uninterruptible(function: Callable[Params, Result]) -> Callable[Params, Result]:

@@ -129,9 +129,10 @@ class CommandMeter(Meter):
         if limits is not None:
             resource.setrlimit(resource.RLIMIT_DATA, limits)
 
-    def refused(self, opcode: int, verdict: str) -> None:
+    def refused(self, command: int | bytes, verdict: str) -> None:
         # Memory that stayed resident would be free of charge for the next attempt.
         trim_heap()
         self._last = self._sizes()
         reason = verdict.removeprefix(_REFUSED)
-        self._observer.event("command_refused", opcode=Opcode(opcode).name, reason=reason)
+        name = Opcode(command).name if isinstance(command, int) else command.decode().upper()
+        self._observer.event("command_refused", command=name, reason=reason)

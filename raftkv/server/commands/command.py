@@ -30,6 +30,8 @@ GETKEYS <full-command>
     Return the keys from a full command.
 HELP
     Print this help."""
+# Limit: several times the number of commands. The reply is encoded without a pause.
+_NAMES_MAX = 4096
 # Command groups in which only some forms have keys.
 _KEYS_OPTIONAL = ("kv", "sessions")
 
@@ -133,6 +135,8 @@ def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND INFO [name ...]"""
     if len(arguments) == 2:
         return handle_command(context, arguments)
+    if len(arguments) - 2 > _NAMES_MAX:
+        raise CommandError(f"ERR COMMAND INFO takes at most {_NAMES_MAX} names")
     specs = [_find(context, name) for name in arguments[2:]]
     return [NULL_ARRAY if spec is None else describe(spec) for spec in specs]
 
@@ -140,7 +144,7 @@ def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
 def handle_docs(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND DOCS [name ...]"""
     specs = (
-        [_find(context, name) for name in arguments[2:]]
+        [_find(context, name) for name in dict.fromkeys(arguments[2:])]
         if len(arguments) > 2
         else context.node.table.top
     )

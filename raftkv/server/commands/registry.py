@@ -7,10 +7,13 @@ anything missing. The KV parser gets the finished table, to look up commands ins
 
 from __future__ import annotations
 
+from functools import wraps
+
 from raftkv.kv.apply import registry
 from raftkv.kv.apply.fast_path import RUN_PARSERS
 from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.commands.settings import parse_raft_config
+from raftkv.kv.guard import GUARD, guarded
 from raftkv.server.command_table import CommandTable, Handler
 from raftkv.server.commands import (
     acl,
@@ -38,6 +41,7 @@ from raftkv.server.commands import (
     sentinel,
     tracking,
 )
+from raftkv.server.commands.context import CommandContext
 
 PARSERS: dict[bytes, Parser] = {
     **registry.PARSERS,
@@ -71,6 +75,26 @@ HANDLERS: dict[str, Handler] = {
     **module_lolwut.HANDLERS,
     **acl.HANDLERS,
 }
+
+
+def _under_guard(handler: Handler) -> Handler:
+    @wraps(handler)
+    def handle(context: CommandContext, arguments: list[bytes]) -> object:
+        if GUARD.is_active:
+            # A script has called it.
+            return GUARD.run(handler, context, arguments)
+        GUARD.baseline = None
+        return guarded(handler, context, arguments)
+
+    return handle
+
+
+# These change nothing, so they may be abandoned, and their arguments multiply their work.
+_GUARDED = """
+    command|info command|docs config|get raft|settings latency|histogram
+    pubsub|channels pubsub|shardchannels
+"""
+HANDLERS |= {name: _under_guard(HANDLERS[name]) for name in _GUARDED.split()}
 
 
 def standard_commands() -> CommandTable:

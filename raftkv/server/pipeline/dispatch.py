@@ -277,7 +277,7 @@ class RequestDispatcher:
         if isinstance(value, (Push, Series)) and spec.group == "pubsub":
             pipeline.replies.add_confirmation(reply)
         else:
-            pipeline.replies.add(reply)
+            pipeline.replies.add(reply, slow=GUARD.must_yield)
         return int(not pipeline.quitting)
 
     def _propose(self, pipeline: RequestPipeline, single: Single) -> int:
@@ -640,10 +640,18 @@ class RequestDispatcher:
     def _executor_for(self, pipeline: RequestPipeline) -> Callable[[list[bytes]], object]:
         """Return a function that runs a transaction's local commands, even after a disconnect."""
         context = self._command_context(pipeline.client)
+        clock, timeout_ms = pipeline.clock, self._context.config.timing.command_timeout_ms
+        ends_ms = 0
 
         def execute(args: list[bytes]) -> object:
+            nonlocal ends_ms
             if publishes(args):
                 return self._publish(args)
+            ends_ms = ends_ms or clock.now_ms() + timeout_ms
+            if clock.now_ms() > ends_ms:
+                return ErrorReply(
+                    "ERR not executed: the transaction exceeds timing.command_timeout_ms"
+                )
             try:
                 return self._table.resolve(args).handle(context, args)
             except CommandError as error:

@@ -123,3 +123,11 @@ def test_a_script_that_reads_similar_strings_ends_near_its_time_limit(tmp_path):
             wire.pipeline([("RPUSH", "l", *jobs[first::60]) for first in range(60)])
             reply = wire.call("EVAL", "return #redis.call('lrange', 'l', 0, -1)", 0)
         assert "timing.script_timeout_ms" in str(reply)
+
+
+def test_commands_of_the_node_have_the_time_limit_too(leader):
+    patterns = [b"%d" % number + b"[a-z]" * 200 for number in range(10_000)]
+    with Wire(leader.client, timeout_s=WAIT_S) as wire:
+        assert TIME in str(wire.call("CONFIG", "GET", *patterns))
+        requests = [("MULTI",), *(("CONFIG", "GET", one) for one in patterns), ("EXEC",)]
+        assert TIME in str(wire.pipeline(requests)[-1][-1])
