@@ -14,6 +14,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from raftkv.kv.algorithms.persistent_map import IRREGULAR
 from tests.support.programs import require_tool
 
 # A shell makes background jobs ignore SIGINT. Child processes would inherit that, including
@@ -67,3 +68,9 @@ def redis_benchmark() -> str:
 def node() -> str:
     """Path of the Node.js program."""
     return require_tool("node")
+
+
+@pytest.fixture(autouse=True)
+def _regular_maps():
+    """Keep one test's irregular map from changing which commands later tests try."""
+    IRREGULAR.__init__()

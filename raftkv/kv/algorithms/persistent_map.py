@@ -20,18 +20,47 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from sys import getsizeof
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from raftkv.kv.algorithms.interruptible import dict_from_keys
 
 LEAF_MAX: Final = 256
+_LONG_KEY_BYTES: Final = 8192
 _FAN_BITS: Final = 4
 _FAN: Final = 1 << _FAN_BITS
 _FAN_MASK: Final = _FAN - 1
 _TOP_SHIFT: Final = 32 - _FAN_BITS
 
 Leaf: TypeAlias = dict[bytes, Any]
+
+
+class Irregularities:
+    """Records whether this process has built a leaf that is costly to change.
+
+    This is not replicated, so no result may depend on it.
+
+    Attributes:
+        exist: Some leaf had megabytes of keys, or more than `LEAF_MAX` keys with one hash.
+        copied_bytes: What copying the largest leaf of the second kind takes.
+    """
+
+    def __init__(self) -> None:
+        self.exist = False
+        self.copied_bytes = 0
+
+    def examine(self, leaf: Leaf) -> Leaf:
+        """Note a leaf that may be irregular, and return it."""
+        if len(leaf) > LEAF_MAX:
+            self.exist = True
+            self.copied_bytes = max(self.copied_bytes, getsizeof(leaf))
+        elif not self.exist:
+            self.exist = sum(map(len, leaf)) > LEAF_MAX * _LONG_KEY_BYTES
+        return leaf
+
+
+IRREGULAR: Final = Irregularities()
 
 
 class Branch:
@@ -90,7 +119,8 @@ def with_entry(node: Node, key: bytes, value: Any) -> tuple[Node, Any]:
     before = leaf.get(key)
     added = 0 if key in leaf else 1
     leaf[key] = value
-    node = leaf if len(leaf) <= LEAF_MAX or shift < 0 else _split(leaf, shift)
+    is_plain = len(leaf) <= LEAF_MAX and len(key) <= _LONG_KEY_BYTES
+    node = leaf if is_plain else _settled(leaf, (key,), shift)
     while path:
         parent, number = path.pop()
         children = parent.children.copy()
@@ -115,7 +145,7 @@ def _updated(node: Node, entries: Leaf, shift: int) -> Node:
     if not node and len(entries) > LEAF_MAX and shift >= 0:
         return _split(entries, shift)
     leaf = node | entries  # type: ignore[operator]
-    return leaf if len(leaf) <= LEAF_MAX or shift < 0 else _split(leaf, shift)
+    return _settled(leaf, entries, shift)
 
 
 def grown(node: Node, entries: Leaf) -> Node:
@@ -134,15 +164,24 @@ def _grown(node: Node, entries: Leaf, shift: int) -> Node:
         return node
     leaf: Leaf = node  # type: ignore[assignment]
     leaf.update(entries)
-    return leaf if len(leaf) <= LEAF_MAX or shift < 0 else _split(leaf, shift)
+    return _settled(leaf, entries, shift)
+
+
+def _settled(leaf: Leaf, added: Iterable[bytes], shift: int) -> Node:
+    """Return the node for a leaf that has just received keys."""
+    if len(leaf) > LEAF_MAX:
+        return _split(leaf, shift) if shift >= 0 else IRREGULAR.examine(leaf)
+    for key in added:
+        if len(key) > _LONG_KEY_BYTES:
+            return IRREGULAR.examine(leaf)
+    return leaf
 
 
 def _split(entries: Leaf, shift: int) -> Node:
     """Build a branch from entries that do not fit in one leaf."""
     children: list[Node] = [{} for _ in range(_FAN)]
     for number, share in _partition(entries, shift):
-        is_leaf = len(share) <= LEAF_MAX or shift < _FAN_BITS
-        children[number] = share if is_leaf else _split(share, shift - _FAN_BITS)
+        children[number] = _settled(share, share, shift - _FAN_BITS)
     return Branch(children, len(entries))
 
 
@@ -205,7 +244,7 @@ def _merged(branch: Branch) -> Leaf:
     merged: Leaf = {}
     for leaf in leaves(branch):
         merged.update(leaf)
-    return merged
+    return IRREGULAR.examine(merged)
 
 
 def leaves(node: Node) -> Iterator[Leaf]:

@@ -7,11 +7,13 @@ every listed one against huge values.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from operator import itemgetter
 from typing import Final
 
+from raftkv.kv.algorithms.persistent_map import IRREGULAR
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside, compared_keys
-from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.catalog.opcodes import Command, Opcode, TrimKind
 from raftkv.kv.state.entries import VALUE, Entry
 
 # What is known about a command's cost. `SMALL`: it is bounded by the size of the request, or of
@@ -54,14 +56,25 @@ COUNT_POSITIONS: Final[dict[int, int]] = {
     **dict.fromkeys(_opcodes("LIST_POP ZPOP"), 3),
     **dict.fromkeys(_opcodes("LMPOP ZMPOP SPOP"), 2),
 }
+# Linear inside a transaction: its rollback brings back what they removed, for the next to remove.
+_TRIMS: Final = _opcodes("LTRIM XTRIM XADD")
 # The linear commands, with the position of their key.
 KEY_POSITIONS: Final[dict[int, int]] = {
     **dict.fromkeys(_opcodes("APPEND GETRANGE SETBIT INCRBYFLOAT DELEX PFADD RENAME KV_GET"), 1),
     **dict.fromkeys(_opcodes("HGETALL HKEYS HVALS SMEMBERS LMOVE LREM LRANGE ZRANGE ZREMRANGE"), 1),
+    **dict.fromkeys(_TRIMS, 1),
     int(Opcode.SET_IF): 3,
     int(Opcode.LEASE_SET): 5,
     int(Opcode.XREADGROUP): 6,
 }
+# These may copy, split or merge a leaf of a map, so they are tried once `IRREGULAR.exist`.
+_MAP_WRITES: Final = _opcodes(
+    """
+    HSET HDEL HINCRBY HINCRBYFLOAT SADD SREM SMOVE SPOP
+    ZADD ZREM ZPOP ZPOP_FIRST ZMPOP ZREMRANGE XACK XREADGROUP
+    """
+)
+_ALWAYS_SMALL: Final = SMALL_OPCODES - _MAP_WRITES
 # These visit few elements, which may be long.
 _LINEAR_IN_BYTES: Final = _opcodes("LMOVE XREADGROUP")
 # These may add their value to another key.
@@ -72,16 +85,18 @@ _LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _ONCE: Final = int(Opcode.ONCE)
 _SETBIT: Final = int(Opcode.SETBIT)
 _TXN: Final = int(Opcode.TXN)
+_XADD: Final = int(Opcode.XADD)
+_opcode_of: Final = itemgetter(0)
 _XREADGROUP: Final = int(Opcode.XREADGROUP)
 
 
 def cost_of(commands: Iterable[Command]) -> int:
     """Return `SMALL`, `LINEAR` or `UNKNOWN`, for the most expensive of the commands."""
-    cost = SMALL
+    cost, small = SMALL, _ALWAYS_SMALL if IRREGULAR.exist else SMALL_OPCODES
     for command in commands:
         if len(command) > OPERANDS_MAX:
             return UNKNOWN
-        if command[0] not in SMALL_OPCODES:
+        if command[0] not in small:
             own = _cost_by_operands(command)
             if own == UNKNOWN:
                 return UNKNOWN
@@ -92,11 +107,15 @@ def cost_of(commands: Iterable[Command]) -> int:
 def _cost_by_operands(command: Command) -> int:
     opcode = command[0]
     if opcode == _ONCE:
-        return SMALL if command[ONCE_HEAD] in SMALL_OPCODES else cost_of((command[ONCE_HEAD:],))
+        return SMALL if command[ONCE_HEAD] in _ALWAYS_SMALL else cost_of((command[ONCE_HEAD:],))
     if opcode in _TRANSACTIONS:
         inner = commands_inside(command)
         cost = cost_of(inner) if len(inner) <= COMMANDS_MAX else UNKNOWN
-        return max(cost, LINEAR) if opcode == _TXN else cost
+        if cost == SMALL and (opcode == _TXN or not _TRIMS.isdisjoint(map(_opcode_of, inner))):
+            return LINEAR
+        return cost
+    if IRREGULAR.exist and opcode in _MAP_WRITES:
+        return UNKNOWN
     if opcode in COUNT_POSITIONS:
         return SMALL if (command[COUNT_POSITIONS[opcode]] or 0) <= COUNT_MAX else UNKNOWN
     if opcode == _XREADGROUP:
@@ -106,6 +125,12 @@ def _cost_by_operands(command: Command) -> int:
         # With a user, it checks every key and may remove none.
         return SMALL
     return LINEAR if opcode in KEY_POSITIONS else UNKNOWN
+
+
+def stay_small(commands: list[Command]) -> bool:
+    """Whether commands with megabytes of arguments need no dry run to reveal an irregular map."""
+    opcodes = (one[ONCE_HEAD if one[0] == _ONCE else 0] for one in commands)
+    return _ALWAYS_SMALL.issuperset(opcodes) and cost_of(commands) == SMALL
 
 
 def are_light(
@@ -141,11 +166,13 @@ def are_light(
 def _linear_in(command: Command) -> Iterator[Command]:
     if command[0] == _ONCE:
         command = command[ONCE_HEAD:]
+    if command[0] in SMALL_OPCODES:
+        return
     if command[0] == _TXN:
         # A comparison costs what that of DELEX does.
         yield from ((_DELEX, key) for key in compared_keys(command))
     for inner in commands_inside(command) if command[0] in _TRANSACTIONS else (command,):
-        if inner[0] in KEY_POSITIONS:
+        if inner[0] in KEY_POSITIONS and (inner[0] != _XADD or inner[3] != TrimKind.NONE):
             yield inner
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from raftkv.kv.apply.chunked_commands import cut
-from raftkv.kv.apply.small_commands import SMALL, cost_of
+from raftkv.kv.apply.small_commands import stay_small
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Completion, Failure
 
@@ -137,7 +137,7 @@ class ChunkedRuns:
         """Queue a request, and split the commands for which `is_large` is true into chunks."""
         completion, commands = run
         large = ChunkedRun(self, completion, now_ms)
-        large.is_small = cost_of(commands) == SMALL
+        large.is_small = stay_small(commands)
         for command in commands:
             if is_large(command):
                 large.cut(command, self._make_number(), lambda: self._chunk_bytes)

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import Proposal
+from raftkv.kv.algorithms.persistent_map import IRREGULAR
 from raftkv.kv.apply.batch_codec import round_trips
 from raftkv.kv.apply.small_commands import SMALL, UNKNOWN, are_light, cost_of
 from raftkv.kv.catalog.opcodes import Opcode
@@ -401,7 +402,7 @@ class Batches:
         entry: list[Command] = []
         answers: dict[int, object] = {}
         size = 0
-        is_full = False
+        is_full, was_regular = False, not IRREGULAR.exist
         while self.unproven and not is_full:
             completion, commands = waiting.popleft()
             first = len(entry)
@@ -431,6 +432,8 @@ class Batches:
             self.unproven -= not is_full
             if len(entry) > first:
                 group.append((completion, entry[first:]))
+        if was_regular and IRREGULAR.exist:
+            self.unproven = len(waiting)
         self.needs_dry_run = self.unproven > 0
         # No script sees the remaining commands, which are small, so they need no dry run.
         while waiting and not self.needs_dry_run:

@@ -2,6 +2,7 @@
 
 import cProfile
 import tracemalloc
+import zlib
 from itertools import chain
 
 import pytest
@@ -90,7 +91,7 @@ def test_every_listed_command_on_a_key_meets_a_huge_value():
 @pytest.mark.parametrize(
     ("lines", "cost"),
     [
-        (["INCR k", "EXPIRE k 9", "LPUSH l a", "LPOP l 256", "XADD s MAXLEN 9 * f v"], SMALL),
+        (["INCR k", "EXPIRE k 9", "LPUSH l a", "LPOP l 256"], SMALL),
         (["HSET h f v", "LREM l 1 a"], LINEAR),
         (["LPOP l 257"], UNKNOWN),
         (["SET k v", "BITCOUNT k"], UNKNOWN),
@@ -117,3 +118,32 @@ def test_a_value_may_have_grown_by_the_time_that_it_is_visited(earlier):
     store, visits = store_with([("RPUSH", "big", *range(3000))]), parsed("LREM l 0 x") * 50
     assert are_light(visits, parsed("SET k v"), store.held)
     assert not are_light(visits, parsed(earlier), store.held)
+
+
+def test_a_trim_that_may_be_rolled_back_counts_its_whole_value():
+    store, trims = store_with([("RPUSH", "l", *range(3000))]), parsed("LTRIM l 0 0") * 50
+    assert (cost_of(trims), cost_of([multi(*trims)])) == (SMALL, LINEAR)
+    assert not are_light([multi(*trims)], [], store.held)
+
+
+def colliding(count):
+    return [b"%d%b" % (n, zlib.crc32(b"%d" % n).to_bytes(4, "little")) for n in range(count)]
+
+
+@pytest.mark.parametrize(
+    "members", [colliding(300), [bytes(3_000_000)]], ids=["equal hashes", "long"]
+)
+@pytest.mark.parametrize("form", ["SADD", "HSET", "ZADD"])
+def test_writes_to_maps_are_tried_once_one_is_irregular(form, members):
+    elements = [{"SADD": (one,), "HSET": (one, 1), "ZADD": (1, one)}[form] for one in members]
+    assert cost_of(parsed("SREM s m")) == SMALL
+    store_with([(form, "k", *chain(*elements))])
+    assert (cost_of(parsed("SREM s m")), cost_of(parsed("SET k v"))) == (UNKNOWN, SMALL)
+
+
+@pytest.mark.slow
+def test_a_transaction_keeps_few_copies_of_an_overfull_leaf():
+    members = colliding(20_500)
+    store = store_with([("SADD", "s", *members[500:])])
+    transaction = multi(*(command("SADD", "s", one) for one in members[:500]))
+    assert calls_and_bytes(store, transaction)[1] < 50_000_000
