@@ -78,6 +78,8 @@ class Proposer:
             return []
         if not batches.needs_dry_run:
             proposals += batches.take(now_ms, partial(self._encode, store))
+        elif batches.chunked:
+            proposals += batches.take_chunks(now_ms, partial(self._encode, store))
         clients = 0
         for proposal in proposals:
             if type(proposal.token) is Batch:

@@ -264,6 +264,12 @@ class Batches:
             self._wake()
         return proposals
 
+    def take_chunks(self, now_ms: int, encode: Encode) -> list[Proposal]:
+        """Continue a large request, while the queue waits for another dry run."""
+        proposals: list[Proposal] = []
+        self._take_large(now_ms, encode, proposals, may_overtake=False)
+        return proposals
+
     def _encode_groups(
         self, runs: list[Run], now_ms: int, encode: Encode, proposals: list[Proposal]
     ) -> None:

@@ -131,3 +131,10 @@ def test_commands_of_the_node_have_the_time_limit_too(leader):
         assert TIME in str(wire.call("CONFIG", "GET", *patterns))
         requests = [("MULTI",), *(("CONFIG", "GET", one) for one in patterns), ("EXEC",)]
         assert TIME in str(wire.pipeline(requests)[-1][-1])
+
+
+def test_a_large_value_is_replicated_between_dry_runs(leader):
+    with Wire(leader.client, timeout_s=WAIT_S) as wire:
+        wire.send((encode("GETDEL", "spin:25") + encode("BITCOUNT", "n")) * 60)
+        assert leader.call("SET", "n", b"x" * 1_500_000) == b"OK"
+        assert [wire.read() for _ in range(120)][-1] > 0
