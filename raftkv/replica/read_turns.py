@@ -75,10 +75,12 @@ class ReadTurns:
         while self.waiting and not GUARD.must_yield:
             client, queue = next(iter(self.waiting.items()))
             read, progress, users = queue[0]
-            if getattr(asker_of(read.completion), "is_closed", False):
+            asker = asker_of(read.completion)
+            name = getattr(asker, "user_name", b"")
+            if getattr(asker, "is_closed", False):
                 read.completion.fail(_CLIENT_GONE)
                 queue.popleft()
-            elif users is not store.users:
+            elif users.by_name.get(name) != store.users.by_name.get(name):
                 missing = len(read.commands) - len(progress.results)
                 deliver(read.completion, progress.results + [USERS_CHANGED] * missing)
                 queue.popleft()

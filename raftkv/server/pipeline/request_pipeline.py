@@ -611,6 +611,11 @@ class RequestPipeline:
         return not self.replies.queue and not self._backlog and not self.replies.ready
 
     @property
+    def user_name(self) -> bytes:
+        """The user whose permissions the waiting reads were checked against."""
+        return self.session.user
+
+    @property
     def is_closed(self) -> bool:
         """Whether the connection is gone, so that its waiting reads need not be executed."""
         return isinstance(self.client, ClosedSink)

@@ -51,9 +51,11 @@ def test_clients_alternate_and_no_get_overtakes_its_own_client(store):
 
 def test_waiting_reads_end_with_an_acl_change_or_with_their_connection(store):
     turns, revoked, gone = ReadTurns(None, int), Client(), Client()
-    turns.serve_all(store, [revoked.read(SLOW, GET), gone.read(SLOW)])
+    other, revoked.user_name = Client(), b"user"
+    turns.serve_all(store, [revoked.read(SLOW, GET), gone.read(SLOW), other.read(SLOW)])
     gone.is_closed = True
     apply(store, [(int(Opcode.ACL_SETUSER), b"user", b"off")])
     turns.take_turn(store)
     assert revoked.replies == [0, USERS_CHANGED]
+    assert other.replies == [0]
     assert gone.replies[0].definite

@@ -35,7 +35,7 @@ from tests.support.linearizability.history import History, Operation, Outcome, V
 from tests.support.linearizability.retirement import KeyRetirement
 from tests.support.sim.clients.read_levels import read_at_some_level
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
-from tests.support.sim.faults.guard import REFUSALS
+from tests.support.sim.faults.guard import STOPPED
 from tests.support.sim.steps.commands import VALUE_BYTES_MAX, Asker, Step
 
 LIMIT = VALUE_BYTES_MAX
@@ -456,7 +456,7 @@ def _is_refused(result: Any) -> bool:
     """Return whether a command was rejected, without effect, for a reason outside the model."""
     # Some members are too old for this command, or for one that was sent with it.
     is_young = isinstance(result, ErrorReply) and "not available" in result.message
-    return is_young or result in REFUSALS or _is_out_of_memory(result)
+    return is_young or result == STOPPED or _is_out_of_memory(result)
 
 
 def _is_out_of_memory(result: Any) -> bool:

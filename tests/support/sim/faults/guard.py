@@ -18,12 +18,10 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.guard import GUARD, CommandStopped, Guard
 from raftkv.kv.lua import dry_run
 from raftkv.kv.store import KvStore
-from raftkv.replica.read_turns import USERS_CHANGED
 from raftkv.replica.writes import proposals
 
 KINDS = WRITE, READ, YIELD = ("guard_stops_write", "guard_stops_read", "reads_yield")
 STOPPED = ErrorReply("ERR not executed: simulated limit")
-REFUSALS = (STOPPED, USERS_CHANGED)
 SHARE = 0.03
 
 
