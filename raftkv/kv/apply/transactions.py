@@ -160,7 +160,9 @@ def commands_inside(command: Command) -> list[Command]:
 
 
 def compared_keys(command: Command) -> Command:
-    """Return the keys in the conditions of KV TXN."""
+    """Return the keys in the conditions of KV TXN, or those that EXEC watches."""
+    if command[0] == _EXEC:
+        return command[2 : 2 + 2 * command[1] : 2]
     return command[2 : 2 + _COMPARE_SIZE * command[1] : _COMPARE_SIZE]
 
 

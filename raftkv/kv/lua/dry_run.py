@@ -9,7 +9,8 @@ state.
 
 A dry run may expire fewer keys than its entry, so it can only be stricter about memory. A command
 that it rejects is therefore logged as that rejection. Otherwise apply might accept it, although a
-later script ran as if it had failed.
+later script ran as if it had failed. Expiry also takes revisions, so while some is outstanding, no
+transaction may compare a revision that its own entry has assigned (`must_wait`).
 
 Commands that are not known to be small run under `kv.guard`. One that exceeds a limit is logged as
 its error, so no other node ever executes it.
@@ -31,7 +32,7 @@ from raftkv.kv.apply.exactly_once import ONCE_HEAD, RESULT_TOO_LARGE
 from raftkv.kv.apply.forward_markers import ANSWER_BYTES_MAX, NOT_KEPT
 from raftkv.kv.apply.small_commands import SMALL, cost_of
 from raftkv.kv.apply.state_hash import hash_results
-from raftkv.kv.apply.transactions import ABORTED_PREFIX, NO_REPLY, commands_inside
+from raftkv.kv.apply.transactions import ABORTED_PREFIX, NO_REPLY, commands_inside, compared_keys
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     INTERNAL_ERROR,
@@ -53,6 +54,7 @@ from raftkv.kv.lua.effects import (
     ScriptOutcome,
 )
 from raftkv.kv.scripts.eval import with_user
+from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry
 from raftkv.kv.state.entry_memory import TOO_MUCH_RETURNED
 from raftkv.kv.state.history import History
 from raftkv.kv.state.keyspace import Keyspace
@@ -164,6 +166,7 @@ class DryRun:
         self._scripting = scripting
         self._report = report
         self._version = version
+        self._revision, self._has_backlog = keyspace.revision, False
         self.cleanup: list[Command] = []
         # Apply holds all results of an entry at once, so they count against the memory limit.
         self._results: list[object] = []
@@ -180,6 +183,23 @@ class DryRun:
         """
         tentative.expire_due(self._keyspace, keys_max)
         self._savepoint.end_command()
+        self._revision, self._has_backlog = self._keyspace.revision, self._keyspace.has_due()
+
+    def must_wait(self, command: Command) -> bool:
+        """Whether a command belongs in the next entry, because apply might decide it otherwise."""
+        self._has_backlog = self._has_backlog or self._keyspace.has_due()
+        return self._has_backlog and any(
+            entry[MODIFY_REVISION] > self._revision for entry in self._compared(command)
+        )
+
+    def _compared(self, command: Command) -> Iterator[Entry]:
+        """Yield the entries of the keys on which a transaction's outcome depends."""
+        chunks = self._keyspace.system.chunks
+        if command[0] == _WHOLE and command[1] in chunks:
+            command = chunks[command[1]][2].finish()
+        command = _unwrapped(command)
+        if command[0] in (_EXEC, Opcode.TXN):
+            yield from filter(None, map(self._keyspace.held, compared_keys(command)))
 
     @property
     def spent(self) -> Spent:
@@ -198,11 +218,20 @@ class DryRun:
             command: A command from a client or from the leader itself.
             logs_reply: Also log the reply of a script.
         """
+        # Apply may first remove the expired fields of a compared hash, which changes its revision.
+        is_undecided = self._has_backlog and any(
+            0 < getattr(entry[VALUE], "due_ms", 0) <= self._keyspace.log_time_ms
+            for entry in self._compared(command)
+        )
         if command[0] not in _SCRIPTS and cost_of((command,)) == SMALL:
             performed = self._perform(command)
         else:
             performed = self._try(command, logs_reply=logs_reply)
-        if self._keyspace.batch.usage.examined or command[0] in tentative.NEEDS_HISTORY:
+        if (
+            is_undecided
+            or self._keyspace.batch.usage.examined
+            or command[0] in tentative.NEEDS_HISTORY
+        ):
             # KEYS, SCAN and a read that was skipped here may return more in apply. A large result
             # counts against the entry's limits, and a session rolls back a transaction that has
             # one. So no script may follow.

@@ -424,6 +424,7 @@ class Batches:
                     size > limits.batch_bytes_max
                     or len(entry) >= limits.batch_commands_max
                     or clock_ms() > ends_ms
+                    or dry_run.must_wait(command)
                 ):
                     if position:
                         completion = _split(completion, dry_run.spent)

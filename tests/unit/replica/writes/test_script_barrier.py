@@ -9,11 +9,11 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.forward_markers import NOT_KEPT
-from raftkv.kv.catalog.opcodes import ErrorReply, Opcode, ScriptKind
-from raftkv.kv.store import KvStore
+from raftkv.kv.catalog.opcodes import CompareTarget, ErrorReply, Opcode, ScriptKind
+from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.replica.writes import proposals
 from raftkv.replica.writes.proposals import SCRIPTS_MS, Batches
-from tests.support.kv.commands import command
+from tests.support.kv.commands import command, multi
 from tests.support.kv.driver import apply, scripting
 from tests.support.replica.fakes import TestSlot
 from tests.support.sim.cluster import Cluster, SimSlot
@@ -289,3 +289,16 @@ def test_a_linear_command_is_tried_unless_its_value_is_known_to_be_small(
     stop.add(*[command("LREM", "l", 1, "x")] * 10)
     stop.batches.weigh(stop.store, stop.store.applied_index + unknown_entries)
     assert stop.batches.needs_dry_run is is_tried
+
+
+@pytest.mark.parametrize("guess", [2, 3])
+def test_a_backlog_of_expired_keys_does_not_change_the_branch_of_a_transaction(guess):
+    stop = Stop()
+    apply(stop.store, [command("SET", key, 1, "PX", 1) for key in range(EXPIRE_SLICE_KEYS + 1)])
+    condition = (b"m", int(CompareTarget.MODIFY_REVISION), 0, stop.store.revision + guess)
+    stop.add(multi(command("SET", "m", 1)))
+    chosen = stop.add((int(Opcode.TXN), 1, *condition, 1, 3, *command("INCRBY", "n", 100), 0))
+    stop.add(script(b"redis.call('set', 'n', (redis.call('get', 'n') or 0) + 1)"))
+    while stop.batches.needs_dry_run:
+        stop.take()
+    assert int(stop.store.execute(command("GET", "n"))) == 1 + 100 * chosen.answer[0][0]
