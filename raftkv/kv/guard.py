@@ -36,18 +36,26 @@ class CommandStopped(BaseException):
 
 
 class Baseline:
-    """The memory of the process before a pipeline, whose commands share one limit.
+    """The memory of a pipeline, whose commands share one limit.
 
     Attributes:
+        before: The resident memory and the data segment before the pipeline.
+        own: How much they have grown during its own commands.
         was_exceeded: One of its commands was stopped, so each later one is measured at its start.
     """
 
-    __slots__ = ("data_bytes", "resident_bytes", "was_exceeded")
+    __slots__ = ("before", "own", "was_exceeded")
 
-    def __init__(self, resident_bytes: int, data_bytes: int) -> None:
-        self.resident_bytes = resident_bytes
-        self.data_bytes = data_bytes
+    def __init__(self, before: Sequence[int]) -> None:
+        self.before = before
+        self.own = [0, 0]
         self.was_exceeded = False
+
+    def grown(self, last: Sequence[int], now: Sequence[int]) -> int:
+        """Add the change since the last sample; return the growth that is its own and remains."""
+        for kind, own in enumerate(self.own):
+            self.own[kind] = min(own + now[kind] - last[kind], now[kind] - self.before[kind])
+        return max(0, *self.own)
 
 
 class Meter:

@@ -1,7 +1,7 @@
 """Measures the real time and memory of the command that runs under `kv.guard`.
 
 The stall timer calls `tick`, so a short command makes no system call. Memory is the growth of the
-whole process since the tick before the command's pipeline began.
+whole process, summed over the ticks that interrupt one pipeline.
 
 No tick interrupts a call into C. For that case, `confine` lowers the kernel's limit on the data
 segment, so that a huge allocation fails instead of inviting the OOM killer.
@@ -87,9 +87,9 @@ class CommandMeter(Meter):
             self._begun_ms = now_ms
         GUARD.ticks += 1
         if baseline is None:
-            baseline = GUARD.baseline = Baseline(*self._last[:2])
-        resident, data, _ = self._last = self._sizes()
-        grown = max(0, resident - baseline.resident_bytes, data - baseline.data_bytes)
+            baseline = GUARD.baseline = Baseline(self._last)
+        last, self._last = self._last, self._sizes()
+        grown = baseline.grown(last, self._last)
         allowed = self._allowed_bytes(grown)
         if grown > allowed:
             verdict = f"needs more than {allowed} bytes of memory (limits.command_memory_bytes_max"
@@ -113,10 +113,10 @@ class CommandMeter(Meter):
         if GUARD.is_confined or GUARD.verdict is not None or not GUARD.is_active:
             return
         GUARD.is_confined = True
-        self._last = self._sizes()
-        ceiling = self._last[1] + max(self._allowed_bytes(0) * 3 // 2, _CONFINED_BYTES_MIN)
+        data = self._sizes()[1]
+        ceiling = data + max(self._allowed_bytes(0) * 3 // 2, _CONFINED_BYTES_MIN)
         soft, hard = limits = resource.getrlimit(resource.RLIMIT_DATA)
-        if self._last[1] and (soft == resource.RLIM_INFINITY or ceiling < soft):
+        if data and (soft == resource.RLIM_INFINITY or ceiling < soft):
             try:
                 resource.setrlimit(resource.RLIMIT_DATA, (ceiling, hard))
             except (OSError, ValueError):
@@ -132,7 +132,9 @@ class CommandMeter(Meter):
     def refused(self, command: int | bytes, verdict: str) -> None:
         # Memory that stayed resident would be free of charge for the next attempt.
         trim_heap()
-        self._last = self._sizes()
+        last, self._last = self._last, self._sizes()
+        if GUARD.baseline is not None:
+            GUARD.baseline.grown(last, self._last)
         reason = verdict.removeprefix(_REFUSED)
         name = Opcode(command).name if isinstance(command, int) else command.decode().upper()
         self._observer.event("command_refused", command=name, reason=reason)

@@ -72,3 +72,11 @@ def test_the_kernel_limit_is_lifted_for_a_rollback(process):
     process.clock.advance(2000)
     process.meter.tick()
     assert resource.getrlimit(resource.RLIMIT_DATA) == before
+
+
+def test_what_others_add_between_its_turns_does_not_count(process):
+    assert verdict(process, 400) is None
+    process.sizes = (2000 * MB, 0, 0)
+    process.meter.tick()
+    assert verdict(process, 2100) is None
+    assert verdict(process, 2300)
