@@ -186,9 +186,9 @@ def sweep(target: Target, state: str, requests: list[Words]) -> Iterator[Outcome
 
 
 def worst_of(outcomes: list[Outcome], count: int) -> list[Case]:
-    """Return the largest and the slowest cases in turns, one for each command."""
-    by_memory = sorted(outcomes, key=lambda one: -one.grown_mb)
-    by_time = sorted(outcomes, key=lambda one: -one.seconds)
+    """Return the largest and the slowest cases in turns, refused ones first, one per command."""
+    by_memory = sorted(outcomes, key=lambda one: (not one.was_refused, -one.grown_mb))
+    by_time = sorted(outcomes, key=lambda one: (not one.was_refused, -one.seconds))
     worst: dict[bytes, Case] = {}
     for pair in zip(by_memory, by_time, strict=True):
         for one in pair:
