@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.kv.algorithms.persistent_map import Leaf
+from raftkv.kv.algorithms.persistent_map import IRREGULAR, Leaf
 
 # Limit: a lookup reads all of it. Such a map has fewer entries than a full leaf.
 PACKED_BYTES_MAX: Final = 1024
@@ -74,6 +74,7 @@ def with_entry(packed: bytes, key: bytes, value: bytes) -> tuple[bytes | Leaf, b
     entries = unpack(packed)
     replaced = entries.get(key)
     entries[key] = value
+    IRREGULAR.examine(entries)
     return pack(entries, sum(map(len, (*entries, *entries.values())))), replaced
 
 
