@@ -125,20 +125,6 @@ def test_the_nodes_replay_a_pipeline_of_setbits(cluster):
     assert cluster.wait_for_leader().call("BITCOUNT", "b") == 1001
 
 
-@pytest.mark.parametrize("name", CASES)
-def test_no_node_stops(cluster, name):
-    cluster.heal()
-    leader = cluster.wait_for_leader()
-    with Wire(leader.client, timeout_s=120) as wire:
-        assert wire.call("FLUSHALL") == b"OK"
-        replies = wire.pipeline(CASES[name])
-    assert not [one for one in replies if isinstance(one, Exception) and "internal" in str(one)]
-    del replies
-    assert cluster.wait_for_leader().call("DEL", "b") in (0, 1)
-    assert len(cluster.running) == 3, cluster.log_tails()
-    cluster.wait_until_converged(120)
-
-
 @pytest.mark.parametrize("removal", [("FLUSHALL",), ("FLUSHDB",), ("DEL", "far0")], ids=" ".join)
 def test_a_follower_catches_up_with_removals_in_separate_entries(cluster, removal):
     cluster.heal()
@@ -174,3 +160,18 @@ def test_thousands_of_acknowledgements_succeed_in_a_crowded_stream(cluster, crow
     cluster.wait_until_converged(120)
     assert len(cluster.running) == 3, cluster.log_tails()
     cluster.check_hashes()
+
+
+# Last, so that the restarts above need not replay these.
+@pytest.mark.parametrize("name", CASES)
+def test_no_node_stops(cluster, name):
+    cluster.heal()
+    leader = cluster.wait_for_leader()
+    with Wire(leader.client, timeout_s=120) as wire:
+        assert wire.call("FLUSHALL") == b"OK"
+        replies = wire.pipeline(CASES[name])
+    assert not [one for one in replies if isinstance(one, Exception) and "internal" in str(one)]
+    del replies
+    assert cluster.wait_for_leader().call("DEL", "b") in (0, 1)
+    assert len(cluster.running) == 3, cluster.log_tails()
+    cluster.wait_until_converged(120)

@@ -129,7 +129,11 @@ def test_commands_of_the_node_have_the_time_limit_too(leader):
     patterns = [b"%d" % number + b"[a-z]" * 200 for number in range(10_000)]
     with Wire(leader.client, timeout_s=WAIT_S) as wire:
         assert TIME in str(wire.call("CONFIG", "GET", *patterns))
-        requests = [("MULTI",), *(("CONFIG", "GET", one) for one in patterns), ("EXEC",)]
+        requests = [
+            ("MULTI",),
+            *(("CONFIG", "GET", *patterns[at::50]) for at in range(50)),
+            ("EXEC",),
+        ]
         assert TIME in str(wire.pipeline(requests)[-1][-1])
 
 
