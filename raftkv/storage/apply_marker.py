@@ -27,12 +27,11 @@ class ApplyMarker:
 
     Attributes:
         entry: The index and term; the applier assigns them. The index is 0 between entries.
-        found: What the previous process left; the node clears it once it has started.
     """
 
     def __init__(self) -> None:
         self.entry = memoryview(bytearray(_ENTRY.size)).cast("Q")
-        self.found = b""
+        self._found = b""
         self._path = ""
         self._unmapped: bytes | None = None
 
@@ -45,7 +44,7 @@ class ApplyMarker:
             stack.callback(os.close, descriptor)
             if len(content := os.pread(descriptor, _ENTRY.size + 1, 0)) == _ENTRY.size:
                 index, term = _ENTRY.unpack(content)
-                self.found = content
+                self._found = content
             self._unmapped = bytes(_ENTRY.size)
             os.pwrite(descriptor, self._unmapped, 0)
             os.ftruncate(descriptor, _ENTRY.size)
@@ -53,6 +52,10 @@ class ApplyMarker:
                 self.entry = memoryview(mmap.mmap(descriptor, _ENTRY.size)).cast("Q")
                 self._unmapped = None
         return index, term
+
+    def forget_previous(self) -> None:
+        """Stop naming the previous process's entry, because this one has started."""
+        self._found = bytes(len(self._found))
 
     def save(self) -> None:
         """Write the marker if its file is not mapped; any thread may call this."""
@@ -62,14 +65,14 @@ class ApplyMarker:
                 self._unmapped = content
 
     def close(self) -> None:
-        """Remove the file, or leave it as it was found if the node has not started."""
+        """Leave the directory as it was found: this process can report why it ends."""
         self.entry, self._unmapped = memoryview(bytearray(_ENTRY.size)).cast("Q"), None
         with contextlib.suppress(OSError):
-            if self.found:
-                Path(self._path).write_bytes(self.found)
+            if self._found:
+                Path(self._path).write_bytes(self._found)
             else:
                 os.unlink(self._path)
-        self._path, self.found = "", b""
+        self._path, self._found = "", b""
 
 
 def _may_map(device: int) -> bool:
