@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
+from raftkv.config.schema import TimingConfig
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.replica.runtime.stalls import APPLY_MS_MAX, HOLD_MS_MAX, OTHER_MS_MAX
+from raftkv.replica.runtime.stalls import HOLD_MS_MAX, OTHER_MS_MAX, TIMEOUT_FACTOR
 from raftkv.seams import TIMEOUT
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 from tests.support.sim.faults.stalls import stall
@@ -15,6 +16,7 @@ from tests.support.sim.healthy_cluster import healthy, leader_of, write
 
 # The longest election timeout, and the messages of an election.
 ELECTION_MS = 600 + 50
+COMMAND_BOUND_MS = TIMEOUT_FACTOR * TimingConfig().command_timeout_ms
 SET = (Opcode.SET, b"key", b"value")
 GET = (Opcode.GET, b"key")
 
@@ -34,7 +36,7 @@ def ask(request, *arguments: Any) -> list[Any]:
 
 def until_replaced_ms(cluster: Cluster, leader: SimNode) -> float:
     began_ms = cluster.world.now_ms
-    cluster.run_until(lambda: cluster.leader() not in (leader, None), 2 * APPLY_MS_MAX)
+    cluster.run_until(lambda: cluster.leader() not in (leader, None), 2 * COMMAND_BOUND_MS)
     return cluster.world.now_ms - began_ms
 
 
@@ -55,7 +57,7 @@ def test_an_announced_stall_causes_no_election(cluster: Cluster, who: str) -> No
 
 @pytest.mark.parametrize(
     ("applying", "bound_ms"),
-    [(False, OTHER_MS_MAX), pytest.param(True, APPLY_MS_MAX, marks=pytest.mark.slow)],
+    [(False, OTHER_MS_MAX), pytest.param(True, COMMAND_BOUND_MS, marks=pytest.mark.slow)],
 )
 def test_a_stuck_leader_is_replaced_after_the_bound(cluster, applying, bound_ms) -> None:
     leader = leader_of(cluster)
