@@ -118,6 +118,8 @@ ACCEPTED = (
                "ERR bit offset is not", None, _odd(b"%d" % 2**31)),
     Difference("patterns are limited to 1024 bytes", ANY,
                "ERR pattern exceeds", None, _odd(LONG_NUMBER)),
+    Difference("names of consumers and groups are limited", "XREADGROUP|X(AUTO)?CLAIM|XGROUP .*",
+               "ERR name exceeds", None, _odd(LONG_NUMBER)),
     Difference("the slow log is limited to 100,000 entries", "CONFIG SET",
                "ERR CONFIG SET .* between 0 and 100000", ANY),
     Difference("names with the prefix of a database are reserved in database 0", ANY,

@@ -11,8 +11,6 @@ import random
 from collections import Counter
 from collections.abc import Iterator
 
-import pytest
-
 from raftkv.kv.apply.small_commands import UNKNOWN, cost_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.guard import GUARD, CommandStopped, Guard
@@ -75,10 +73,10 @@ class RandomGuard:
             is_wrapped = commands and commands[0][0] in (Opcode.EXEC, Opcode.ONCE)
             return UNKNOWN if is_wrapped and len(commands[0]) % 3 == 0 else cost_of(commands)
 
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Guard, "run", ticking)
-            patch.setattr(KvStore, "execute_all", reading)
-            patch.setattr(GUARD, "must_yield", False)
-            for module in (dry_run, proposals):
-                patch.setattr(module, "cost_of", doubting)
+        Guard.run, KvStore.execute_all = ticking, reading
+        dry_run.cost_of = proposals.cost_of = doubting
+        try:
             yield
+        finally:
+            Guard.run, KvStore.execute_all, GUARD.must_yield = run, execute_all, False
+            dry_run.cost_of = proposals.cost_of = cost_of
