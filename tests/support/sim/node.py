@@ -158,7 +158,7 @@ class SimNode:
         self.slow_until_ms = 0.0
         self.crash_probability = 0.0
         self.power_cut_on_crash = False
-        self.paused_until_ms = 0.0
+        self.paused_until_ms = self.turn_due_ms = 0.0
         self.stalled_ms = 0.0
         self.busy_lost_share = 0.0
         self.has_unflushed_reply = False
@@ -444,6 +444,7 @@ class SimNode:
         self._turn_scheduled = True
         life = self.life
         delay = self.world.random.uniform(0.01, 1.2) + self.frozen_for_ms
+        self.turn_due_ms = self.world.now_ms + delay
         self.world.after(delay, lambda: self._turn(life))
 
     def receive(self, source: NodeId, kind: int, body: bytes) -> None:

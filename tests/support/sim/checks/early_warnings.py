@@ -462,7 +462,9 @@ class Foresight:
         """A leader steps down after an election timeout without contact to a quorum."""
         core = node.replica._core
         known = self._leads_since.get(node.name)
-        if not node.alive or not core.is_leader or self._sleeps(node.name, now_ms):
+        # A fault that shortens a freeze does not move the turn that waits for its end.
+        sleeps = self._sleeps(node.name, now_ms) or node.turn_due_ms > now_ms + WAKE_MS
+        if not node.alive or not core.is_leader or sleeps:
             self._leads_since.pop(node.name, None)
             return
         if known is None or known[0] != core.term:
