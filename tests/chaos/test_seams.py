@@ -11,6 +11,7 @@ import pytest
 from raftkv.errors import DiskFailedError
 from raftkv.lab.fault_flags import FaultFlags
 from raftkv.lab.node import FaultyClock
+from raftkv.storage.apply_marker import MARKER_NAME
 from tests.chaos.failover import gap_ms
 from tests.support.chaos.load import Recorder, is_read, judge, now_us, request, result_of
 from tests.support.chaos.synced_state import SECTOR_BYTES, PlatterDisk, cut_power
@@ -56,6 +57,22 @@ def test_what_was_synced_survives_a_power_cut(machine: Machine) -> None:
     machine.write("file", b"lost", sync=False)
     assert machine.cut_power() > 0
     assert machine.read("file") == b"kept"
+
+
+def test_a_power_cut_restores_a_file_that_was_replaced_without_the_disk(machine):
+    machine.write("file", b"kept", sync=True)
+    machine.disk.sync_directory("")
+    (machine.data_dir / "new").write_bytes(b"lost")
+    (machine.data_dir / "new").rename(machine.data_dir / "file")
+    machine.cut_power()
+    assert machine.read("file") == b"kept"
+
+
+def test_a_power_cut_loses_the_apply_marker(machine):
+    (machine.data_dir / MARKER_NAME).write_bytes(bytes(16))
+    machine.disk.sync_directory("")
+    machine.cut_power()
+    assert not machine.disk.exists(MARKER_NAME)
 
 
 def test_a_kill_while_the_platter_is_made_loses_nothing(machine: Machine) -> None:

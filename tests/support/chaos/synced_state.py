@@ -13,6 +13,7 @@ bytes are readable but still not durable.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
 import shutil
@@ -22,12 +23,13 @@ from pathlib import Path
 from raftkv.lab import node
 from raftkv.lab.fault_flags import FaultFlags
 from raftkv.lab.node import FaultyDisk, FaultyFile
+from raftkv.storage.apply_marker import MARKER_NAME
 from raftkv.storage.disk import RealDisk, RealFile
 
 SECTOR_BYTES = 512
-# Not tracked: the lock file holds no data, and the ballast belongs to the script.
+# Not tracked: the lock and the marker are never synced, and the ballast belongs to the script.
 BALLAST = "ballast"
-_FOREIGN = ("lock", BALLAST)
+_FOREIGN = ("lock", MARKER_NAME, BALLAST)
 
 
 class _Platter:
@@ -241,8 +243,9 @@ def cut_power(data_dir: Path, platter: Path, *, torn: random.Random | None) -> i
             volatile = durable
             now = data_dir / name
             # If the file has been replaced since, the new file's sectors do not belong to it.
-            if now.is_file() and path.samefile(platter / "inodes" / str(now.stat().st_ino)):
-                volatile = now.read_bytes()
+            with contextlib.suppress(FileNotFoundError):
+                if path.samefile(platter / "inodes" / str(now.stat().st_ino)):
+                    volatile = now.read_bytes()
             files[name], lost = _after_power_cut(durable, volatile, torn)
             lost_bytes += lost
     directories = [path.relative_to(tree) for path in tree.rglob("*") if path.is_dir()]
