@@ -256,13 +256,18 @@ class DryRun:
         if verdict is None:
             return performed
         del self._scripting.messages[published:]
+        command = self._unchunked(command, chunks)
+        self._stopped = (command[ONCE_HEAD if command[0] == _ONCE else 0], verdict)
+        # The store holds a part of the command until `close`, so nothing may follow.
+        return DryRunResult(_refused(command, ErrorReply(verdict)), size=_FILLS_ENTRY)
+
+    def _unchunked(self, command: Command, chunks: Mapping[int, Any]) -> Command:
+        """Return the command that a refused WHOLE stands for, and have its chunks discarded."""
         if command[0] == _WHOLE and command[1] in chunks:
             self.cleanup.append(discarding(command[1]))
             # Without its exactly-once wrapper, a late copy could run after "not executed".
             command = chunks[command[1]][2].finish()
-        self._stopped = (command[ONCE_HEAD if command[0] == _ONCE else 0], verdict)
-        # The store holds a part of the command until `close`, so nothing may follow.
-        return DryRunResult(_refused(command, ErrorReply(verdict)), size=_FILLS_ENTRY)
+        return command
 
     def _execute(self, command: Command, *, holds_scripts: bool) -> object:
         """Execute a command, leaving its statistics and alarms to apply unless it has scripts."""
@@ -292,11 +297,13 @@ class DryRun:
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, random_state = len(scripting.messages), keyspace.batch.random_state
         scripts, users = keyspace.system.scripts, keyspace.system.users
+        chunks = keyspace.system.chunks
         result = self._execute(command, holds_scripts=holds_scripts)
         if type(result) is ErrorReply and self._must_pin(command, result):
             if opcode == _WHOLE:
-                # Its chunks must be consumed, so log it unchanged and end the entry here.
-                return DryRunResult(command, size=_FILLS_ENTRY)
+                # Its chunks are gone here but not in apply, so nothing may follow.
+                refusal = _refused(self._unchunked(command, chunks), result)
+                return DryRunResult(refusal, size=_FILLS_ENTRY)
             keyspace.batch.copied_bytes, keyspace.batch.random_state = copied, random_state
             keyspace.system.scripts, keyspace.system.users = scripts, users
             keyspace.batch.usage.restore(usage)

@@ -9,7 +9,7 @@ from raftkv.errors import CommandError
 from raftkv.kv import guard
 from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.apply.registry import HANDLERS
-from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.guard import GUARD, NO_MEMORY, CommandStopped
 from raftkv.kv.state.keyspace import Keyspace
@@ -121,6 +121,20 @@ def test_a_late_copy_of_a_refused_chunked_write_is_not_executed():
         logged = dry_run.perform((int(Opcode.WHOLE), 5)).command
     dry_run.close()
     assert apply(store, [logged, *dry_run.cleanup, once]) == [REFUSAL, INTERNAL_ERROR, REFUSAL]
+    assert (store.key_count, store.has_incomplete_command, store.alarms) == (0, False, [])
+
+
+def test_a_chunked_write_that_was_not_tried_at_maxmemory_is_not_applied():
+    leader = leader_at()
+    store = leader.store
+    apply(store, [command("SET", "old", "x" * 1000), (int(Opcode.LIMIT_DATASET), 500)])
+    apply(store, list(cut(TRIED, 5, lambda: 4)))
+    dry_run = store.start_dry_run(leader.scripts, (1000, 1000, 1), store.cluster_version)
+    logged = dry_run.perform((int(Opcode.WHOLE), 5)).command
+    dry_run.close()
+    # Apply may expire more keys than the dry run did.
+    results = apply(store, [command("DEL", "old"), logged, *dry_run.cleanup])
+    assert results[1] == ErrorReply(OUT_OF_MEMORY)
     assert (store.key_count, store.has_incomplete_command, store.alarms) == (0, False, [])
 
 
