@@ -30,7 +30,7 @@ from raftkv.kv.apply import tentative
 from raftkv.kv.apply.chunked_commands import discarding
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, RESULT_TOO_LARGE
 from raftkv.kv.apply.forward_markers import ANSWER_BYTES_MAX, NOT_KEPT
-from raftkv.kv.apply.small_commands import SMALL, cost_of
+from raftkv.kv.apply.small_commands import SMALL, UNKNOWN, are_light, cost_of
 from raftkv.kv.apply.state_hash import hash_results
 from raftkv.kv.apply.transactions import ABORTED_PREFIX, NO_REPLY, commands_inside, compared_keys
 from raftkv.kv.catalog import cluster_version
@@ -85,6 +85,9 @@ _REFUSALS: Final = (
     TOO_SLOW_TOGETHER,
     RESULT_TOO_LARGE.message,
     *_LEASE_REFUSALS,
+)
+_UNDECIDED: Final = ErrorReply(
+    "ERR not executed: a compared hash has expired fields that are not removed yet; try again"
 )
 # Accounted overhead per operand in a log entry.
 _OPERAND_BYTES: Final = 5
@@ -192,12 +195,23 @@ class DryRun:
             entry[MODIFY_REVISION] > self._revision for entry in self._compared(command)
         )
 
-    def _compared(self, command: Command) -> Iterator[Entry]:
-        """Yield the entries of the keys on which a transaction's outcome depends."""
+    def _innermost(self, command: Command) -> Command:
+        """Return a command as its client sent it, without the exactly-once wrapper."""
         chunks = self._keyspace.system.chunks
         if command[0] == _WHOLE and command[1] in chunks:
             command = chunks[command[1]][2].finish()
-        command = _unwrapped(command)
+        return _unwrapped(command)
+
+    def _has_heavy_branch(self, command: Command) -> bool:
+        """Whether a command is a KV TXN that must not take a branch without a dry run."""
+        command = self._innermost(command)
+        return command[0] == Opcode.TXN and (
+            cost_of((command,)) == UNKNOWN or not are_light((command,), [], self._keyspace.held)
+        )
+
+    def _compared(self, command: Command) -> Iterator[Entry]:
+        """Yield the entries of the keys on which a transaction's outcome depends."""
+        command = self._innermost(command)
         if command[0] in (_EXEC, Opcode.TXN):
             yield from filter(None, map(self._keyspace.held, compared_keys(command)))
 
@@ -223,7 +237,10 @@ class DryRun:
             0 < getattr(entry[VALUE], "due_ms", 0) <= self._keyspace.log_time_ms
             for entry in self._compared(command)
         )
-        if command[0] not in _SCRIPTS and cost_of((command,)) == SMALL:
+        if is_undecided and self._has_heavy_branch(command):
+            refused = self._unchunked(command, self._keyspace.system.chunks)
+            performed = DryRunResult(_refused(refused, _UNDECIDED))
+        elif command[0] not in _SCRIPTS and cost_of((command,)) == SMALL:
             performed = self._perform(command)
         else:
             performed = self._try(command, logs_reply=logs_reply)

@@ -302,3 +302,18 @@ def test_a_backlog_of_expired_keys_does_not_change_the_branch_of_a_transaction(g
     while stop.batches.needs_dry_run:
         stop.take()
     assert int(stop.store.execute(command("GET", "n"))) == 1 + 100 * chosen.answer[0][0]
+
+
+@pytest.mark.parametrize(
+    ("write", "is_refused"), [(command("SETRANGE", "k", 0, 1), True), (SET, False)]
+)
+def test_an_expiring_field_selects_no_branch_that_needs_a_dry_run(write, is_refused):
+    stop = Stop()
+    apply(stop.store, [(int(Opcode.SET_LEVEL), 4), command("HSET", "h", "f", 1, "stays", 1)])
+    apply(stop.store, [command("SET", key, 1, "PX", 1) for key in range(EXPIRE_SLICE_KEYS)])
+    apply(stop.store, [command("HPEXPIRE", "h", 1, "FIELDS", 1, "f")])
+    condition = (b"h", int(CompareTarget.MODIFY_REVISION), 0, stop.store.revision)
+    chosen = stop.add((int(Opcode.TXN), 1, *condition, 0, 1, len(write), *write))
+    stop.take()
+    assert stop.store.execute(GET) == (None if is_refused else b"1")
+    assert ("not executed" in str(chosen.answer)) is is_refused
