@@ -66,7 +66,7 @@ def _compacted_early(keyspace: Keyspace, revision: int) -> None:
 def _read_at_once(replica: Any, command: Command, slot: Any, *, linearizable: bool) -> None:
     """Serve a range read without a confirmation round."""
     if command[0] == Opcode.KV_RANGE and replica.is_leader:
-        replica._execute_one(Read([command], slot, sliced=True))
+        replica._read_turns.serve(replica.store, Read([command], slot, sliced=True))
     else:
         _read_sliced(replica, command, slot, linearizable=linearizable)
 
