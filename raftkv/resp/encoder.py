@@ -238,7 +238,9 @@ def encode_slices(
 def encode_bulky(value: list[object], protocol: int) -> Iterator[list[bytes]]:
     """Like `encode_slices`, for any kind of list, which may be nested and is left unchanged."""
     parts: list[bytes] = []
-    for _ in _walk(value, protocol, parts):
+    steps = _walk(value, protocol, parts)
+    del value
+    for _ in steps:
         if len(parts) >= BULKY_ELEMENTS:
             yield parts.copy()
             parts.clear()
@@ -249,19 +251,22 @@ def _walk(value: list[Any], protocol: int, parts: list[bytes]) -> Iterator[None]
     """Encode a list into `parts`, yielding after each bounded amount of work."""
     header, is_paired = _layout(value, protocol == 3)
     parts.append(header)
-    for first in range(0, len(value), _CHUNK_ELEMENTS):
-        chunk = value[first : first + _CHUNK_ELEMENTS]
+    # Only this shrinking copy is kept: freeing a million rows at once could cost an election.
+    value = value[::-1]
+    while value:
+        chunk = value[: -_CHUNK_ELEMENTS - 1 : -1]
+        del value[-_CHUNK_ELEMENTS:]
         if not is_bulky(chunk):
             _encode_content(chunk, protocol, parts, is_paired=is_paired)
             yield
             continue
-        for position, element in enumerate(chunk):
+        for position in range(len(chunk)):
             if is_paired and not position % 2:
                 parts.append(_PAIR)
-            if is_bulky(element):
-                yield from _walk(element, protocol, parts)
+            if is_bulky(chunk[0]):
+                yield from _walk(chunk.pop(0), protocol, parts)
             else:
-                encode_into(element, protocol, parts)
+                encode_into(chunk.pop(0), protocol, parts)
                 yield
 
 

@@ -24,6 +24,8 @@ PASS_S = 0.025
 # idle node costs. If the load starts just then, that one pass takes four times as long.
 IDLE_PASS_S = 0.1
 IDLE_OBJECTS_MAX = 100
+# Limit: more new objects than this, such as the rows of a huge reply, are frozen unscanned.
+SCANNED_OBJECTS_MAX = 100_000
 # Every this many passes, the survivors are scanned a second time.
 SECOND_LOOK_PASSES = 4
 _YOUNG, _SURVIVORS = 0, 1
@@ -89,6 +91,8 @@ class GcTimer:
 
     def _pass(self) -> None:
         self._passes += 1
+        if gc.get_count()[_YOUNG] > SCANNED_OBJECTS_MAX:
+            self.after_bulk()
         is_idle = not self._saw_bulk and _count_young() <= IDLE_OBJECTS_MAX
         self._saw_bulk = False
         gc.collect(_YOUNG if self._passes % SECOND_LOOK_PASSES else _SURVIVORS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tracemalloc
 
 import hiredis
@@ -166,3 +167,11 @@ def test_a_value_repeated_as_often_as_a_request_may_is_not_copied_into_gigabytes
     finally:
         tracemalloc.stop()
     assert sum(map(len, parts)) > 150_000_000
+
+
+def test_the_rows_of_a_bulky_reply_are_freed_as_they_are_encoded():
+    cell, count = bytes(3), 10_000
+    before = sys.getrefcount(cell)
+    slices = encode_bulky([[b"stream", [[cell] for _ in range(count)]]], 2)
+    next(slices).clear()
+    assert 0 < sys.getrefcount(cell) - before < count

@@ -227,3 +227,11 @@ def test_a_replica_tells_of_large_batches() -> None:
     assert not any(collector.heard for collector in collectors)
     write(BULK_BYTES_MIN // 100)
     assert all(collector.heard == ["before", "after"] for collector in collectors)
+
+
+@pytest.mark.usefixtures("timer")
+def test_the_rows_of_a_huge_reply_are_not_scanned(loop):
+    rows = [[] for _ in range(150_000)]
+    loop.run(1)
+    # Survivors of a scan are listed, and frozen objects are not.
+    assert len(gc.get_objects()) < len(rows)
