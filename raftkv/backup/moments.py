@@ -1,4 +1,4 @@
-"""Moments of a cluster's history as text: what `--at` reads, and what a set of backups covers."""
+"""Moments of a cluster's history as text, and what a set of backups covers."""
 
 from __future__ import annotations
 
@@ -28,25 +28,8 @@ class Range(NamedTuple):
         return f"{revisions}, from {format_time(self.first_ms)} to {format_time(self.last_ms)}"
 
 
-def parse_moment(text: str) -> Moment:
-    """Read a revision, or an ISO 8601 time, which is local unless it has a zone.
-
-    Raises:
-        ValueError: It is neither.
-    """
-    try:
-        if text.isascii() and text.isdigit():
-            return Moment(revision=int(text))
-        time = datetime.fromisoformat(text).astimezone(UTC)
-    except (ValueError, OverflowError):
-        raise ValueError(
-            f"must be a revision, or a time such as 2031-05-17T14:03:09Z, got {text!r}"
-        ) from None
-    return Moment(time_ms=(time - _EPOCH) // _MILLISECOND)
-
-
 def format_time(time_ms: int) -> str:
-    """Format a Unix time in UTC, so that `parse_moment` reads it back exactly."""
+    """Format a Unix time in UTC, so that `--at` reads it back exactly."""
     try:
         time = _EPOCH + time_ms * _MILLISECOND
     except OverflowError:

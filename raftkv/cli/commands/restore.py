@@ -160,7 +160,7 @@ def _password_of(argument: str) -> tuple[bytes, bytes]:
 
 def _loader(source: str, at: str | None, keys: DataKeys) -> Callable[[], PastState]:
     """Check the moment now, and return a function that reads the state, which may take long."""
-    from raftkv.backup.moments import parse_moment
+    from raftkv.backup.moment_parser import parse_moment
     from raftkv.backup.restore import state_at
     from raftkv.backup.source import open_backups
     from raftkv.replica.offline.replay import NEWEST

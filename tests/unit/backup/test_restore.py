@@ -6,7 +6,8 @@ import pytest
 
 from raftkv.backup.archive import Block
 from raftkv.backup.archive_writer import ArchiveWriter
-from raftkv.backup.moments import format_time, parse_moment
+from raftkv.backup.moment_parser import parse_moment
+from raftkv.backup.moments import format_time
 from raftkv.backup.records import BackupError
 from raftkv.backup.restore import Changes, restored_cluster, state_at
 from raftkv.backup.source import open_backups
