@@ -140,6 +140,9 @@ class RaftCore:
         self._first_members = configuration.members
         self._contacts_key = self._contacts_source()
         self._members_version = self._engine.members_version
+        # A disk is admitted by an entry that is younger than the disk, and that it holds durably.
+        # Only founders are admitted sooner, before there is a cluster.
+        self._is_new = not (admitted and history.in_force.cluster_id)
 
     # ------------------------------------------------------------------- views
 
@@ -241,6 +244,18 @@ class RaftCore:
     def admitted(self) -> bool:
         """Whether this node's votes and acknowledgements count towards a quorum."""
         return self._engine.admitted
+
+    def is_new(self, applied_index: int) -> bool:
+        """Whether this node began empty, and its store has never reached a leader's commit index.
+
+        The store must have an entry of the current term: until a leader has committed one, its own
+        commit index may be far behind.
+        """
+        engine = self._engine
+        if self._is_new and engine.log.term_at(applied_index) == engine.term:
+            goal = engine.noop_index if engine.is_leader else engine.named_commit_index
+            self._is_new = not 0 < goal <= applied_index
+        return self._is_new
 
     @property
     def waiting_for(self) -> tuple[NodeId, ...]:

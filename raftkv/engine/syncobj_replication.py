@@ -30,7 +30,13 @@ _REFUSED = Index(0)
 
 
 class ReplicationOverrides(ReadOverrides):
-    """Implements sending and receiving AppendEntries, and advancing the commit index."""
+    """Implements sending and receiving AppendEntries, and advancing the commit index.
+
+    Attributes:
+        named_commit_index: The highest commit index that a leader has sent since the start.
+    """
+
+    named_commit_index = 0
 
     # ---------------------------------------------------------------- follower
 
@@ -54,6 +60,8 @@ class ReplicationOverrides(ReadOverrides):
                 decode_configuration(memoryview(command)[1:])
         self._follow(node_id, message.term)
         self.note_round_received(message.round)
+        if message.commit > self.named_commit_index:
+            self.named_commit_index = message.commit
         previous, previous_term = message.prev_index, message.prev_term
         verified = Index(previous + len(entries))
         if verified <= log.base_index:

@@ -169,6 +169,11 @@ class ReplicaViews:
         """Whether an unknown peer may be a member that was added by entries this node lacks."""
         return self._core.may_be_new_member(hello)
 
+    @property
+    def is_new(self) -> bool:
+        """Whether this node began with an empty directory, and has not caught up yet."""
+        return self._core.is_new(self.store.applied_index)
+
     def logged_users(self) -> LoggedUsers | None:
         """Return the users at the end of the log; None if no unapplied entry changes them."""
         return logged_users(self._core.log, self.store)

@@ -259,6 +259,11 @@ class Replica(ReplicaControl, Protocol):
         """Report each processing step of `asker`'s requests to the callback; None stops it."""
         ...
 
+    @property
+    def is_new(self) -> bool:
+        """Whether this node began with an empty directory, and has not caught up yet."""
+        ...
+
     def logged_users(self) -> LoggedUsers | None:
         """Return the users at the end of the log; None if no unapplied entry changes them."""
         ...

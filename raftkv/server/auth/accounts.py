@@ -10,6 +10,9 @@ before any client learns of the change (`LeaderTracker.leads`), so no later writ
 After a restart, the log may end with changes of users that the node does not know to be committed.
 Until it knows, logins are checked against those newer users, and none of them is confirmed.
 
+A node that began with an empty directory replays users that may be long gone. Until it has caught
+up, every client is provisional, whether it has logged in or not.
+
 Runs only on the event loop thread.
 """
 
@@ -51,6 +54,7 @@ class Accounts:
         self._checkers = CheckerCache()
         self.has_provisional = False
         self._logged = replica.logged_users()
+        self._is_new = True
         self.follow()
 
     def follow(self) -> None:
@@ -63,13 +67,16 @@ class Accounts:
             # The entry has been applied, or replaced by a later leader.
             logged = self._logged = None
         users = replica.store.users if logged is None else logged.users
-        if self._checkers.follow(self._first_password.applied_to(users)):
+        has_caught_up = self._is_new and not replica.is_new
+        if has_caught_up:
+            self._is_new = False
+        if self._checkers.follow(self._first_password.applied_to(users)) or has_caught_up:
             self.on_change()
 
     @property
     def are_committed(self) -> bool:
-        """Whether `users` is known to contain only committed changes."""
-        return self._logged is None
+        """Whether `users` has only committed changes, and all that are older than this disk."""
+        return self._logged is None and not self._is_new
 
     @property
     def users(self) -> Users:
@@ -120,6 +127,8 @@ class Accounts:
         return is_there or not session.is_logged_in
 
     def _is_provisional(self, session: ClientSession) -> bool:
+        if self._is_new:
+            return True
         if session.is_logged_in or self.are_committed:
             return session.unconfirmed is not None
         return self.users.by_name[DEFAULT] != self._applied.by_name[DEFAULT]

@@ -178,10 +178,12 @@ class Logins:
     @property
     def is_cut_off(self) -> bool:
         """Whether this node's own users are too stale for more than a provisional login."""
+        if not self._accounts.are_committed:
+            return True
         staleness_ms = self._replica.staleness_ms()
         if staleness_ms is None:
             return not self._has_older_leader
-        return staleness_ms > _CUT_OFF_MS or not self._accounts.are_committed
+        return staleness_ms > _CUT_OFF_MS
 
     def caught_up(self, login: Login) -> None:
         """Continue a login after this node has applied all that was committed when it began."""

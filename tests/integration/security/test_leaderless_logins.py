@@ -1,5 +1,6 @@
 """Status tools can log in while the majority is down, and applications work once it is back."""
 
+import asyncio
 import base64
 import json
 import time
@@ -7,9 +8,11 @@ import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
+import aiohttp
 import pytest
 
 from raftkv import Client
+from raftkv.client.protocol import encode_request
 from raftkv.deploy.cluster_files import RoleCounts
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
@@ -60,6 +63,43 @@ def test_a_node_that_restarts_alone_knows_the_last_password_in_its_log(tmp_path)
             assert str(wire.call("GET", "key")).startswith("CLUSTERDOWN no leader has confirmed")
             other.spawn()
             cluster.wait_until(lambda: wire.call("GET", "key") == b"value", "the second check")
+
+
+async def by_console(node, request):
+    async with (
+        aiohttp.ClientSession() as session,
+        session.ws_connect(f"http://{node.admin}/api/client") as console,
+    ):
+        await console.send_bytes(encode_request(request))
+        return await console.receive_bytes(timeout=20)
+
+
+def test_a_node_with_a_new_disk_serves_only_status_until_it_knows_the_users(tmp_path):
+    change = [b"CONFIG", b"SET", b"slowlog-max-len", b"1"]
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        cluster.wait_until_converged()
+        assert cluster.wait_for_leader().call("ACL", "SETUSER", "default", ">pw") == b"OK"
+        for one in cluster.nodes:
+            one.kill()
+        node, *others = cluster.nodes
+        node.wipe()
+        node.start("timing.leader_wait_ms=700")
+        with Wire(node.client) as wire:
+            assert str(wire.call(*change)).startswith("CLUSTERDOWN")
+            assert asyncio.run(by_console(node, change)).startswith(b"-CLUSTERDOWN")
+            assert wire.call("RAFT", "READS", "STALE") == b"OK"
+            for one in others:
+                one.spawn()
+            refusal = cluster.wait_until(
+                lambda: "CLUSTERDOWN" not in (reply := str(wire.call("GET", "key"))) and reply,
+                "the users",
+            )
+            assert refusal.startswith("NOAUTH")
+            assert node.http("/api/status")[0] == 401
+            assert wire.call("AUTH", "pw") == b"OK"
+            cluster.wait_until(lambda: wire.call(*change) == b"OK", "the login to be confirmed")
 
 
 def test_a_node_that_holds_logins_for_a_leader_is_not_reported_as_down(tmp_path):

@@ -128,6 +128,7 @@ class SharedStore:
         self.awaited: list[Container[bytes]] = []
         # What a node finds in its log when it starts.
         self.logged_users = None
+        self.is_new = False
         self.store.await_keys(self)
         self.store.measure_idle_times_with(self.clock.wall_ms)
         self.scripting = scripting()
@@ -237,6 +238,10 @@ class FakeReplica:
         self.followed[asker] = tell
         if tell is None:
             del self.followed[asker]
+
+    @property
+    def is_new(self):
+        return self.shared.is_new
 
     def logged_users(self):
         return self.shared.logged_users

@@ -1,0 +1,111 @@
+"""A node that began with an empty directory serves only status until it knows the current users."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.key_specs import name_of
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.server.auth.accounts import Accounts
+from raftkv.server.auth.initial_password import InitialPassword
+from raftkv.server.auth.provisional import ALLOWED, UNCONFIRMED
+from raftkv.server.clients.session import ClientSession
+from tests.support.server.command_table import TABLE, request_for
+from tests.support.server.fake_replica import FakeClock, SharedStore
+from tests.support.server.harness import Node, encode
+from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.faults.scenarios import around
+
+pytestmark = pytest.mark.usefixtures("cheap_passwords")
+
+CLOSE = (int(Opcode.ACL_SETUSER), b"default", b"off")
+
+
+@pytest.fixture
+def node():
+    shared = SharedStore(FakeClock())
+    shared.is_new = True
+    return Node(shared=shared, leader="n2")
+
+
+def replies_after(client, wait_ms):
+    client.node.service.turn_ended()
+    client.node.wait(wait_ms)
+    client.node.service.turn_ended()
+    return client.replies()
+
+
+def test_every_command_but_status_is_refused(node):
+    assert node.client().ask("PING") == b"PONG"
+    for spec in TABLE.all():
+        for words in [] if spec.subcommands else [*request_for(spec)][:1]:
+            if name_of(words) not in ALLOWED:
+                client = node.client()
+                client.send(encode(*words))
+                replies = replies_after(client, node.config.timing.leader_wait_ms)
+                assert replies == [UNCONFIRMED.message], words
+
+
+@pytest.mark.parametrize(
+    ("later", "reply"), [([], b"OK"), ([CLOSE], "NOAUTH Authentication required.")]
+)
+def test_a_request_waits_for_the_current_users(node, later, reply):
+    client = node.client()
+    client.send("CONFIG SET slowlog-max-len 1")
+    assert replies_after(client, 50) == []
+    node.shared.apply(later)
+    node.shared.is_new = False
+    assert replies_after(client, 50) == [reply]
+
+
+def test_a_user_of_the_early_log_gets_only_status(node):
+    node.shared.apply([(int(Opcode.ACL_SETUSER), b"ann", b"on", b"nopass", b"+@all")])
+    client, wait_ms = node.client(), node.config.timing.leader_wait_ms
+    client.send("AUTH ann any")
+    assert replies_after(client, wait_ms) == [b"OK"]
+    client.send("CONFIG RESETSTAT")
+    assert replies_after(client, wait_ms) == [UNCONFIRMED.message]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_no_moment_of_the_replay_is_open(restarts):
+    cluster = Cluster(3)
+    cluster.start()
+    cluster.run_until(lambda: cluster.leader() is not None)
+    leader = cluster.leader()
+    cluster.run_until(lambda: leader.replica.store.cluster_version == cluster_version.NEWEST)
+    for command in [*[(int(Opcode.SET), b"key", b"value")] * 20, CLOSE]:
+        leader.replica.propose([command], SimSlot(lambda *_: None))
+        cluster.run(20)
+    # One entry for each round trip.
+    engine = leader.replica._core._engine
+    engine.settings = replace(engine.settings, append_bytes_max=1, inflight_bytes_max=1)
+    node = next(one for one in cluster.nodes.values() if one is not leader)
+    node.crash(power_cut=True)
+    node.wipe()
+    refusals = []
+
+    def try_to_read(turned):
+        if turned is node:
+            replica, session = node.replica, ClientSession(node.config)
+            Accounts(replica, InitialPassword("", replica, replica._observer)).admit(session)
+            assert session.acl_checker is not None
+            if replica.store.key_count:
+                refusals.append(session.acl_checker.refusal([b"GET", b"key"]))
+            if restarts and len(refusals) == 5:
+                cluster.network.stall(around(cluster, {node.name}))
+
+    cluster.turn_listeners.append(try_to_read)
+    node.start()
+    if restarts:
+        cluster.run_until(lambda: len(refusals) > 5)
+        node.crash(power_cut=False)
+        node.start()
+        cluster.run(200)
+        assert set(refusals) == {UNCONFIRMED}
+        cluster.network.heal()
+    cluster.run_until(lambda: not node.replica.is_new)
+    assert (refusals[0], refusals[-1].reason) == (UNCONFIRMED, "auth")
