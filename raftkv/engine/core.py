@@ -87,7 +87,8 @@ class RaftCore:
             admitted: Whether this disk counted towards quorums before the restart.
             settings: Timeouts and size limits.
             random: Source of election timeout jitter.
-            new_cluster_id: Id to give the cluster if this node becomes its first leader.
+            new_cluster_id: Id to give the cluster if this node becomes its first leader. Empty
+                if the node may only join a cluster.
             now_ms: Monotonic time of the start.
             is_witness: Whether the data directory is a witness's.
         """
@@ -260,7 +261,7 @@ class RaftCore:
     @property
     def waiting_for(self) -> tuple[NodeId, ...]:
         """Initial members that must still connect before the cluster can bootstrap."""
-        return self._engine.waiting_for()
+        return self._engine.waiting_for() if self._new_cluster_id else ()
 
     @property
     def has_own_noop(self) -> bool:
@@ -536,7 +537,7 @@ class RaftCore:
     def _lead_or_follow(self, ready: Ready) -> None:
         """Run the duties of this node's role, except those that its state shows to be idle."""
         engine = self._engine
-        if not engine.admitted:
+        if not engine.admitted and self._new_cluster_id:
             engine.try_bootstrap()
         engine.tick()
         if engine.removed_members or engine.configurations.last_index > engine.commit_index:
