@@ -268,6 +268,7 @@ class Replica(ReadLevels):
             reply_bytes_max=self._config.limits.output_buffer_bytes_max,
             store=lambda: self.store,
             identity=lambda: self._admission.identity,
+            state_hash_at=self._corruption_check.state_hash_at,
             present_ms=self._time_keeper.present_ms,
             catch_up=lambda completion: self.take_token(completion, ask=True),
             take_snapshot=self.take_snapshot,

@@ -33,6 +33,8 @@ BLOCK_BYTES: Final = 256 * 1024
 SILENCE_MS_MAX: Final = 60_000
 # Limit: snapshot files kept open. An open file takes disk space even after it was pruned.
 OPEN_FILES_MAX: Final = 4
+# Limit: state hashes kept of the entries at which readers stopped, and may resume much later.
+END_HASHES_MAX: Final = 64
 
 _NO_OP: Final = bytes((KIND_NOOP,))
 
@@ -113,6 +115,7 @@ class Backups:
         reply_bytes_max: int,
         store: Callable[[], KvStore],
         identity: Callable[[], Identity],
+        state_hash_at: Callable[[int], bytes],
         present_ms: Callable[[], int],
         catch_up: Callable[[Completion], None],
         take_snapshot: Callable[[Completion], None],
@@ -126,6 +129,8 @@ class Backups:
         self._block_bytes = min(BLOCK_BYTES, reply_bytes_max // 4)
         self._store = store
         self._identity = identity
+        self._state_hash_at = state_hash_at
+        self._end_hashes = {store().applied_index: store().state_hash}
         self._present_ms = present_ms
         self._catch_up = catch_up
         self._take_snapshot = take_snapshot
@@ -189,6 +194,14 @@ class Backups:
         reader.heard_ms = self._now_ms
         return reader
 
+    def _hash_at(self, index: int) -> bytes:
+        return self._end_hashes.get(index) or self._state_hash_at(index)
+
+    def _keep_hash(self, index: int, state_hash: bytes) -> None:
+        self._end_hashes[index] = state_hash
+        if len(self._end_hashes) > END_HASHES_MAX:
+            del self._end_hashes[next(iter(self._end_hashes))]
+
     def _close_unused(self) -> None:
         wanted = {one.snapshot_index for one in self._readers.values()}
         self._background.submit(partial(self._files.keep_only, wanted), lambda _outcome: None)
@@ -206,6 +219,7 @@ class Backups:
             return
         reader, meta = self._heard(name), outcome.meta
         reader.snapshot_index = meta.index
+        self._keep_hash(meta.index, meta.state_hash)
         reader.log_index = meta.index if keeps_log else None
         _reply(
             completion,
@@ -234,6 +248,7 @@ class Backups:
     def _read_log(self, name: str, first: int, completion: Completion, time_ms: int) -> None:
         log, store = self._core.log, self._store()
         last = store.applied_index
+        self._keep_hash(last, store.state_hash)
         is_held = log.base_index < first <= last + 1
         self._heard(name).log_index = Index(first - 1) if is_held else None
         send = partial(
@@ -242,6 +257,7 @@ class Backups:
             cluster_id=self._identity().cluster_id.encode(),
             first_index=log.base_index + 1,
             previous_term=int(log.term_at(first - 1) or 0) if is_held else 0,
+            previous_hash=self._hash_at(first - 1),
             applied_index=int(last),
             revision=store.revision,
             state_hash=store.state_hash,
@@ -265,6 +281,7 @@ class Backups:
         _reply(
             completion,
             **fields,
+            last_hash=self._hash_at(outcome[-1][1]) if outcome else b"",
             terms=[int(term) for _, _, term in outcome],
             records=[_NO_OP if (at, term) in skipped else record for record, at, term in outcome],
         )

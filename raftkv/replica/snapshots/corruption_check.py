@@ -29,6 +29,8 @@ REPORT_MS = 1000
 # Limits: own state and snapshot hashes kept, indexes for which peers' reports are kept, and
 # differences remembered so that they are logged once.
 STATES_MAX = 4096
+# Limit: state hashes kept, at 24 bytes each. A log archive may be further behind than a peer.
+_STATES_KEPT = 65_536
 SNAPSHOT_HASHES_MAX = 8
 REPORTS_MAX = 64
 ALARMS_MAX = 1000
@@ -167,7 +169,7 @@ class CorruptionCheck:
         self._disk = disk
         self._network = network
         self._observer = observer
-        self._own_states = RecentHashes(STATES_MAX)
+        self._own_states = RecentHashes(_STATES_KEPT)
         self._own_snapshots: dict[int, bytes] = {}
         self._states = _Hashes(self._own_states)
         self._snapshot_hashes = _Hashes(self._own_snapshots)
@@ -184,6 +186,10 @@ class CorruptionCheck:
     def note_applied(self, index: int, state_hash: bytes) -> None:
         """Record this node's state hash after applying the entry at an index."""
         self._own_states.note(index, state_hash)
+
+    def state_hash_at(self, index: int) -> bytes:
+        """Return this node's state hash after a recent entry; empty if it is not known."""
+        return self._own_states.get(index, b"")
 
     def note_snapshot_hash(
         self, index: int, image_hash: bytes, image_format: int = FORMAT_VERSION
