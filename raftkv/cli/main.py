@@ -27,6 +27,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     ),
     "start": ("commands.node:start", "Nodes", "Run one node in the foreground."),
     "init": ("commands.node:init", "Nodes", "Write the config files of a new cluster."),
+    "pin": ("commands.pin:pin", "Nodes", "Tie config files and profiles to one cluster."),
     "certs": ("commands.certs:certs", "Nodes", "Create a CA and node certificates."),
     "data-key": (
         "commands.data_keys:data_key",
@@ -174,6 +175,7 @@ class LazyGroup(click.Group):
 @click.option("--user", metavar="NAME", help="User to log in as (RAFTKV_USER).")
 @click.option("--password-file", metavar="FILE", help="Password file; or set RAFTKV_PASSWORD.")
 @click.option("--profile", metavar="FILE", help="File with nodes and login (RAFTKV_PROFILE).")
+@click.option("--cluster-id", metavar="ID", help="Talk only to the cluster with this id.")
 @click.version_option(__version__, prog_name="raftkv", message="%(prog)s %(version)s")
 @click.pass_context
 def command(context: click.Context, /, **shared: Any) -> None:
@@ -184,6 +186,9 @@ def command(context: click.Context, /, **shared: Any) -> None:
     commands work too: `raftkv hset user:7 name ada`.
     """
     given = {name.replace("_", "-"): value for name, value in shared.items() if value}
+    if shared["cluster_id"] == "":
+        # An unset shell variable must not turn the check off.
+        raise click.UsageError("--cluster-id must not be empty.")
     if given and context.invoked_subcommand is not None:
         group = context.command
         assert isinstance(group, click.Group)

@@ -31,6 +31,7 @@ from raftkv.client.protocol import (
     uses_tls_urls,
 )
 from raftkv.client.retry_policy import DEADLINE_S_DEFAULT
+from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConfigError, IndefiniteError, RaftKvError
 
 __all__ = ["NODES_DEFAULT", "Access", "Target", "ValueCommand", "offline_if", "target_options"]
@@ -65,6 +66,15 @@ def _read_nodes(context: click.Context, parameter: click.Parameter, value: str) 
         credentials_in(value)
         context.meta[_URLS] = value
         return parse_addresses(value)
+    except ValueError as error:
+        raise click.BadParameter(str(error), context, parameter) from None
+
+
+def _read_cluster_id(
+    context: click.Context, parameter: click.Parameter, value: str | None
+) -> str | None:
+    try:
+        return None if value is None else parse_cluster_id(value)
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
 
@@ -119,6 +129,11 @@ def _profile(named: str | None, addresses: tuple[str, ...], source: str) -> tupl
     if path is None:
         return Profile(), ""
     if not named and not source and (directory := profiles.running_local_cluster()):
+        if profiles.is_pinned(path):
+            raise click.ClickException(
+                f"two clusters could be meant: give `--profile {path}` for the pinned one, or "
+                f"`--profile {profiles.NONE}` for that of `raftkv up` in {directory}"
+            )
         terminal.echo_warning(f"using the cluster of `raftkv up` in {directory}, not {path}")
         return Profile(), ""
     try:
@@ -243,16 +258,23 @@ def target_options(function: Function, offline: tuple[str, ...] = ()) -> Functio
         "--profile", envvar=profiles.VARIABLE, metavar="FILE",
         help="File with the nodes, TLS files and login, or `none` (RAFTKV_PROFILE).",
     )  # fmt: skip
+    @click.option(
+        "--cluster-id", metavar="ID", callback=_read_cluster_id,
+        help="Talk only to the cluster with this id.",
+    )  # fmt: skip
     @functools.wraps(function)
     def run(
         *arguments: Any, nodes: tuple[str, ...], host: str | None, port: int | None,
         json_output: bool, deadline: float,
         tls: bool, cacert: str | None, cert: str | None, key_file: str | None,
-        user: str | None, password_file: str | None, profile: str | None, **options: Any,
+        user: str | None, password_file: str | None, profile: str | None,
+        cluster_id: str | None, **options: Any,
     ) -> Any:  # fmt: skip
         addresses = _addresses(nodes, host, port)
         source, meta = _source_of_nodes(), click.get_current_context().meta
-        is_offline = any(options[name] is not None for name in offline)
+        cluster_id = _with_global_option("cluster-id", cluster_id)
+        given = options | {"cluster_id": cluster_id}
+        is_offline = any(given[name] is not None for name in offline)
         profile = profiles.NONE if is_offline else _with_global_option("profile", profile)
         saved, unused = _profile(profile, addresses, source)
         is_from_default_profile = bool(saved.nodes) and not (source or profile)
@@ -278,6 +300,8 @@ def target_options(function: Function, offline: tuple[str, ...] = ()) -> Functio
             source=source,
             unused_profile=unused,
             is_from_default_profile=is_from_default_profile,
+            cluster_id=cluster_id or saved.cluster_id,
+            is_pinned_by_profile=bool(saved.cluster_id) and not cluster_id,
         )
         user = _with_global_option("user", user)
         password_file = _with_global_option("password-file", password_file)

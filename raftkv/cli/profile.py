@@ -3,6 +3,7 @@
 A profile is used as a whole or not at all. Its login goes only to its own nodes, unless both
 `--profile` and other nodes are on the command line. A profile in a default place yields to the
 cluster of `raftkv up`, so that trying things out there does not reach a cluster in production.
+If that profile is pinned, the user has to choose.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv.client.protocol import credentials_in, parse_addresses, uses_tls_urls
+from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConfigError
 
 VARIABLE: Final = "RAFTKV_PROFILE"
@@ -26,7 +28,7 @@ SYSTEM_PATH = Path("/etc/raftkv/profile.toml")
 
 _BYTES_MAX: Final = 64 * 1024
 _PATH_KEYS: Final = ("cacert", "cert", "key", "password_file")
-_KEYS: Final = ("nodes", "tls", "user", *_PATH_KEYS)
+_KEYS: Final = ("nodes", "tls", "user", *_PATH_KEYS, "cluster_id")
 _NO_PASSWORDS: Final = "a profile holds no password; put it in a file, and set password_file"
 
 
@@ -42,6 +44,7 @@ class Profile:
     key: str | None = None
     user: str | None = None
     password_file: str | None = None
+    cluster_id: str | None = None
 
     def foreign(self, addresses: Sequence[str]) -> list[str]:
         """Return those of `addresses` that are not this profile's nodes."""
@@ -84,9 +87,19 @@ def read_profile(path: str | Path) -> Profile:
     directory = os.path.dirname(os.path.realpath(path))
     for key in document.keys() & _PATH_KEYS:
         document[key] = os.path.join(directory, os.path.expanduser(document[key]))
+    if "cluster_id" in document:
+        document["cluster_id"] = parse_cluster_id(document["cluster_id"])
     nodes = _joined(document.pop("nodes"))
     tls = document.pop("tls", False) or uses_tls_urls(nodes)
     return Profile(path=str(path), nodes=nodes, tls=tls, **document)
+
+
+def is_pinned(path: str | Path) -> bool:
+    """Whether a profile can be read and names a cluster id."""
+    try:
+        return "cluster_id" in _read_document(path)
+    except (OSError, ValueError):
+        return False
 
 
 def _read_document(path: str | Path) -> dict[str, Any]:
@@ -129,6 +142,11 @@ def _problem(key: str, value: object) -> str:
         return f"unknown key {key!r}; the keys are {', '.join(_KEYS)}"
     if key == "nodes":
         return _nodes_problem(value)
+    if key == "cluster_id":
+        try:
+            parse_cluster_id(value)
+        except ValueError as error:
+            return f"cluster_id: {error}"
     if key == "tls":
         return "" if isinstance(value, bool) else f"tls must be true or false, got {value!r}"
     if isinstance(value, str) and value and "\0" not in value:

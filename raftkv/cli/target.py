@@ -39,6 +39,7 @@ class Target:
         source: Where the addresses come from, for messages; empty for the default.
         unused_profile: Why a profile that exists does not apply, for messages.
         is_from_default_profile: The user named neither nodes nor a profile, and `source` was found.
+        cluster_id: The pin: no request may go to another cluster.
     """
 
     addresses: tuple[str, ...]
@@ -48,6 +49,8 @@ class Target:
     source: str = ""
     unused_profile: str = ""
     is_from_default_profile: bool = False
+    cluster_id: str | None = None
+    is_pinned_by_profile: bool = False
 
     def open(self, *, keep_state: bool = False, exactly_once: bool = False) -> Client[bytes]:
         """Return a client of the cluster.
@@ -64,6 +67,7 @@ class Target:
                 reach_s_max=REACH_S_MAX,
                 keep_state=keep_state,
                 exactly_once=exactly_once,
+                cluster_id=self.cluster_id,
                 **asdict(self.access),
             )
         except ValueError as error:

@@ -46,6 +46,7 @@ class Route:
             their deadline.
         database: Database that each new connection selects.
         login: Credentials for each new connection, or None.
+        cluster_id: The cluster that each new connection must lead to, or None for any.
 
     Attributes:
         addresses: Configured and discovered nodes, in the order they are tried.
@@ -65,7 +66,9 @@ class Route:
         patience_s: float = math.inf,
         database: int = 0,
         login: Login | None = None,
+        cluster_id: str | None = None,
     ) -> None:
+        self.cluster_id = cluster_id
         self.database = database
         self.login = self._first_login = login
         self.addresses: tuple[str, ...] = tuple(addresses)
@@ -87,7 +90,9 @@ class Route:
 
     def pin(self, address: str) -> Route:
         """Return a route pinned to one node; members that it discovers are added to this route."""
-        route = Route((address,), database=self.database, login=self.login)
+        route = Route(
+            (address,), database=self.database, login=self.login, cluster_id=self.cluster_id
+        )
         route.pinned = True
         route._parent = self
         route._failures = self._failures

@@ -21,6 +21,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 import hiredis
 
 from raftkv.client import retry_policy
+from raftkv.client.cluster_check import ClusterCheck
 from raftkv.client.protocol import (
     NOT_READY,
     Argument,
@@ -143,6 +144,8 @@ class WatchState(Generic[V]):
         self._replies_due: deque[Callable[[Any], None]] = deque()
         self._address = ""
         self._hello: object = None
+        self._check = ClusterCheck(None, None)
+        self._unsent = b""
         self._received_s = self._reached_s = 0.0
         self._has_probed = False
         self._failures = 0
@@ -178,6 +181,14 @@ class WatchState(Generic[V]):
         self._leave = ""
         self._has_probed = False
         self._received_s = now_s
+        self._unsent = b""
+        self._check = ClusterCheck(self._route.cluster_id, self._route.login)
+        return self._opening_requests()
+
+    def _opening_requests(self) -> bytes:
+        if self._check.request:
+            self._replies_due = deque((self._take_check,))
+            return self._check.request
         selected = (self._take_selected,) if self._route.database else ()
         self._replies_due = deque((self._take_hello, *selected, self._take_slots, self._take_watch))
         args: tuple[bytes, ...] = self._args
@@ -235,14 +246,17 @@ class WatchState(Generic[V]):
                     self._replies_due.popleft()(message)
                 else:
                     self._leave = f"{self._address}: {message}"
-            if self.is_started and not self._replies_due:
+            if self.is_started and not self._replies_due and not self._check.request:
                 self._reached_s = now_s
                 self._failures = 0
         except (ProtocolError, ValueError, IndexError, TypeError, KeyError) as error:
             self._leave = f"{self._address}: {error}"
 
     def due(self, now_s: float) -> bytes:
-        """Return a RAFT STALENESS request if the node has been silent too long, else b""."""
+        """Return what to send now: the next opening requests, or a probe of a silent node."""
+        if self._unsent:
+            unsent, self._unsent = self._unsent, b""
+            return unsent
         silence_s = now_s - self._received_s
         if silence_s < SILENCE_S_MAX:
             return b""
@@ -281,6 +295,14 @@ class WatchState(Generic[V]):
         return change
 
     # ------------------------------------------------------------ replies
+
+    def _take_check(self, reply: Any) -> None:
+        try:
+            self._check.receive(reply)
+        except ConnectionError as error:
+            self._leave = f"{self._address}: {error}"
+        else:
+            self._unsent = self._opening_requests()
 
     def _take_hello(self, reply: Any) -> None:
         self._hello = reply

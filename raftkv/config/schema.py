@@ -20,6 +20,7 @@ from raftkv.config.value_types import (
     MIB,
     Address,
     Choice,
+    ClusterId,
     EventFlags,
     FilePath,
     Name,
@@ -91,6 +92,13 @@ class NodeConfig:
             "process may use it."
         ),
     ]
+    cluster_id: Annotated[
+        str,
+        ClusterId(
+            "The only cluster that this node may belong to; `raftkv pin` writes it. With an empty "
+            "data directory, the node then joins that cluster and never founds one."
+        ),
+    ] = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

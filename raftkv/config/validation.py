@@ -11,6 +11,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from raftkv.cluster_ids import is_cluster_id
 from raftkv.config.event_flags import parse_event_flags
 from raftkv.config.limit_relations import check_limits
 from raftkv.config.limits import parse_user_overrides
@@ -26,7 +27,7 @@ from raftkv.config.schema import (
     is_node_id,
     split_address,
 )
-from raftkv.config.value_types import EventFlags, UserOverrides
+from raftkv.config.value_types import ClusterId, EventFlags, UserOverrides
 from raftkv.types import Configuration, Member
 
 MEMBERS = "members"
@@ -49,6 +50,10 @@ def check_value(kind: SettingKind, value: object) -> str:
         return "" if value[0] < value[1] else f"{_short_repr(value)} is not in ascending order"
     if not isinstance(value, str):
         return f"{_short_repr(value)} is {type_name(value)}, not a string"
+    return _check_text(kind, value)
+
+
+def _check_text(kind: SettingKind, value: str) -> str:
     if isinstance(kind, Choice):
         return _check_choice(kind, value)
     if isinstance(kind, Address):
@@ -71,9 +76,14 @@ def check_value(kind: SettingKind, value: object) -> str:
         except ValueError:
             return f"{_short_repr(value)} contains an unknown flag"
         return ""
+    if isinstance(kind, ClusterId):
+        return (
+            "" if not value or is_cluster_id(value) else f"{_short_repr(value)} is not a cluster id"
+        )
     if isinstance(kind, Name):
         is_valid = is_node_id(value) if value else kind.may_be_empty
         return "" if is_valid else f"{value!r} is not a valid name"
+    assert isinstance(kind, FilePath)
     return _check_path(kind, value)
 
 

@@ -136,6 +136,18 @@ class Name:
 
 
 @dataclass(frozen=True, slots=True)
+class ClusterId:
+    """The id of a cluster, or empty."""
+
+    meaning: str
+    unit: str = ""
+
+    @property
+    def allowed(self) -> str:
+        return "32 hex digits in lower case, or empty"
+
+
+@dataclass(frozen=True, slots=True)
 class FilePath:
     """A file path, absolute or relative to the working directory."""
 
@@ -172,7 +184,17 @@ class EventFlags:
         return "any of the characters `KEAg$lshzxetdmn`"
 
 
-SettingKind = Number | NumberPair | Choice | Address | Name | FilePath | UserOverrides | EventFlags
+SettingKind = (
+    Number
+    | NumberPair
+    | Choice
+    | Address
+    | Name
+    | ClusterId
+    | FilePath
+    | UserOverrides
+    | EventFlags
+)
 
 
 def is_node_id(text: str) -> bool:

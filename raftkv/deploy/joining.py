@@ -47,7 +47,8 @@ def joining_config(template: Config, members: Sequence[Member], node: NodeId) ->
     admin_port = _port(listen.admin) + step
     return replace(
         template,
-        node=replace(template.node, id=node, data_dir=own(template.node.data_dir)),
+        # `raftkv member` adds the pin: that command of 0.3.0 would refuse the setting.
+        node=replace(template.node, id=node, data_dir=own(template.node.data_dir), cluster_id=""),
         listen=ListenConfig(
             client=client,
             client_tls=client_tls,

@@ -29,6 +29,7 @@ from typing import Any, cast
 import hiredis
 
 from raftkv.cli.benchmark.samples import Samples
+from raftkv.client.cluster_check import ClusterCheck
 from raftkv.client.protocol import Login, encode_request, split_address
 from raftkv.client.tls import Tls, server_name
 from raftkv.errors import ConnectFailedError
@@ -138,21 +139,28 @@ class LoadConnection(asyncio.Protocol):
         self._of_first = 0
         self._login: asyncio.Future[object] | None = None
 
-    async def log_in(self, login: Login) -> None:
-        """Authenticate before the first request.
+    async def prepare(self, login: Login | None, cluster_id: str | None) -> None:
+        """Check the cluster and authenticate, before the first request.
 
         Raises:
-            ConnectionError: The login was rejected.
+            ConnectionError: It is another cluster, or the login was rejected.
         """
+        check = ClusterCheck(cluster_id, login)
+        while check.request:
+            check.receive(await self._call(check.request))
+        if login is not None:
+            reply = await self._call(encode_request((b"AUTH", *login)))
+            if isinstance(reply, hiredis.ReplyError):
+                raise ConnectionError(str(reply))
+
+    async def _call(self, request: bytes) -> object:
         assert self.transport is not None
         self._login = asyncio.get_running_loop().create_future()
-        self.transport.write(encode_request((b"AUTH", *login)))
+        self.transport.write(request)
         try:
-            reply = await self._login
+            return await self._login
         finally:
             self._login = None
-        if isinstance(reply, hiredis.ReplyError):
-            raise ConnectionError(str(reply))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.WriteTransport", transport)
@@ -257,9 +265,11 @@ class LoadRun:
         make: Callable[[int], bytes] | None = None,
         tls: Tls | None = None,
         login: Login | None = None,
+        cluster_id: str | None = None,
     ) -> None:
         self._load = load
         self._login = login
+        self._cluster_id = cluster_id
         self._tls = tls
         self._addresses = addresses
         self._leader = addresses[0]
@@ -323,11 +333,14 @@ class LoadRun:
         if self._tls is not None:
             options = {"ssl": self._tls.context(), "server_hostname": server_name(address)}
         async with asyncio.timeout(CONNECT_S):
-            _, connection = await asyncio.get_running_loop().create_connection(
+            transport, connection = await asyncio.get_running_loop().create_connection(
                 lambda: LoadConnection(self), host, port, **options
             )
-            if self._login is not None:
-                await connection.log_in(self._login)
+            try:
+                await connection.prepare(self._login, self._cluster_id)
+            except BaseException:
+                transport.close()
+                raise
         return connection
 
     async def _measure(self) -> LoadResult:
@@ -485,6 +498,7 @@ def run_load(
     *,
     tls: Tls | None = None,
     login: Login | None = None,
+    cluster_id: str | None = None,
 ) -> LoadResult:
     """Run a benchmark and return its measurements.
 
@@ -494,13 +508,16 @@ def run_load(
         make: Returns the given number of encoded requests; None to derive them from `load`.
         tls: TLS settings, or None for plaintext.
         login: Credentials, or None.
+        cluster_id: The only cluster to connect to, or None.
 
     Raises:
         ConnectFailedError: The server is unreachable or does not speak RESP.
     """
 
     async def run() -> LoadResult:
-        return await LoadRun(load, tuple(addresses), time.perf_counter, make, tls, login).run()
+        return await LoadRun(
+            load, tuple(addresses), time.perf_counter, make, tls, login, cluster_id
+        ).run()
 
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
     if sys.platform != "win32":

@@ -126,8 +126,16 @@ def bench(workload: str, load: Load, fill: bool, clean: bool, target: Target) ->
     with target.open() as client:
         addresses = find_leader(client)
         if fill:
-            run_load(filling(load), addresses, tls=target.tls(), login=target.login())
-        result = run_load(load, addresses, tls=target.tls(), login=target.login())
+            run_load(
+                filling(load),
+                addresses,
+                tls=target.tls(),
+                login=target.login(),
+                cluster_id=target.cluster_id,
+            )
+        result = run_load(
+            load, addresses, tls=target.tls(), login=target.login(), cluster_id=target.cluster_id
+        )
         if clean:
             _delete_keys(client, load)
     stats = report(workload, load, result)

@@ -178,7 +178,12 @@ def _set_profile_aside(cluster: LocalCluster) -> None:
     if not _has_default_ports(cluster):
         return
     try:
-        if path := profile.prefer_local_cluster(cluster.directory):
+        path = profile.prefer_local_cluster(cluster.directory)
+        if path and profile.is_pinned(path):
+            _say(
+                f"The profile {path} is pinned; to use this cluster, give --profile {profile.NONE}"
+            )
+        elif path:
             _say(f"While this cluster runs, commands use it instead of the profile {path}")
     except OSError as error:
         terminal.echo_warning(

@@ -65,6 +65,16 @@ class Cause(enum.Enum):
         "another node answers at its address",
         "Correct the address with `raftkv member move`.",
     )
+    OTHER_CLUSTER = (
+        "down",
+        "not a node of the pinned cluster",
+        "Check the addresses. After a restore or a recovery, run `raftkv pin --replace FILE`.",
+    )
+    NOT_JOINED = (
+        "waiting",
+        "the node has not joined a cluster yet",
+        "Start the other members. If they run, see this node's log.",
+    )
     TLS_REQUIRED = (
         "unknown",
         "this port requires TLS",

@@ -12,13 +12,14 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.diagnosis import causes
 from raftkv.cli.diagnosis.causes import Cause, Failure
 from raftkv.client import retry_policy
 from raftkv.client._sync.connection import Channel, Connection, open_channel
+from raftkv.client.cluster_check import ASK_CLUSTER_ID, ClusterCheck, WrongClusterError, cluster_in
 from raftkv.client.protocol import Login, encode_request
 from raftkv.client.status import NodeStatus, members_from_reply, status_from_reply, unqueried
 from raftkv.client.topology import Route
@@ -35,6 +36,7 @@ _LOGIN_S_MAX: Final = 5.0
 _PING: Final = encode_request((b"PING", b"\r\n"))
 _QUESTIONS: Final = (
     (b"RAFT", b"STATUS"), (b"RAFT", b"MEMBERS"), (b"INFO", b"server"), (b"INFO", b"memory"),
+    (b"INFO", b"replication"),
 )  # fmt: skip
 
 
@@ -48,6 +50,7 @@ class Report:
         members: The node's reply to RAFT MEMBERS; empty if the user may not ask.
         info: Fields of INFO; likewise.
         addresses: The client addresses of all members that the node named.
+        cluster: Its cluster id or the digest of it, even if it refused the login; empty if unknown.
     """
 
     status: NodeStatus
@@ -55,6 +58,7 @@ class Report:
     members: Sequence[dict[str, Any]] = ()
     info: dict[str, str] = field(default_factory=dict)
     addresses: Sequence[str] = ()
+    cluster: str = ""
 
 
 def failed(address: str, failure: Failure, said: str = "") -> Report:
@@ -63,7 +67,13 @@ def failed(address: str, failure: Failure, said: str = "") -> Report:
 
 
 def examine(
-    address: str, *, tls: Tls | None, has_certificate: bool, login: Login | None, end_s: float
+    address: str,
+    *,
+    tls: Tls | None,
+    has_certificate: bool,
+    login: Login | None,
+    end_s: float,
+    cluster_id: str | None = None,
 ) -> Report:
     """Ask one node for its status, until `end_s` on the monotonic clock."""
     try:
@@ -87,7 +97,34 @@ def examine(
         said = reply[1:].decode("utf-8", "replace").strip()
         if (failure := causes.of_error_reply(said)).cause is Cause.TOO_MANY_CLIENTS:
             return failed(address, failure, said)
-        return _question(Connection(address, channel), login, end_s)
+        return _identify(Connection(address, channel), login, cluster_id, end_s)
+
+
+def _identify(connection: Connection, login: Login | None, pin: str | None, end_s: float) -> Report:
+    """Find out the node's cluster, and question the node unless the pin forbids it."""
+    address = connection.address
+
+    def ask(request: bytes) -> object:
+        exchanged = connection.exchange(request, 1, reply_s_max=_left_s(end_s, _LOGIN_S_MAX))
+        if not exchanged.replies:
+            raise ConnectionError(exchanged.detail.removeprefix(f"{address}: "))
+        return exchanged.replies[0]
+
+    try:
+        check = ClusterCheck(pin, login)
+        while check.request:
+            check.receive(ask(check.request))
+        cluster = pin or cluster_in(ask(encode_request(ASK_CLUSTER_ID)))
+    except WrongClusterError as error:
+        if error.found == "":
+            return failed(address, Failure(Cause.NOT_JOINED))
+        cause = Cause.OTHER_CLUSTER if error.found else Cause.NO_PERMISSION
+        return replace(failed(address, Failure(cause, str(error))), cluster=error.found or "")
+    except ConnectionError as error:
+        return failed(address, causes.of_error_reply(str(error)))
+    report = _question(connection, login, end_s)
+    digest = cluster_in(report.info.get("master_replid", "").encode())
+    return replace(report, cluster=cluster or digest or "")
 
 
 def _left_s(end_s: float, longest_s: float = ANSWER_S_MAX) -> float:

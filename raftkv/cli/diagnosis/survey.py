@@ -16,6 +16,7 @@ import click
 from raftkv.cli.diagnosis.causes import Cause, Failure
 from raftkv.cli.diagnosis.probe import Report, examine, failed
 from raftkv.cli.target import Target
+from raftkv.client.cluster_check import cluster_key, several_clusters
 from raftkv.client.status import NodeStatus
 from raftkv.client.topology import ADDRESSES_MAX
 
@@ -28,11 +29,19 @@ class Survey:
         nodes: One report per member, or per address if no node listed the members.
         members: The member list of the node that is most up to date.
         strays: Reports on given addresses that belong to no member.
+        conflict: Names the clusters, if the nodes belong to more than one.
     """
 
     nodes: Sequence[Report]
     members: Sequence[dict[str, Any]] = ()
     strays: Sequence[Report] = ()
+    conflict: str = ""
+
+    @property
+    def cluster_id(self) -> str:
+        """The id that the members gave, or else its digest; empty if unknown."""
+        named = [node.cluster for node in self.nodes if node.cluster and node.failure is None]
+        return min(named, key=len, default="")
 
     @property
     def statuses(self) -> list[NodeStatus]:
@@ -72,6 +81,7 @@ def survey(target: Target, *, longest_s: float, also: Sequence[str] = ()) -> Sur
                     has_certificate=bool(target.access.cert),
                     login=login,
                     end_s=end_s,
+                    cluster_id=target.cluster_id,
                 )
             return {futures[address] for address in new}
 
@@ -80,7 +90,9 @@ def survey(target: Target, *, longest_s: float, also: Sequence[str] = ()) -> Sur
             done, pending = wait(pending, return_when=FIRST_COMPLETED)
             for future in done:
                 pending |= start(future.result().addresses)
-    return arrange([future.result() for future in futures.values()], target.addresses)
+    reports = [future.result() for future in futures.values()]
+    conflict = several_clusters({one.status.address: one.cluster for one in reports})
+    return replace(arrange(reports, target.addresses), conflict=conflict)
 
 
 def arrange(reports: Sequence[Report], given: Sequence[str]) -> Survey:
@@ -91,8 +103,9 @@ def arrange(reports: Sequence[Report], given: Sequence[str]) -> Survey:
     # A stale address may by now belong to another cluster; most given addresses decide.
     first = max(
         answered,
-        key=lambda one: sum(
-            other.status.address in given and _same_cluster(one, other) for other in answered
+        key=lambda one: (
+            bool(one.cluster),
+            sum(other.status.address in given and _same_cluster(one, other) for other in answered),
         ),
     )
     answered = [one for one in answered if _same_cluster(first, one)]
@@ -122,7 +135,9 @@ def arrange(reports: Sequence[Report], given: Sequence[str]) -> Survey:
 
 
 def _same_cluster(one: Report, other: Report) -> bool:
-    """Whether two nodes know a common member, or might."""
+    """Whether two nodes have one cluster id; without ids, whether they might share a member."""
+    if one.cluster and other.cluster:
+        return cluster_key(one.cluster) == cluster_key(other.cluster)
     peers = [{member.get("peer") for member in report.members} for report in (one, other)]
     return not all(peers) or bool(peers[0] & peers[1])
 

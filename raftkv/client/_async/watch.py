@@ -143,7 +143,7 @@ class AsyncWatch(Generic[V]):
         data = await channel.receive(longest_s=wait_s)
         if data:
             watching.received(data, time.monotonic())
-        elif request := watching.due(time.monotonic()):
+        if request := watching.due(time.monotonic()):
             await channel.send(request, longest_s=CONNECT_S_MAX)
         if reason := watching.left():
             raise ConnectionError(reason)

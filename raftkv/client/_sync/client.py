@@ -48,6 +48,7 @@ from raftkv.client.status import NodeStatus, merge_statuses, status_from_reply, 
 from raftkv.client.topology import Route
 from raftkv.client.transactions import QueueCommands, Transaction, transact
 from raftkv.client.watching import WatchState
+from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConnectFailedError, ConnectionLostError, RequestError
 
 T = TypeVar("T")
@@ -112,6 +113,7 @@ class Client(Methods[V], Recipes[V]):
         user: User name, which can also be given as `redis://user:password@host:port`. Defaults to
             the user `default`.
         password: Password for `user`.
+        cluster_id: Use only nodes of the cluster with this id; others count as unreachable.
 
     Every method raises `DefiniteError` if the command was certainly not executed, and
     `IndefiniteError` if it may have been; see `outcome`.
@@ -123,7 +125,7 @@ class Client(Methods[V], Recipes[V]):
         reach_s_max: float | None = ..., decode: Literal[False] = ...,
         connections_max: int = ..., keep_state: bool = ..., exactly_once: bool = ...,
         tls: bool = ..., cacert: str | None = ..., cert: str | None = ..., key: str | None = ...,
-        user: str | None = ..., password: str | None = ...,
+        user: str | None = ..., password: str | None = ..., cluster_id: str | None = ...,
     ) -> None: ...  # fmt: skip
     @overload
     def __init__(
@@ -131,7 +133,7 @@ class Client(Methods[V], Recipes[V]):
         reach_s_max: float | None = ..., decode: Literal[True],
         connections_max: int = ..., keep_state: bool = ..., exactly_once: bool = ...,
         tls: bool = ..., cacert: str | None = ..., cert: str | None = ..., key: str | None = ...,
-        user: str | None = ..., password: str | None = ...,
+        user: str | None = ..., password: str | None = ..., cluster_id: str | None = ...,
     ) -> None: ...  # fmt: skip
     @explained("Client")
     def __init__(
@@ -140,6 +142,7 @@ class Client(Methods[V], Recipes[V]):
         connections_max: int = 64, keep_state: bool = False, exactly_once: bool = True,
         tls: bool = False, cacert: str | None = None, cert: str | None = None,
         key: str | None = None, user: str | None = None, password: str | None = None,
+        cluster_id: str | None = None,
     ) -> None:  # fmt: skip
         self._random = random.Random()
         nodes = nodes if isinstance(nodes, str) else tuple(nodes)
@@ -150,6 +153,7 @@ class Client(Methods[V], Recipes[V]):
             patience_s=reach_s_max or math.inf,
             database=parse_database(nodes),
             login=parse_login(nodes, user, password),
+            cluster_id=None if cluster_id is None else parse_cluster_id(cluster_id),
         )
         files, ignored = parse_parameters(nodes)
         for warning in ignored:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from raftkv.client import retry_policy
@@ -26,6 +26,7 @@ from raftkv.client._sync.waiting import (
     reset_after_fork,
     sleep,
 )
+from raftkv.client.cluster_check import ClusterCheck
 from raftkv.client.pool import IdleConnections, Permits, WeakRegistry
 from raftkv.client.protocol import unreachable
 from raftkv.client.retry_policy import Conversation, Exchange, ExchangeResult, ExchangeStatus, Pause
@@ -224,17 +225,27 @@ class Pool:
         longest_s = min(effect.reply_s_max, retry_policy.CONNECT_S_MAX)
         end_s = time.monotonic() + longest_s
         connection = open_connection(effect.address, connect_s_max=longest_s, tls=self.tls)
-        try:
-            self._open.add(connection)
-            payload, reply_count = retry_policy.handshake(route)
+
+        def ask(payload: bytes, reply_count: int) -> Sequence[object]:
             exchanged = connection.exchange(
                 payload, reply_count, reply_s_max=end_s - time.monotonic()
             )
             if exchanged.fate is not ExchangeStatus.COMPLETE:
                 raise ConnectionError(exchanged.detail)
-            refusal = retry_policy.accept_handshake(route, effect.address, exchanged.replies)
-            if refusal:
-                raise retry_policy.refused_login(refusal) or ConnectionError(refusal)
+            return exchanged.replies
+
+        try:
+            self._open.add(connection)
+            check = ClusterCheck(route.cluster_id, route.login)
+            while check.request:
+                replies = ask(check.request, 1)
+                check.receive(replies[0])
+            replies = ask(*retry_policy.handshake(route))
+            if refusal := retry_policy.accept_handshake(route, effect.address, replies):
+                raise ConnectionError(refusal)
+        except ConnectionError as error:
+            connection.close()
+            raise retry_policy.refused_login(str(error)) or error from None
         except BaseException:
             connection.close()
             raise

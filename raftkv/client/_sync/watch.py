@@ -142,7 +142,7 @@ class Watch(Generic[V]):
         data = channel.receive(longest_s=wait_s)
         if data:
             watching.received(data, time.monotonic())
-        elif request := watching.due(time.monotonic()):
+        if request := watching.due(time.monotonic()):
             channel.send(request, longest_s=CONNECT_S_MAX)
         if reason := watching.left():
             raise ConnectionError(reason)

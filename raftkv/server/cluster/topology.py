@@ -8,9 +8,9 @@ from every listed node.
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import dataclass
 
+from raftkv.cluster_ids import redis_id
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.types import Member
 
@@ -41,7 +41,7 @@ class ShardNode:
 
 def cluster_node_id(node_id: str) -> str:
     """Return a node's Redis Cluster id of 40 hex digits."""
-    return hashlib.sha1(f"raftkv node {node_id}".encode(), usedforsecurity=False).hexdigest()
+    return redis_id(node_id)
 
 
 def split_host_port(address: str) -> tuple[str, int]:

@@ -99,7 +99,9 @@ def handle_auth(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_hello(context: CommandContext, arguments: list[bytes]) -> object:
-    """HELLO [protover [AUTH username password] [SETNAME clientname]]"""
+    """HELLO [protover [AUTH username password] [SETNAME clientname]] | HELLO CLUSTERID"""
+    if len(arguments) == 2 and arguments[1].upper() == b"CLUSTERID":
+        return context.node.replica.configuration.cluster_id.encode()
     protocol = context.client.session.protocol
     name: bytes | None = None
     login: list[bytes] = []

@@ -1,0 +1,118 @@
+"""Writes a cluster id into a config file or a profile.
+
+Invariants: only the pin changes, which parsing the new text proves. Comments, encoding, line ends,
+owner and mode stay, and a crash leaves the old file or the new.
+"""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import os
+import re
+import stat
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from raftkv.cluster_ids import parse_cluster_id
+from raftkv.errors import ConfigError
+from raftkv.file_writing import replace_file
+
+_WIDE = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
+_LINE_END = re.compile(r"\r\n|\r|\n")
+_VALUE = re.compile(r"""cluster_id["']?[ \t]*=[ \t]*(["']+[^"'\r\n]*["']+|\w+)""")
+_BOM = "\ufeff"
+
+
+@dataclass(frozen=True, slots=True)
+class PinFile:
+    """A config file or a profile. `text` includes the byte order mark, if there is one."""
+
+    path: str | Path
+    text: str
+    encoding: str
+    document: dict[str, Any]
+
+    @property
+    def is_profile(self) -> bool:
+        return "nodes" in self.document
+
+    @property
+    def pin(self) -> str:
+        """The cluster id in the file; empty if there is none."""
+        table = self.document if self.is_profile else self.document.get("node", {})
+        return str(table.get("cluster_id", ""))
+
+
+def read_pin_file(path: str | Path) -> PinFile:
+    """Read a config file or a profile, without checking its settings.
+
+    Raises:
+        ConfigError: It cannot be read, or is neither.
+    """
+    try:
+        if not stat.S_ISREG(os.stat(path).st_mode):
+            raise OSError("not a regular file")
+        data = Path(path).read_bytes()
+        encoding = _WIDE.get(data[:2], "utf-8")
+        text = data.decode(encoding)
+        document = _parse(text)
+    except OSError as error:
+        raise ConfigError([f"{path}: cannot be read: {error.strerror or error}"]) from None
+    except UnicodeDecodeError:
+        raise ConfigError([f"{path}: is not UTF-8; save the file as UTF-8"]) from None
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
+        raise ConfigError([f"{path}: is not valid TOML: {error}"]) from None
+    is_config = bool(document.keys() & {"node", "listen", "members"})
+    if is_config == ("nodes" in document) or not isinstance(document.get("node", {}), dict):
+        raise ConfigError([f"{path}: is neither a node's config file nor a profile"])
+    return PinFile(path, text, encoding, document)
+
+
+def write_pin(path: str | Path, cluster_id: str) -> None:
+    """Pin a config file or a profile, replacing any other pin.
+
+    Raises:
+        ConfigError: The file cannot be read or written; it is unchanged.
+    """
+    file, cluster_id = read_pin_file(path), parse_cluster_id(cluster_id)
+    if file.pin == cluster_id:
+        return
+    data = _pinned(file, cluster_id).encode(file.encoding)
+    try:
+        replace_file(path, data, mode=stat.S_IMODE(os.stat(path).st_mode))
+    except OSError as error:
+        raise ConfigError([f"{path}: cannot be written: {error.strerror or error}"]) from None
+
+
+def _parse(text: str) -> dict[str, Any]:
+    return tomllib.loads(_LINE_END.sub("\n", text.removeprefix(_BOM)))
+
+
+def _pinned(file: PinFile, cluster_id: str) -> str:
+    pin, document = {"cluster_id": cluster_id}, file.document
+    wanted = document | (pin if file.is_profile else {"node": document.get("node", {}) | pin})
+    for text in _edits(file, f'"{cluster_id}"'):
+        with contextlib.suppress(tomllib.TOMLDecodeError):
+            if _parse(text) == wanted:
+                return text
+    raise ConfigError([f'{file.path}: cannot be edited; set cluster_id = "{cluster_id}" by hand'])
+
+
+def _edits(file: PinFile, value: str) -> Iterator[str]:
+    """Yield the text with the pin in each place where TOML might want it."""
+    text, entry = file.text, f"cluster_id = {value}"
+    end = found[0] if (found := _LINE_END.search(text)) else "\n"
+    for found in _VALUE.finditer(text):
+        yield text[: found.start(1)] + value + text[found.end(1) :]
+    for found in re.finditer(r"""\[[ \t"']*node[ \t"']*\][^\r\n]*""", text):
+        yield text[: found.end()] + end + entry + text[found.end() :]
+    for found in re.finditer(r"\{", text):
+        yield f"{text[: found.end()]} {entry},{text[found.end() :]}"
+    whole = text if text.endswith(("\r", "\n")) else text + end
+    yield whole + ("" if file.is_profile else f"{end}[node]{end}") + entry + end
+    start = int(text.startswith(_BOM))
+    yield f"{text[:start]}node.{entry}{end}{text[start:]}"
