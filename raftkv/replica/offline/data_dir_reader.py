@@ -16,7 +16,8 @@ from raftkv.errors import RaftKvError
 from raftkv.kv.store import KvStore
 from raftkv.replica.offline.stored_log import StoredLog
 from raftkv.replica.offline.survey import apply_log, require_identity, survey
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys
+from raftkv.seams import DataKeys
+from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.storage.read_only import ReadOnlyDisk, ScratchDisk
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import EntryId

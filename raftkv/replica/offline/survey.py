@@ -6,7 +6,7 @@ covers it; otherwise the log ends at the damage. Nothing is changed. All functio
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, replace
 
 from raftkv.engine.configuration import decode_configuration
@@ -121,7 +121,13 @@ def survey(disk: Disk) -> Survey:
     """
     identity = require_identity(disk)
     damage: list[DamagedDataError] = []
-    snapshot = _intact_snapshot(disk, damage)
+    return survey_from(disk, identity, next(intact_snapshots(disk, damage), None), damage)
+
+
+def survey_from(
+    disk: Disk, identity: Identity, snapshot: SnapshotMeta | None, damage: list[DamagedDataError]
+) -> Survey:
+    """Like `survey`, but from a given snapshot, and with the damage that is already known."""
     snapshot_index = snapshot.index if snapshot else 0
     wal = _readable_log(disk, identity, snapshot_index, damage)
     if wal.base_index > snapshot_index:
@@ -173,7 +179,8 @@ def apply_log(store: KvStore, log: StoredLog, last: int, skipped: Container[Entr
             pass
 
 
-def _intact_snapshot(disk: Disk, damage: list[DamagedDataError]) -> SnapshotMeta | None:
+def intact_snapshots(disk: Disk, damage: list[DamagedDataError]) -> Iterator[SnapshotMeta]:
+    """Yield the intact snapshots, newest first, and add the others to `damage`."""
     snapshots = SnapshotStore(ScratchDisk(disk))
     for name in reversed(snapshots.names()):
         try:
@@ -188,8 +195,7 @@ def _intact_snapshot(disk: Disk, damage: list[DamagedDataError]) -> SnapshotMeta
                 raise
             damage.append(error)
         else:
-            return reader.meta
-    return None
+            yield reader.meta
 
 
 def _readable_log(
