@@ -25,8 +25,10 @@ from raftkv.cli.migrate.jsonl import (
     Command,
     Part,
     import_commands,
+    is_staged,
     part_of,
     read_command,
+    staging_key,
 )
 from raftkv.cli.migrate.redis_records import LeftOut
 from raftkv.cli.migrate.text_lines import Line, LinePosition, TextLines, encoding_of
@@ -152,6 +154,7 @@ class Importer:
         self.unit = "key"
         # Line number at `offset`; 0 if unknown.
         self._number = 0 if offset else 1
+        self._is_confined: bool | None = None
 
     def run(self) -> None:
         """Detect the format and import to the end of the file.
@@ -198,7 +201,8 @@ class Importer:
         # Positions after the last complete key, and after the last line read.
         end = last = LinePosition(self.offset, self._number)
         for part, line in self._parts(lines.read_from(end)):
-            commands = import_commands(part, keep_existing=self._keep_existing)
+            beside = is_staged(part) and self._stages_beside(part)
+            commands = import_commands(part, keep_existing=self._keep_existing, beside=beside)
             batch.append((part, commands))
             count += len(commands)
             size += len(line.text)
@@ -213,6 +217,16 @@ class Importer:
                 f"{last}: the file ends before the last part of a key that spans several lines"
             )
         self._send_keys(batch, last)
+
+    def _stages_beside(self, part: Part) -> bool:
+        """Whether the user is denied the usual temporary keys; asks only for the first."""
+        if self._is_confined is None:
+            try:
+                self._clients(part.database).execute(b"DEL", staging_key(part.key))
+                self._is_confined = False
+            except CommandError as error:
+                self._is_confined = is_denied(error)
+        return self._is_confined
 
     def _parts(self, lines: Iterable[Line]) -> Iterator[tuple[Part, Line]]:
         """Yield each parsed chunk with its line, checking that a key's chunks are in order."""
@@ -422,6 +436,11 @@ def _count_part(part: Part, commands: list[Command], replies: list[object], coun
         else:
             counts.keys += 1
     return False
+
+
+def is_denied(reply: object) -> bool:
+    """Whether a reply says that the user lacks a permission."""
+    return isinstance(reply, CommandError) and reply.code == "NOPERM"
 
 
 def _was_there(part: Part, commands: list[Command], replies: list[object]) -> bool:

@@ -51,6 +51,7 @@ _PAIRED = frozenset({"hash", "zset"})
 # Prefix of the key in which a value is assembled before it is renamed. Deterministic, so the next
 # import replaces the leftovers of an interrupted one.
 _STAGE_PREFIX = b"raftkv:import:"
+_STAGE_SUFFIX = b":raftkv:import"
 # Length of a SHA-256 digest in hexadecimal.
 _DIGEST_SIZE = 64
 
@@ -241,15 +242,26 @@ def _with_key(command: Command, key: bytes) -> Command:
     return (*command[:index], key, *command[index:])
 
 
-def staging_key(key: bytes) -> bytes:
+def staging_key(key: bytes, *, beside: bool = False) -> bytes:
     """Return the temporary key in which `key` is assembled.
 
     A long key is replaced by its digest, because the prefix could make it exceed the key limit.
+
+    Args:
+        key: The final name.
+        beside: Begin with that name, for a user who may write only keys with certain prefixes.
     """
+    if beside:
+        return key + _STAGE_SUFFIX
     if len(key) >= _DIGEST_SIZE:
         # Unhashed keys are shorter than a digest, so the two cannot collide.
         key = hashlib.sha256(key).hexdigest().encode()
     return _STAGE_PREFIX + key
+
+
+def is_staged(part: Part) -> bool:
+    """Whether importing this needs a temporary key."""
+    return part.kind != "string" or bool(part.expires_at_ms)
 
 
 def replay_commands(part: Part) -> list[Command]:
@@ -260,7 +272,7 @@ def replay_commands(part: Part) -> list[Command]:
     return commands + _fill(part.key, part)
 
 
-def import_commands(part: Part, *, keep_existing: bool) -> list[Command]:
+def import_commands(part: Part, *, keep_existing: bool, beside: bool = False) -> list[Command]:
     """Return the commands to import one chunk; the last chunk replaces the key atomically.
 
     A collection is assembled under `staging_key`, so readers see either the old value or the new
@@ -270,11 +282,12 @@ def import_commands(part: Part, *, keep_existing: bool) -> list[Command]:
     Args:
         part: The next part; the commands of earlier parts must run first.
         keep_existing: Do not replace a key that already exists.
+        beside: See `staging_key`.
     """
-    if part.kind == "string" and not part.expires_at_ms:
+    if not is_staged(part):
         command = _set_command(part)
         return [(*command, b"NX") if keep_existing else command]
-    stage = staging_key(part.key)
+    stage = staging_key(part.key, beside=beside)
     if part.kind == "string":
         commands = [_set_command(part._replace(key=stage))]
     else:

@@ -19,7 +19,7 @@ from re import compile as regex
 from typing import Any, Final
 
 from raftkv.cli.migrate.databases import Clients
-from raftkv.cli.migrate.importer import TRIES, Counts, is_unsettled
+from raftkv.cli.migrate.importer import TRIES, Counts, is_denied, is_unsettled
 from raftkv.cli.migrate.jsonl import Command, import_commands, staging_key
 from raftkv.cli.migrate.redis_chunks import parts_of
 from raftkv.cli.migrate.redis_records import UNREADABLE, Record, Source, kind_of
@@ -73,6 +73,7 @@ class RedisImporter:
         into: int | None = None,
         progress: Callable[[int, int], None] = lambda _offset, _keys: None,
         offset: int = 0,
+        on_key: Callable[[Record, str], None] = lambda _record, _outcome: None,
     ) -> None:
         """Prepare an import.
 
@@ -83,6 +84,7 @@ class RedisImporter:
             into: Target database for all keys; None to keep each key's database.
             progress: Called with the resume offset and the number of keys processed.
             offset: The offset at which `source` starts.
+            on_key: Called for each key with `copied`, `kept`, `expired` or `refused`.
         """
         self._clients = clients
         # Client of the current target database.
@@ -91,6 +93,7 @@ class RedisImporter:
         self._keep_existing = keep_existing
         self._into = into
         self._progress = progress
+        self._on_key = on_key
         self._seen = 0
         self._has_rejected = False
         self.counts = Counts()
@@ -144,9 +147,10 @@ class RedisImporter:
             if isinstance(reply, CommandError) and str(reply) in _IN_PARTS:
                 large.append(record)
             else:
-                self._count(record, reply, now_ms)
+                self._on_key(record, self._count(record, reply, now_ms))
         for record in large:
-            self._count(record, _repeated(partial(self._in_parts, record)), now_ms)
+            reply = _repeated(partial(self._send_large, record))
+            self._on_key(record, self._count(record, reply, now_ms))
 
     @staticmethod
     def _is_small(record: Record) -> bool:
@@ -183,13 +187,23 @@ class RedisImporter:
                 raise reply
         return replies
 
-    def _in_parts(self, record: Record) -> object:
+    def _send_large(self, record: Record) -> object:
+        """Write a large key in the first way that the user is allowed; return the reply."""
+        for beside in (False, True):
+            reply = self._in_parts(record, beside=beside)
+            if not is_denied(reply):
+                return reply
+        (whole,) = self._execute([self._command(record)])
+        is_too_large = str(whole).startswith((*_IN_PARTS, "ERR Protocol error"))
+        return reply if is_too_large else whole
+
+    def _in_parts(self, record: Record, *, beside: bool) -> object:
         """Write a large key to a temporary key and rename it; return that reply or an error."""
-        stage = staging_key(record.key)
+        stage = staging_key(record.key, beside=beside)
         rename: list[Command] = []
         try:
             for part in parts_of(record):
-                commands = import_commands(part, keep_existing=self._keep_existing)
+                commands = import_commands(part, keep_existing=self._keep_existing, beside=beside)
                 # Hold back the rename until all parts have been written successfully.
                 rename = [one for one in commands if one[0].startswith(b"RENAME")]
                 fill = commands[: commands.index(rename[0])] if rename else commands
@@ -208,8 +222,8 @@ class RedisImporter:
             self._execute([] if self._keep_existing else [(b"DEL", record.key)])
         return reply
 
-    def _count(self, record: Record, reply: object, now_ms: int) -> None:
-        """Count the result for one key.
+    def _count(self, record: Record, reply: object, now_ms: int) -> str:
+        """Count the result for one key, and return its name.
 
         Raises:
             RaftKvError: The error is not specific to this key.
@@ -217,21 +231,22 @@ class RedisImporter:
         text = str(reply)
         if reply is None or reply == 0 or text == BUSY_KEY:
             self.counts.kept += 1
-        elif 0 < record.expires_at_ms <= now_ms or text == NO_SUCH_KEY:
+            return "kept"
+        is_written = not isinstance(reply, RaftKvError)
+        is_overdue = 0 < record.expires_at_ms <= now_ms or text == NO_SUCH_KEY
+        if is_overdue or (is_written and _all_fields_expired(record, now_ms)):
             self.counts.expired += 1
-        elif not isinstance(reply, RaftKvError):
-            if _all_fields_expired(record, now_ms):
-                self.counts.expired += 1
-                return
+            return "expired"
+        if is_written:
             self.counts.keys += 1
             self.kinds[kind_of(record.value[0]) or ""] += 1
-        else:
-            reasons = (why for begin, why in _REASONS.items() if text.startswith(begin))
-            reason = next(reasons, None)
-            if reason is None:
-                raise RaftKvError(f"cannot import key {record.key!r:.200}: {reply}")
-            self.left_out.add(record.key, reason)
-            self._has_rejected = True
+            return "copied"
+        reason = next((why for begin, why in _REASONS.items() if text.startswith(begin)), None)
+        if reason is None:
+            raise RaftKvError(f"cannot import key {record.key!r:.200}: {reply}")
+        self.left_out.add(record.key, reason)
+        self._has_rejected = True
+        return "refused"
 
 
 def _all_fields_expired(record: Record, now_ms: int) -> bool:
