@@ -61,7 +61,8 @@ class Token(NamedTuple):
 
     Attributes:
         time_ms: Wall clock time at which it was made.
-        nonce: 64 random bits.
+        nonce: 32 random bits, below 16-bit digests of the members and of the options. These only
+            serve to say what differs if the fingerprint does.
         fingerprint: Digest of the store, the members and the options that it was made for.
     """
 
@@ -106,7 +107,8 @@ def new_token(
         random: Makes the cluster id unique.
         options: Describes the caller's changes, so that `parse_token` can reject others.
     """
-    return Token(max(0, wall_ms), random.getrandbits(64), _fingerprint(store, members, options))
+    nonce = _hints(members, options) << 32 | random.getrandbits(64) >> 32
+    return Token(max(0, wall_ms), nonce, _fingerprint(store, members, options))
 
 
 def parse_token(
@@ -131,9 +133,24 @@ def parse_token(
     if token.fingerprint != _fingerprint(store, members, options):
         raise RaftKvError(
             f"every node must start from the same data, members and options, but token {text} was "
-            "made for others"
+            f"made for others: the first node had {_difference(token, store, members, options)}"
         )
     return token
+
+
+def _hints(members: Sequence[Member], options: bytes) -> int:
+    return int.from_bytes(_digest(2, _described(members)) + _digest(2, options))
+
+
+def _difference(token: Token, store: KvStore, members: Sequence[Member], options: bytes) -> str:
+    """Name what a token's node had that this one has not."""
+    in_members, in_options = divmod(token.nonce >> 32 ^ _hints(members, options), 1 << 16)
+    if in_members:
+        lines = "".join(f"\n  {' '.join(map(str, one))}" for one in _described(members))
+        return f"other [[members]]. This node's config has:{lines}"
+    if in_options:
+        return "other --keep-ttl or --new-password options, or --keep-ttl from another moment"
+    return f"another backup or --at. This one gives revision {store.revision}"
 
 
 def first_revision(store: KvStore, time_ms: int) -> int:
