@@ -6,9 +6,8 @@ Without it, `raftkv up` would fill in the missing parts, and start a cluster wit
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
 
-RESTORE_MARKER: Final = "restore.partial"
+from raftkv.storage.replacement import RESTORE_MARKER
 
 
 def unfinished_restore(directory: Path) -> str:

@@ -20,6 +20,8 @@ from raftkv.storage.snapshots import DIRECTORY as SNAPSHOTS
 from raftkv.storage.wal_format import DIRECTORY as WAL
 
 STAGING = "recovering"
+# Is in a directory until `raftkv restore` has completed it.
+RESTORE_MARKER = "restore.partial"
 # Written once the new data is complete, and removed last.
 _TOKEN_NAME = f"{STAGING}/token"
 _SMALL_FILE_BYTES_MAX = 1 << 16
@@ -79,7 +81,10 @@ def unfinished_token(disk: Disk) -> str:
 
 
 def check_finished(disk: Disk) -> None:
-    """Raise `DamagedDataError` if a replacement was interrupted after its commit point."""
+    """Raise `DamagedDataError` if a restore, or a committed replacement, was interrupted."""
+    if disk.exists(RESTORE_MARKER):
+        advice = "Run `raftkv restore` again. To start without its data, empty the directory."
+        raise DamagedDataError(disk.path(RESTORE_MARKER), 0, "a restore has not finished", advice)
     if token := unfinished_token(disk):
         command = f"raftkv recover {shlex.quote(disk.path(''))} --token {token}"
         advice = f"Nothing is lost. Finish it with `{command}`."
