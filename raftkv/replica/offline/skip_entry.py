@@ -7,6 +7,7 @@ docs/adr/0055-failures-during-apply.md.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
@@ -16,11 +17,11 @@ from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.replica.offline.data_dir_reader import read_entry
+from raftkv.replica.offline.data_dir_reader import locked, read_entry
 from raftkv.replica.writes.witness_store import WitnessStore
-from raftkv.storage.disk import RealDisk
+from raftkv.storage.disk import RealDisk, RealFile
 from raftkv.storage.encryption_keys import DataKeys
-from raftkv.storage.identity import read_identity, save_identity
+from raftkv.storage.identity import IDENTITY_NAME, read_identity, save_identity
 from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
 
 _NEVER_SKIPPED = {
@@ -92,15 +93,28 @@ def record_skip(directory: str, entry: EntryId) -> None:
     Raises:
         RaftKvError: The node is running, or its directory cannot be modified.
     """
-    disk = RealDisk(directory)
-    disk.lock()
-    try:
+    with locked(directory) as disk:
         identity = read_identity(disk)
         if identity is None:
             raise RaftKvError(f"{directory} is not a node's data directory")
         skipped = tuple(sorted({*identity.skipped, entry}))
         if len(skipped) > SKIPPED_ENTRIES_MAX:
             raise RaftKvError(f"a cluster can skip at most {SKIPPED_ENTRIES_MAX} entries")
-        save_identity(disk, replace(identity, skipped=skipped))
-    finally:
-        disk.unlock()
+        save_identity(_OwnersDisk(directory), replace(identity, skipped=skipped))
+
+
+class _OwnersDisk(RealDisk):
+    """Gives new files to the owner of the identity, because a node cannot read those of root."""
+
+    def open(self, name: str, *, create: bool = False) -> RealFile:
+        file = super().open(name, create=create)
+        try:
+            owner = os.stat(self.path(IDENTITY_NAME))
+            if create and owner.st_uid != os.geteuid():
+                os.chown(self.path(name), owner.st_uid, owner.st_gid, follow_symlinks=False)
+        except OSError as error:
+            file.close()
+            raise RaftKvError(
+                f"run this command as the owner of {self.path(IDENTITY_NAME)}: {error.strerror}"
+            ) from error
+        return file

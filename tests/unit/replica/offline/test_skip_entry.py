@@ -1,5 +1,7 @@
 """What `raftkv wal skip` says will be lost, and what it refuses to skip."""
 
+import os
+
 import pytest
 
 from raftkv.cli.commands.wal import describe
@@ -79,3 +81,11 @@ def test_a_planted_bug_that_skips_a_version_upgrade_is_found():
     assert_catches(
         test_an_entry_that_raises_the_version_is_not_skipped, skip_entry, "_NEVER_SKIPPED", {}
     )
+
+
+def test_a_skip_leaves_all_files_to_their_owner_even_if_root_records_it(tmp_path):
+    save_identity(RealDisk(str(tmp_path)), Identity(cluster_id="c", node_id="n1", disk_id="d"))
+    owner = os.geteuid() or 12345
+    os.chown(tmp_path / "identity", owner, -1)
+    skip_entry.record_skip(str(tmp_path), (7, 1))
+    assert {path.stat().st_uid for path in tmp_path.iterdir()} == {owner}
