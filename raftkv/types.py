@@ -330,6 +330,7 @@ class Status:
         certificate_warning: Set if the certificate expires soon, or a new one failed to load.
         memory_warning: Set if the process is near its memory limit.
         peer_warning: Set if members have been unreachable for some seconds; names the causes.
+        pin_warning: Set if the node waits for its pinned cluster, or needs a pin.
         waits_to_be_added: Whether this node is new and found a cluster that has not added it.
         upgrade_waits_for: Members that delay a cluster version upgrade because they are down or
             older than this node.
@@ -379,6 +380,7 @@ class Status:
     password_warning: str = ""
     memory_warning: str = ""
     peer_warning: str = ""
+    pin_warning: str = ""
     waits_to_be_added: bool = False
     upgrade_waits_for: tuple[NodeId, ...] = ()
     disk_missing_bytes: int = 0
@@ -470,6 +472,7 @@ class Status:
             "clock": self.clock_warning,
             "certificate": self.certificate_warning,
             "password": self.password_warning,
+            "pin": self.pin_warning,
         }
 
     @property

@@ -65,6 +65,20 @@ def is_wildcard(text: str) -> bool:
         return False
 
 
+def can_be_dialed(text: str) -> bool:
+    """Whether a well-formed address is no wildcard, multicast or broadcast, in any spelling."""
+    host, _ = split_address(text)
+    # Resolvers also read `0` and `0x0.0` as 0.0.0.0.
+    if all(re.fullmatch("0[xX]?0*", part) for part in host.removesuffix(".").split(".")):
+        return False
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return True
+    address = getattr(address, "ipv4_mapped", None) or address
+    return not (address.is_unspecified or address.is_multicast or address.packed == b"\xff" * 4)
+
+
 # ----------------------------------------------------------------- value types
 
 

@@ -24,6 +24,7 @@ from raftkv.engine.ready import (
 from raftkv.errors import IdentityRefusedError, ProtocolError
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
+from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
 from raftkv.replica.writes.apply import replay_entry
@@ -107,13 +108,14 @@ def recover(
 
     Raises:
         DamagedDataError: Durable data is damaged or missing.
-        IdentityRefusedError: The directory belongs to another node, or to another role.
+        IdentityRefusedError: The directory belongs to another node, role or cluster.
         DiskFullError, DiskFailedError: The disk cannot be used.
         EntryFailedError: A committed entry cannot be applied.
     """
     check_finished(disk)
     check_not_diverged(disk)
     identity = _identity(config, disk, random, observer)
+    pin = config.node.cluster_id
     snapshots = SnapshotStore(
         disk,
         chunk_bytes=config.limits.snapshot_chunk_bytes,
@@ -150,13 +152,19 @@ def recover(
         ),
         recovered=log,
         snapshot=newest,
-        admitted=identity.admitted,
+        # A founding that was interrupted before the pin was set must not go on.
+        admitted=identity.admitted and (not pin or newest is not None or _has_configuration(log)),
         settings=settings,
         random=random,
-        new_cluster_id=f"{random.getrandbits(128):032x}",
+        new_cluster_id="" if pin else f"{random.getrandbits(128):032x}",
         now_ms=clock.now_ms(),
         is_witness=identity.witness,
     )
+    belonging.check_directory(
+        disk, pin, identity.cluster_id or core.configuration.cluster_id, store.revision
+    )
+    if warning := belonging.pin_warning(config, core.configuration):
+        observer.event("pin_warning", reason=warning)
     identity = _note_cluster(disk, identity, wal, core, observer)
     observer.event(
         "recovered",
@@ -220,6 +228,10 @@ def _identity(config: Config, disk: Disk, random: RandomSource, observer: Observ
     save_identity(disk, identity)
     observer.event("directory_created", path=disk.path(""), disk_id=identity.disk_id)
     return identity
+
+
+def _has_configuration(log: RecoveredLog) -> bool:
+    return bool(log.configurations) or any(one[0][0] == KIND_CONFIGURATION for one in log.entries)
 
 
 def _join(disk: Disk, wal: Wal, log: RecoveredLog, newest: SnapshotMeta | None) -> RecoveredLog:

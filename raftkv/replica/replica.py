@@ -21,6 +21,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from traceback import clear_frames
 
+from raftkv.cluster_ids import is_cluster_id
 from raftkv.config.schema import Config
 from raftkv.engine import messages
 from raftkv.engine.core import ContradictionError, RaftCore
@@ -42,6 +43,7 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.applier import Applier
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.clock.time_keeper import TimeKeeper
+from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
@@ -377,6 +379,16 @@ class Replica(ReadLevels):
         error = self._membership.refused(node, reason)
         if error is not None:
             self.fail(error)
+
+    def peer_claims(self, node: NodeId, cluster_id: str) -> None:
+        """Called when an authenticated node counts this one as a member of `cluster_id`."""
+        if (
+            cluster_id != self.configuration.cluster_id
+            and (self._core.admitted or self._core.hello().founding)
+            and is_cluster_id(cluster_id)
+            and belonging.yields_to(node, self._config, self.configuration, self.store.revision)
+        ):
+            self.fail(belonging.save_claim(self._disk, self.cluster_id, cluster_id))
 
     def receive(self, node: NodeId, kind: int, body: bytes) -> None:
         """Handle one frame from a member.

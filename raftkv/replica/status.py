@@ -24,6 +24,7 @@ def build_status(
     password_warning: str = "",
     memory_warning: str = "",
     peer_warning: str = "",
+    pin_warning: str = "",
     waits_to_be_added: bool = False,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
@@ -74,5 +75,6 @@ def build_status(
         password_warning=password_warning,
         memory_warning=memory_warning,
         peer_warning=peer_warning,
+        pin_warning=pin_warning,
         waits_to_be_added=waits_to_be_added,
     )

@@ -13,6 +13,7 @@ from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.applier import Applier
 from raftkv.replica.clock.time_keeper import TimeKeeper
+from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
@@ -203,6 +204,7 @@ class ReplicaViews:
             password_warning=self.password_warning,
             memory_warning=self.memory_warning,
             peer_warning=self.peer_warning,
+            pin_warning=belonging.pin_warning(self._config, self.configuration),
             upgrade_waits_for=self._version_upgrade.held_back_by(
                 self.store.cluster_version, self.configuration
             ),

@@ -97,6 +97,7 @@ class RefusalReason(enum.Enum):
     TOO_OLD = (10, "it must be upgraded: the cluster uses what its version does not know")
     WRONG_CERTIFICATE = (11, "its certificate is for another node or cluster")
     OTHER_SKIPS = (12, "the nodes skip different entries: run `raftkv wal skip` for each")
+    OTHER_PIN = (13, "node.cluster_id of the empty node is not the cluster of the other")
 
     def __init__(self, code: int, text: str) -> None:
         self.code = code
@@ -114,11 +115,13 @@ class Refusal(NamedTuple):
         by_peer: True if the peer refused this node, False if this node refused the peer.
         proven: Whether the peer had proven that it knows the secret. Claims of an unauthenticated
             peer (its id, its refusal) may be logged, but must not stop a node.
+        claimed_by: The id of another cluster whose node dialed this one as a member; else empty.
     """
 
     reason: RefusalReason
     by_peer: bool
     proven: bool
+    claimed_by: str = ""
 
     def __str__(self) -> str:
         return self.reason.text
@@ -288,7 +291,9 @@ class Handshake:
         """Refuse the link, and return the frame that gives the reason."""
         proven = self.peer is not None
         self.state = HandshakeState.REFUSED
-        self.refusal = Refusal(reason, by_peer=False, proven=proven)
+        is_claim = reason is RefusalReason.OTHER_CLUSTER and self.side is Side.ACCEPTOR
+        claimed_by = self.peer.cluster_id if self.peer and is_claim else ""
+        self.refusal = Refusal(reason, by_peer=False, proven=proven, claimed_by=claimed_by)
         # No proof for an unauthenticated peer, which could otherwise collect HMACs of the secret on
         # demand.
         proof = self._refusal_proof(self.side, reason.code) if proven else _NO_PROOF
@@ -349,10 +354,8 @@ class Handshake:
         own = self._local.hello()
         if hello.identity.hello.cluster_version < own.required_cluster_version:
             return RefusalReason.TOO_OLD
-        own_cluster_id = own.cluster_id
-        theirs = hello.identity.cluster_id
-        if own_cluster_id and theirs and own_cluster_id != theirs:
-            return RefusalReason.OTHER_CLUSTER
+        if mismatch := _cluster_mismatch(own, hello.identity):
+            return mismatch
         if not _same_skips(own, hello):
             return RefusalReason.OTHER_SKIPS
         if not self._local.is_member(node_id):
@@ -427,6 +430,18 @@ class _Hello(NamedTuple):
 
 def _digest(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()
+
+
+def _cluster_mismatch(own: LocalHello, peer: PeerIdentity) -> RefusalReason | None:
+    """Compare the cluster ids. That of a node with an empty log is its pin.
+
+    Such a node does not link even with one that has no id yet, which would count it as a founder.
+    """
+    if own.cluster_id == peer.cluster_id:
+        return None
+    if (own.cluster_id and own.founding) or (peer.cluster_id and peer.hello.founding):
+        return RefusalReason.OTHER_PIN
+    return RefusalReason.OTHER_CLUSTER if own.cluster_id and peer.cluster_id else None
 
 
 def _same_skips(own: LocalHello, hello: _Hello) -> bool:

@@ -164,7 +164,8 @@ class Membership:
             )
         return IdentityRefusedError(
             f"{who} belong to another cluster than this node's data directory. If the cluster was "
-            f"recovered or restored, this node is from before that. {_ADVICE}"
+            f"recovered or restored, this node is from before that. {_ADVICE} But if they lost "
+            "their disks, this directory may be the last copy: see `raftkv recover --help`."
         )
 
     def check_role(self) -> None:

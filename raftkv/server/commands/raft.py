@@ -112,6 +112,8 @@ def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
         "raft_memory_warning": status.memory_warning,
         "raft_majority_warning": status.majority_warning,
         "raft_peer_warning": status.peer_warning,
+        "raft_pin_warning": status.pin_warning,
+        "raft_cluster_id": status.configuration.cluster_id,
     }
 
 

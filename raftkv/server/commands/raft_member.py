@@ -7,6 +7,7 @@ these commands are for operators.
 from __future__ import annotations
 
 from raftkv.config.schema import is_node_id, split_address
+from raftkv.config.value_types import can_be_dialed
 from raftkv.config.writer import render_config
 from raftkv.deploy.joining import joining_config
 from raftkv.errors import CommandError
@@ -148,6 +149,11 @@ def _address(arg: bytes) -> str:
         split_address(text)
     except ValueError as error:
         raise CommandError(f"ERR address {error}") from None
+    if not can_be_dialed(text):
+        raise CommandError(
+            f"ERR address {printable(arg)} cannot be dialed; give the one at which other machines "
+            "reach the node"
+        )
     return text
 
 

@@ -230,6 +230,7 @@ def test_codes_of_reasons_never_change() -> None:
         "TOO_OLD": 10,
         "WRONG_CERTIFICATE": 11,
         "OTHER_SKIPS": 12,
+        "OTHER_PIN": 13,
     }
 
 
@@ -619,7 +620,7 @@ def test_a_node_that_knows_too_little_must_be_upgraded() -> None:
     )
     Conversation(dialing, accepting)
     assert dialing.refusal is not None
-    assert dialing.refusal == (RefusalReason.TOO_OLD, True, True)
+    assert dialing.refusal == (RefusalReason.TOO_OLD, True, True, "")
 
 
 SKIPS = ((7, 2),)
@@ -645,7 +646,7 @@ def test_nodes_link_only_if_they_skip_the_same_entries_or_one_is_new(theirs, ver
         assert dialing.refusal is None
         assert dialing.peer.hello.skipped == SKIPS
     else:
-        assert dialing.refusal == (RefusalReason.OTHER_SKIPS, True, True)
+        assert dialing.refusal == (RefusalReason.OTHER_SKIPS, True, True, "")
 
 
 def test_a_planted_bug_that_links_despite_other_skips_is_found():

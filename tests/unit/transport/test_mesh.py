@@ -175,8 +175,9 @@ def test_a_refusal_is_reported_on_both_sides(change, reason: RefusalReason) -> N
         async with Cluster(first, second):
             await until(lambda: first.refusals and second.refusals)
             proven = reason is not RefusalReason.WRONG_SECRET
-            assert first.refusals[0] == ("n2", (reason, False, proven))
-            assert second.refusals[0] == ("n1", (reason, True, proven))
+            claimed_by = "e" * 32 if reason is RefusalReason.OTHER_CLUSTER else ""
+            assert first.refusals[0] == ("n2", (reason, False, proven, claimed_by))
+            assert second.refusals[0] == ("n1", (reason, True, proven, ""))
             assert second.mesh.failure(first.id) == reason.text
             assert not first.ups
             assert not second.ups

@@ -1,0 +1,96 @@
+"""Keeps a node that lost its disk from running a second cluster (ADR 74).
+
+A pinned node never founds a cluster. An unpinned one may, so it warns beforehand, and stops when
+members of the real cluster claim it. The claim is saved, or a restart would serve again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final
+
+from raftkv.config.schema import Config
+from raftkv.errors import IdentityRefusedError, StorageError
+from raftkv.seams import Disk
+from raftkv.types import Configuration, NodeId
+
+# An empty file, whose name ends with the id of the claiming cluster.
+_CLAIM: Final = "claimed-by-"
+# After `restore` and `recover`, revisions continue at the Unix time in microseconds (ADR 58).
+RESTORED_REVISION_MIN: Final = 10**12
+
+
+def check_directory(disk: Disk, pin: str, cluster_id: str, revision: int) -> None:
+    """Check that a node may start with a directory of this cluster, which is empty if it has none.
+
+    Raises:
+        IdentityRefusedError: The pin names another cluster, or there is none and a claim was saved.
+    """
+    if pin and cluster_id not in ("", pin):
+        raise IdentityRefusedError(
+            f"{disk.path('')} belongs to cluster {cluster_id}, but node.cluster_id is {pin}. If "
+            "the directory was restored or recovered, run `raftkv pin --replace --cluster-id "
+            f"{cluster_id} CONFIG_FILE`. If the pin is right, move the directory away"
+        )
+    if not pin and revision < RESTORED_REVISION_MIN:
+        for name in disk.names(""):
+            if name.startswith(_CLAIM) and name != _CLAIM + cluster_id:
+                raise _claimed(disk, cluster_id, name.removeprefix(_CLAIM))
+
+
+def yields_to(
+    claimant: NodeId, config: Config, configuration: Configuration, revision: int
+) -> bool:
+    """Whether this node must stop when a node of another cluster takes it for a member.
+
+    One of its own members is no claimant: it was added here, and came with the wrong directory.
+    """
+    return (
+        not config.node.cluster_id
+        and [voter.id for voter in configuration.voters] == [config.node.id]
+        and configuration.member(claimant) is None
+        and revision < RESTORED_REVISION_MIN
+    )
+
+
+def save_claim(disk: Disk, own: str, other: str) -> IdentityRefusedError:
+    """Record that the cluster `other` claims this node; return the error that stops it."""
+    with contextlib.suppress(StorageError):
+        disk.open(_CLAIM + other, create=True).close()
+        disk.sync_directory("")
+    return _claimed(disk, own, other)
+
+
+def _claimed(disk: Disk, own: str, other: str) -> IdentityRefusedError:
+    text = (
+        f"this node is its own only voter, but nodes of cluster {other} count it as their member: "
+        f"it has probably lost its disk. To join them again, run `raftkv pin --cluster-id {other} "
+        f"CONFIG_FILE` and move {disk.path('')} away"
+    )
+    if own:
+        text += (
+            f". That directory holds a second cluster, {own}, and the only copy of what was "
+            "written to it; to keep running that one, pin its id instead"
+        )
+    return IdentityRefusedError(text)
+
+
+def pin_warning(config: Config, configuration: Configuration) -> str:
+    """Say why a pinned node waits, or why an unpinned one needs a pin; otherwise return ""."""
+    pin, cluster_id = config.node.cluster_id, configuration.cluster_id
+    if pin and not cluster_id:
+        return (
+            f"waiting to join cluster {pin}: with node.cluster_id, a node never founds one. Start "
+            "the members that have its data; if none is left, restore a backup, or remove the "
+            "setting to begin an empty cluster"
+        )
+    if pin or not cluster_id:
+        return ""
+    founders = {member.id for member in config.members}
+    if sum(voter.id in founders for voter in configuration.voters) >= configuration.quorum:
+        return ""
+    return (
+        "with an empty disk, this node could found a second cluster, because its config file lists "
+        f"no majority of the voters: run `raftkv pin --cluster-id {cluster_id} CONFIG_FILE`, and "
+        "restart it"
+    )

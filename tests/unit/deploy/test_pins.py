@@ -1,0 +1,68 @@
+"""A pin is written into files as people save them, and nothing else changes."""
+
+import os
+
+import pytest
+
+from raftkv.deploy.pins import read_pin_file, write_pin
+from raftkv.errors import ConfigError
+from tests.support.cli.runner import run_command
+
+ID, OTHER = "ab" * 16, "cd" * 16
+PIN = f'cluster_id = "{ID}"'
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ('# [node] é\n[node] # me\nid = "a"\n', f'# [node] é\n[node] # me\n{PIN}\nid = "a"\n'),
+        (
+            "[node]\n# cluster_id = 'x'\ncluster_id = '' # pin\n",
+            f"[node]\n# cluster_id = 'x'\n{PIN} # pin\n",
+        ),
+        ('node = { id = "a" }\n', f'node = {{ {PIN}, id = "a" }}\n'),
+        ('node.id = "a"\n', f'node.{PIN}\nnode.id = "a"\n'),
+        ("[listen]\n", f"[listen]\n\n[node]\n{PIN}\n"),
+        ('\nnodes = ["a:1"] # end', f'\nnodes = ["a:1"] # end\n{PIN}\n'),
+    ],
+)
+def test_only_the_pin_changes(tmp_path, before, after):
+    path = tmp_path / "file.toml"
+    for mark, encoding, end in (
+        ("", "utf-8", "\n"),
+        ("\ufeff", "utf-8", "\r\n"),
+        ("\ufeff", "utf-16-be", "\r\n"),
+    ):
+        path.write_bytes((mark + before.replace("\n", end)).encode(encoding))
+        write_pin(path, ID)
+        assert path.read_bytes() == (mark + after.replace("\n", end)).encode(encoding)
+
+
+def test_owner_mode_and_link_stay(tmp_path):
+    path, link = tmp_path / "file.toml", tmp_path / "link"
+    path.write_text("[node]\n")
+    path.chmod(0o664)
+    os.chown(path, os.geteuid() or 1234, -1)
+    link.symlink_to(path)
+    old = path.stat()
+    write_pin(link, ID)
+    assert (path.stat().st_uid, path.stat().st_mode) == (old.st_uid, old.st_mode)
+    assert (link.is_symlink(), read_pin_file(path).pin) == (True, ID)
+
+
+@pytest.mark.parametrize("data", [b"", b"[project]", b"node = 1", b"[node", b"# \xe9\n[node]"])
+def test_other_files_are_refused(tmp_path, data):
+    (tmp_path / "file").write_bytes(data)
+    with pytest.raises(ConfigError, match="file: is n"):
+        write_pin(tmp_path / "file", ID)
+
+
+def test_the_command_changes_no_file_if_one_has_another_pin(tmp_path):
+    first, second = tmp_path / "first", tmp_path / "second"
+    first.write_text("[node]\n")
+    second.write_text(f"[node]\n{PIN}\n")
+    words = ["pin", str(first), str(second), "--cluster-id"]
+    assert [run_command([*words, one]).exit_code for one in (OTHER, "", "abc")] == [1, 2, 2]
+    assert first.read_text() == "[node]\n"
+    assert run_command([*words, OTHER.upper(), "--replace"]).exit_code == 0
+    assert read_pin_file(first).pin == read_pin_file(second).pin == OTHER
