@@ -15,6 +15,7 @@ import os
 import re
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import click
@@ -156,10 +157,8 @@ def _profile(named: str | None, addresses: tuple[str, ...], source: str) -> tupl
     return profile, ""
 
 
-def _login(
-    target: Target, user: str | None, path: str | None, profile: Profile
-) -> tuple[str | None, str | None]:
-    """Return the user and password from the file, environment, URLs, profile or a prompt."""
+def _login(target: Target, user: str | None, path: str | None, profile: Profile) -> Target:
+    """Add the user and password from the file, environment, URLs, profile or a prompt."""
     url_user, url_password = credentials_in(click.get_current_context().meta[_URLS])
     if not url_password:
         user = user or url_user or None
@@ -179,18 +178,19 @@ def _login(
             with target.with_login(user, password).open() as client:
                 client.ping()
 
-        return user, choose_password(path, log_in, option=option)
+        chosen = choose_password(path, log_in, option=option)
+        return replace(target.with_login(user, chosen), password_file=path)
     if password := os.environ.get(_PASSWORD):
-        return user, password
+        return target.with_login(user, password)
     if url_password:
-        return user or url_user or "default", url_password
+        return target.with_login(user or url_user or "default", url_password)
     if user is None:
-        return None, None
+        return target
     if url_user:
         raise click.UsageError(LONE_WORD)
     if not sys.stdin.isatty():
         raise click.UsageError(f"--user needs --password-file FILE, or {_PASSWORD}.")
-    return user, click.prompt(f"Password for {user}", hide_input=True, err=True)
+    return target.with_login(user, click.prompt(f"Password for {user}", hide_input=True, err=True))
 
 
 def _with_global_option(option: str, value: Any) -> Any:
@@ -301,12 +301,13 @@ def target_options(function: Function, offline: tuple[str, ...] = ()) -> Functio
             unused_profile=unused,
             is_from_default_profile=is_from_default_profile,
             cluster_id=cluster_id or saved.cluster_id,
+            bypassed_profile="" if source or profile else str(profiles.default_path() or ""),
             is_pinned_by_profile=bool(saved.cluster_id) and not cluster_id,
         )
         user = _with_global_option("user", user)
         password_file = _with_global_option("password-file", password_file)
         try:
-            target = target.with_login(*_login(target, user, password_file, saved))
+            target = _login(target, user, password_file, saved)
             return function(*arguments, target=target, **options)
         except RaftKvError as error:
             from raftkv.cli.diagnosis.advice import advice  # imported lazily, for a faster start

@@ -40,6 +40,8 @@ class Target:
         unused_profile: Why a profile that exists does not apply, for messages.
         is_from_default_profile: The user named neither nodes nor a profile, and `source` was found.
         cluster_id: The pin: no request may go to another cluster.
+        bypassed_profile: The default profile, if the cluster of `raftkv up` is used instead.
+        password_file: Where the password was read, for commands that read it again.
     """
 
     addresses: tuple[str, ...]
@@ -51,6 +53,8 @@ class Target:
     is_from_default_profile: bool = False
     cluster_id: str | None = None
     is_pinned_by_profile: bool = False
+    bypassed_profile: str = ""
+    password_file: str | None = None
 
     def open(self, *, keep_state: bool = False, exactly_once: bool = False) -> Client[bytes]:
         """Return a client of the cluster.

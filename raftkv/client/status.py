@@ -46,6 +46,11 @@ class NodeStatus:
         return self.role == "leader" and not self.is_witness
 
     @property
+    def cluster_id(self) -> str:
+        """Id of the node's cluster; empty if it has none yet, or runs 0.3.0 or older."""
+        return str(self.fields.get("cluster_id") or "")
+
+    @property
     def member_role(self) -> str:
         """`voter`, `learner`, `observer` or `witness`; empty if the node did not reply."""
         # Nodes of 0.2.0 report only the Raft role.
@@ -96,9 +101,13 @@ def merge_statuses(statuses: list[NodeStatus]) -> list[NodeStatus]:
     A node queried under two addresses appears once. Nodes that did not reply come last, ordered by
     address.
     """
-    answered = {status.node_id: status for status in reversed(statuses) if not status.error}
+    answered = {
+        (status.node_id, status.cluster_id): status
+        for status in reversed(statuses)
+        if not status.error
+    }
     silent = {status.address: status for status in statuses if status.error}
-    ordered = [answered[node_id] for node_id in sorted(answered)]
+    ordered = [answered[node] for node in sorted(answered)]
     return ordered + [silent[address] for address in sorted(silent)]
 
 

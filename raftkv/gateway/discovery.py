@@ -14,13 +14,14 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.client.cluster_check import several_clusters
 from raftkv.client.protocol import Login, unreachable
 from raftkv.client.tls import Tls
 from raftkv.client.topology import ADDRESSES_MAX
 from raftkv.errors import ProtocolError
 from raftkv.gateway.probe import Probe
 from raftkv.gateway.relay import ClientEnd
-from raftkv.gateway.routing import STRANDED_S, Report, choose_node, find_leader
+from raftkv.gateway.routing import STRANDED_S, Report, choose_node, find_leader, of_one_cluster
 
 # The time between probes, normally and while connections are waiting.
 _IDLE_S: Final = 0.5
@@ -28,6 +29,8 @@ _URGENT_S: Final = 0.05
 # A node counts as silent after this time, but its answer is still awaited: if every node is slow,
 # a late one is better than none.
 _SILENT_S: Final = 2.0
+# At the start, the fastest node must not decide between two clusters.
+_FIRST_ANSWERS_S: Final = 0.5
 
 _log = logging.getLogger("raftkv.gateway")
 
@@ -59,6 +62,7 @@ class Discovery:
         addresses: The configured nodes.
         login: Credentials for the probes.
         tls: TLS settings for the probes.
+        pin: Nodes of any other cluster than this count as unreachable.
         is_exposed: Other machines can connect to the gateway.
 
     Attributes:
@@ -66,12 +70,22 @@ class Discovery:
     """
 
     def __init__(
-        self, addresses: Sequence[str], login: Login | None, tls: Tls | None, *, is_exposed: bool
+        self,
+        addresses: Sequence[str],
+        login: Login | None,
+        tls: Tls | None,
+        *,
+        pin: str | None = None,
+        is_exposed: bool,
     ) -> None:
         self.leader: str | None = None
         self._configured = tuple(addresses)
         self._login = login
         self._tls = tls
+        self._pin = pin
+        self._served = ""
+        self._conflict = ""
+        self._started_s = 0.0
         self._is_exposed = is_exposed
         self._members: tuple[str, ...] = ()
         self._nodes: dict[str, WatchedNode] = {}
@@ -81,7 +95,7 @@ class Discovery:
         self._urgent_until_s = 0.0
 
     def start(self) -> None:
-        self._leaderless_since_s = time.monotonic()
+        self._leaderless_since_s = self._started_s = time.monotonic()
         self._watch_new_nodes()
 
     async def close(self) -> None:
@@ -92,7 +106,8 @@ class Discovery:
 
     def problems(self) -> str:
         """Describe the nodes whose last probe failed or was rejected."""
-        return "; ".join(node.problem for node in self._nodes.values() if node.problem)
+        problems = (self._conflict, *(node.problem for node in self._nodes.values()))
+        return "; ".join(filter(None, problems))
 
     def release(self, client: ClientEnd) -> None:
         """Forget a connection that has closed."""
@@ -105,10 +120,12 @@ class Discovery:
         while True:
             now_s, since_s = time.monotonic(), self._leaderless_since_s
             waited_s = 0.0 if since_s is None else now_s - since_s
-            report = choose_node(self._reports(), leaderless_s=waited_s)
+            reports = [] if self._awaits_first_answers(now_s) else self._reports()
+            report = choose_node(reports, leaderless_s=waited_s)
             if report is not None:
                 node = self._nodes[report.address]
                 if report.asked_s >= arrived_s:
+                    self._served = report.cluster_id or self._served
                     return node, report
                 node.wake.set()
             if report is None or now_s - arrived_s >= _URGENT_S:
@@ -123,7 +140,15 @@ class Discovery:
                 node.wake.set()
         self._urgent_until_s = now_s + 2 * _URGENT_S
 
+    def _awaits_first_answers(self, now_s: float) -> bool:
+        return now_s - self._started_s < _FIRST_ANSWERS_S and not all(
+            node.report or node.problem for node in self._nodes.values()
+        )
+
     def _reports(self) -> list[Report]:
+        return of_one_cluster(self._all_reports(), self._served)
+
+    def _all_reports(self) -> list[Report]:
         return [node.report for node in self._nodes.values() if node.report is not None]
 
     def _watch_new_nodes(self) -> None:
@@ -136,7 +161,7 @@ class Discovery:
 
     async def _watch(self, node: WatchedNode) -> None:
         address = node.address
-        with contextlib.closing(Probe(address, self._login, self._tls)) as probe:
+        with contextlib.closing(Probe(address, self._login, self._tls, self._pin)) as probe:
             while address in self._configured or address in self._members or node.clients:
                 node.wake.clear()
                 silence = asyncio.create_task(self._record_silence(node))
@@ -163,6 +188,10 @@ class Discovery:
     def _record(self, node: WatchedNode, report: Report | None, problem: str) -> None:
         self._log_changes(node, report, problem)
         node.report, node.problem = report, problem
+        conflict = several_clusters({one.address: one.cluster_id for one in self._all_reports()})
+        if conflict and conflict != self._conflict:
+            _log.warning("%s; choose one with --cluster-id", conflict)
+        self._conflict = conflict
         now_s = time.monotonic()
         leader = find_leader(self._reports())
         if leader is not None:
@@ -196,7 +225,11 @@ class Discovery:
 
     def _log_changes(self, node: WatchedNode, report: Report | None, problem: str) -> None:
         if report is None:
-            if node.report is not None or not node.problem:
+            if (
+                node.report is not None
+                or not node.problem
+                or (self._pin and problem != node.problem)
+            ):
                 _log.warning("cannot reach %s", problem)
             return
         if problem and report.is_leaderless:

@@ -13,6 +13,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
+from raftkv.client.cluster_check import ClusterCheck
 from raftkv.client.protocol import (
     NOT_READY,
     Login,
@@ -37,7 +38,8 @@ _QUESTIONS: Final = [(b"RAFT", b"STATUS"), (b"RAFT", b"MEMBERS"), (b"RAFT", b"RO
 class Probe:
     """Queries one node for its status and the members, reconnecting when necessary."""
 
-    def __init__(self, address: str, login: Login | None, tls: Tls | None) -> None:
+    def __init__(self, address: str, login: Login | None, tls: Tls | None, pin: str | None) -> None:
+        self._pin = pin
         self._address = address
         self._login = login
         self._tls = tls
@@ -57,7 +59,7 @@ class Probe:
         """Query the node's status and member list.
 
         Raises:
-            OSError: The node did not answer.
+            OSError: The node did not answer, or does not belong to the pinned cluster.
             ProtocolError: The server is not a raftkv node.
         """
         try:
@@ -69,6 +71,7 @@ class Probe:
             await self._connect()
             (pong,) = await self._exchange([(b"PING",)])
             self._is_open = not str(pong).startswith("NOAUTH")
+            await self._check_cluster()
             self._needs_login = True
             return await self._ask()
         except BaseException:
@@ -99,14 +102,25 @@ class Probe:
             self.close()
         raise failure
 
+    async def _check_cluster(self) -> None:
+        login = self._login if time.monotonic() >= self._login_due_s else None
+        check = ClusterCheck(self._pin, login)
+        while check.request:
+            (reply,) = await self._send(check.request, 1)
+            self._delay_login_after(reply)
+            check.receive(reply)
+
     async def _log_in(self) -> None:
         if self._login is None or not self._needs_login or time.monotonic() < self._login_due_s:
             return
         (reply,) = await self._exchange([(b"AUTH", *self._login)])
         self._needs_login = isinstance(reply, Exception)
         self._login_error = _text(reply) if self._needs_login else ""
+        self._delay_login_after(reply)
+
+    def _delay_login_after(self, reply: object) -> None:
         # A node without a leader rejects a password with the same words, as CLUSTERDOWN.
-        if "invalid username-password pair" in self._login_error:
+        if "invalid username-password pair" in str(reply):
             self._login_due_s = time.monotonic() + LOGIN_RETRY_S
 
     async def _ask(self) -> Report:
@@ -129,13 +143,16 @@ class Probe:
         )
 
     async def _exchange(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+        return await self._send(b"".join(map(encode_request, requests)), len(requests))
+
+    async def _send(self, payload: bytes, reply_count: int) -> list[Any]:
         assert self._streams is not None
         reader, writer = self._streams
-        writer.write(b"".join(map(encode_request, requests)))
+        writer.write(payload)
         parser, received = ReplyReader(), 0
         replies: list[Any] = []
         async with asyncio.timeout(REPLY_S):
-            while len(replies) < len(requests):
+            while len(replies) < reply_count:
                 if (reply := parser.next_reply()) is not NOT_READY:
                     replies.append(reply)
                     continue

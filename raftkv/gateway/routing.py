@@ -42,11 +42,29 @@ class Report:
     is_open: bool = False
 
     @property
+    def cluster_id(self) -> str:
+        """Empty if the node has not named its cluster."""
+        return self.status.cluster_id if self.status else ""
+
+    @property
     def is_leaderless(self) -> bool:
         """Whether the node said that it knows no leader."""
         if self.status is None:
             return self.refusal.startswith("CLUSTERDOWN")
         return not self.status.leader_id
+
+
+def of_one_cluster(reports: Sequence[Report], served: str) -> list[Report]:
+    """Return the reports of the cluster to use; none if that would be a guess.
+
+    Among several, the one that got the last connection (`served`) is kept while it has a leader.
+    Otherwise the only one with a leader is taken, so that clients follow a restored cluster.
+    """
+    if len({one.cluster_id for one in reports} - {""}) < 2:
+        return list(reports)
+    led = {one.cluster_id for one in reports if not one.is_leaderless} - {""}
+    chosen = led.pop() if len(led) == 1 else served
+    return [one for one in reports if chosen and one.cluster_id == chosen]
 
 
 def find_leader(reports: Sequence[Report]) -> Report | None:

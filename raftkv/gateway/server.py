@@ -17,6 +17,7 @@ from typing import Final, Self
 
 from raftkv.client.protocol import Login, encode_text, parse_addresses, split_address
 from raftkv.client.tls import Tls
+from raftkv.cluster_ids import parse_cluster_id
 from raftkv.config.value_types import is_loopback
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.probe import CONNECT_S
@@ -39,6 +40,7 @@ class Gateway:
             contain a slash.
         login: Credentials for discovery. Clients log in by themselves.
         tls: TLS settings for discovery, if `nodes` are TLS ports. Clients then use TLS too.
+        cluster_id: Relay only to nodes of this cluster.
         hold_s: How long a new connection waits if no node can take it.
         clients_max: Further connections are refused.
 
@@ -46,7 +48,7 @@ class Gateway:
         address: Where the gateway listens; after `start`, with the actual port.
 
     Raises:
-        ValueError: An address is invalid.
+        ValueError: An address or the cluster id is invalid.
     """
 
     def __init__(
@@ -56,6 +58,7 @@ class Gateway:
         *,
         login: Login | None = None,
         tls: Tls | None = None,
+        cluster_id: str | None = None,
         hold_s: float = HOLD_S_DEFAULT,
         clients_max: int = CLIENTS_MAX_DEFAULT,
     ) -> None:
@@ -65,7 +68,8 @@ class Gateway:
         self.address = listen
         self._host_port = _parse_listen(listen)
         is_exposed = self._host_port is not None and not is_loopback(_with_port(listen, 1))
-        self._discovery = Discovery(addresses, login, tls, is_exposed=is_exposed)
+        pin = None if cluster_id is None else parse_cluster_id(cluster_id)
+        self._discovery = Discovery(addresses, login, tls, pin=pin, is_exposed=is_exposed)
         self._is_tls = tls is not None
         self._hold_s = hold_s
         self._clients_max = clients_max

@@ -102,7 +102,7 @@ def status(watch: bool, interval: float, target: Target) -> None:
 def _show_status(found: Survey, target: Target) -> None:
     if target.json:
         terminal.echo_json([_node_json(node, found, target) for node in found.nodes])
-        terminal.echo_notes(findings.strays(found, target), err=True)
+        terminal.echo_notes([*findings.conflicts(found), *findings.strays(found, target)], err=True)
         return
     terminal.echo_table(_COLUMNS, _rows(found))
     text, colour = findings.headline(found)

@@ -57,6 +57,7 @@ def gateway(target: Target, listen: str) -> None:
             listen,
             login=target.login(),
             tls=target.tls(),
+            cluster_id=target.cluster_id,
             hold_s=target.deadline_s,
             # Each client takes two descriptors.
             clients_max=min(CLIENTS_MAX_DEFAULT, clients_possible() // 2),

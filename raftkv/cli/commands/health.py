@@ -47,7 +47,7 @@ def check(target: Target) -> Verdict:
         for node in found.nodes
         if node.failure is None or node.failure.cause is Cause.NO_PERMISSION
     ]
-    if not usable:
+    if not usable or found.conflict:
         return Verdict(found, findings.why_no_writes(found), is_tested=False)
     if found.leader is not None:
         usable = [found.leader.status.address]
@@ -66,6 +66,8 @@ def check(target: Target) -> Verdict:
 
 def _problem(error: RequestError | None, found: Survey) -> str:
     """Return why writes fail, given the error of the test write."""
+    if found.conflict:
+        return findings.why_no_writes(found)
     if error is None:
         # An empty write may pass where one that adds data does not.
         is_full = found.leader is not None and findings.maxmemory_reached(found.leader)
@@ -85,7 +87,7 @@ def health(strict: bool, target: Target) -> None:
     """Check that the cluster takes writes: exit with 0 if it does, and with 1 if not.
 
     Commits an empty transaction, which changes no key, and lists whatever needs attention, such as
-    a node that is down. Ends by --deadline.
+    a node that is down. Fails if the nodes belong to different clusters. Ends by --deadline.
     """
     try:
         verdict = check(target)
@@ -108,6 +110,7 @@ def _as_json(verdict: Verdict, notes: list[Note], *, is_healthy: bool) -> dict[s
         "writable": not verdict.problem,
         "tested": verdict.is_tested,
         "problem": verdict.problem or None,
+        "cluster_id": None if verdict.survey.conflict else verdict.survey.cluster_id or None,
         "leader": leader and leader.status.node_id,
         "nodes": len(verdict.survey.nodes),
         "answering": sum(node.failure is None for node in verdict.survey.nodes),
@@ -120,7 +123,11 @@ def _show(verdict: Verdict, notes: list[Note]) -> None:
     if verdict.problem:
         nodes = verdict.survey.nodes
         is_blind = not verdict.is_tested and all(node.failure for node in nodes)
-        lead = "cannot check the cluster" if is_blind else "the cluster takes no writes"
+        lead = (
+            "cannot check the cluster"
+            if is_blind or verdict.survey.conflict
+            else "the cluster takes no writes"
+        )
         line, colour = f"unhealthy: {lead}: {verdict.problem}", "red"
     elif notes:
         line, colour = f"degraded: the cluster takes writes; {state}", "yellow"

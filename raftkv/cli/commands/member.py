@@ -22,7 +22,9 @@ from raftkv.cli.diagnosis.causes import Cause
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Cell
+from raftkv.client.cluster_check import ASK_CLUSTER_ID, cluster_in
 from raftkv.client.protocol import split_address
+from raftkv.client.retry_policy import Request
 from raftkv.client.status import status_from_reply
 from raftkv.errors import (
     CommandError,
@@ -96,7 +98,7 @@ def add_member(
     """Add NODE, by default as a learner, which receives data but does not vote.
 
     CLIENT and PEER are its HOST:PORT addresses for clients and for other nodes. Its config has the
-    leader's settings and contains no secret; the output says which files to copy.
+    leader's settings, the cluster id and no secret; the output says which files to copy.
     """
     if promote and role != "learner":
         raise click.UsageError(f"--promote is for a learner, not for --role {role}")
@@ -110,7 +112,8 @@ def add_member(
     with target.open() as cluster:
         text, steps = "", list[str]()
         if path is not None:
-            text, steps = _checked(cluster.member_config(node, client, peer, role=role), overrides)
+            text = cluster.member_config(node, client, peer, role=role)
+            text, steps = _checked(text, [*_pin(cluster), *overrides])
         with _new_file(path, text):
             cluster.member_add(node, client, peer, role=role)
         if not target.json:
@@ -152,13 +155,23 @@ def _warn_if_unreachable(node: str, *addresses: str) -> None:
 def member_config(node: str, path: str, overrides: tuple[str, ...], target: Target) -> None:
     """Print a config file for the member NODE, with the leader's settings."""
     with target.open() as cluster:
-        text, steps = _checked(cluster.member_config(node), overrides)
+        text, steps = _checked(cluster.member_config(node), [*_pin(cluster), *overrides])
     with _new_file(path, text):
         shown = _show_config(
             node, text, steps, path, target, lambda line: click.echo(line, err=True)
         )
     if target.json:
         terminal.echo_json({"member": node, **shown})
+
+
+def _pin(cluster: Client[bytes]) -> list[str]:
+    """Return the setting that pins a config to the cluster; none if its leader is too old."""
+    leader = cluster.node(cluster.leader) if cluster.leader else cluster
+    (reply,) = leader.converse([Request(ASK_CLUSTER_ID, reads=True, stateful=False)])
+    if isinstance(reply, RequestError) and not isinstance(reply, CommandError):
+        raise reply
+    cluster_id = cluster_in(reply)
+    return [f"node.cluster_id={cluster_id}"] if cluster_id else []
 
 
 def _checked(text: str, overrides: Sequence[str]) -> tuple[str, list[str]]:

@@ -17,7 +17,6 @@ from raftkv.cli.diagnosis import findings
 from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.profile import read_profile
-from raftkv.client.cluster_check import is_digest
 from raftkv.client.protocol import parse_addresses
 from raftkv.deploy.pins import PinFile, read_pin_file, write_pin
 from raftkv.errors import ConfigError, RaftKvError
@@ -72,7 +71,7 @@ def _ask(target: Target, files: list[PinFile]) -> str:
         problem = f"{findings.headline(found)[0]}. {_BY_HAND}"
         target.fail(RaftKvError(problem), findings.notes(found, target))
     cluster_id = found.cluster_id
-    if not cluster_id or is_digest(cluster_id):
+    if not cluster_id:
         raise RaftKvError(f"nodes up to 0.3.0 name their cluster only in /api/status. {_BY_HAND}")
     for file in files:
         if other := _other_data(file, cluster_id):

@@ -229,6 +229,7 @@ def _conclude(path: str, token: str, report: dict[str, Any]) -> None:
         "path": path,
         "node": identity.node_id,
         "cluster_id": identity.cluster_id,
+        "pin_command": f"raftkv pin --replace --cluster-id {identity.cluster_id} FILE...",
         "original": os.path.join(path, replacement.kept_name(token)),
     }
 
@@ -266,6 +267,8 @@ def _show(report: dict[str, Any], key_files: Sequence[str], *, json_output: bool
         paragraphs += [
             f"{done['path']} is now cluster {done['cluster_id']}, with {done['node']} as its only "
             f"member.\nThe original data is in {done['original']}; delete it once all is well.",
+            "First give every pinned config file and profile the new id, on all machines, and also "
+            f"pinned\ngateways and applications:\n  {done['pin_command']}",
             _NEXT_STEPS,
             _STAY_STOPPED,
         ]

@@ -56,6 +56,7 @@ def _examined(target: Target) -> list[Note]:
         if node.failure is None or node.failure.cause is not Cause.NO_PERMISSION
     ]
     return [
+        *findings.conflicts(found),
         *findings.failures(replace(found, nodes=nodes), target),
         *findings.leaderless(found),
         *findings.strays(found, target),

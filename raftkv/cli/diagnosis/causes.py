@@ -66,14 +66,14 @@ class Cause(enum.Enum):
         "Correct the address with `raftkv member move`.",
     )
     OTHER_CLUSTER = (
-        "down",
+        "foreign",
         "not a node of the pinned cluster",
         "Check the addresses. After a restore or a recovery, run `raftkv pin --replace FILE`.",
     )
     NOT_JOINED = (
         "waiting",
         "the node has not joined a cluster yet",
-        "Start the other members. If they run, see this node's log.",
+        "Start the members that have the data. If they run, or none is left, see this node's log.",
     )
     TLS_REQUIRED = (
         "unknown",

@@ -16,6 +16,7 @@ from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
 
 _NOT_CONNECTED = (Cause.UNKNOWN_HOST, Cause.REFUSED, Cause.UNREACHABLE)
+_NOT_VOTING = ("down", "foreign", "waiting")
 # Causes that a profile could have prevented.
 _NOT_CONFIGURED = (
     Cause.NO_PASSWORD, Cause.TLS_REQUIRED, Cause.UNKNOWN_CA, Cause.CLIENT_CERTIFICATE_REQUIRED,
@@ -60,6 +61,8 @@ def _followed(up: Sequence[NodeStatus]) -> str:
 
 def headline(survey: Survey) -> tuple[str, str]:
     """Like `summary`, but does not suggest an outage if the command is at fault."""
+    if survey.conflict:
+        return ("more than one cluster answers", "red")
     failures = [node.failure for node in survey.nodes]
     if all(failures) and any(one and one.cause.role != "down" for one in failures):
         return ("no node gave its status", "red")
@@ -165,7 +168,7 @@ def leaderless(survey: Survey) -> list[Note]:
     down = [
         node.status.node_id
         for node in survey.nodes
-        if node.failure and node.failure.cause.role == "down" and node.status.node_id in voters
+        if node.failure and node.failure.cause.role in _NOT_VOTING and node.status.node_id in voters
     ]
     missing = needed - (len(voters) - len(down))
     if missing > 0:
@@ -177,7 +180,7 @@ def leaderless(survey: Survey) -> list[Note]:
                 "`raftkv recover --help`.",
             )
         ]
-    if _lost_disks(up):
+    if _lost_disks(up) or any(one.fields.get("pin_warning") and not one.last_index for one in up):
         return []
     return [
         Note(
@@ -229,6 +232,43 @@ def _not_counted(survey: Survey) -> list[Note]:
     return _grouped(found)
 
 
+def conflicts(survey: Survey) -> list[Note]:
+    """Return a note if the nodes belong to several clusters."""
+    advice = (
+        "Correct the addresses, or stop the nodes of the wrong cluster and keep their directories. "
+        "`raftkv pin` ties configs and profiles to the right one."
+    )
+    return [Note(survey.conflict, advice)] if survey.conflict else []
+
+
+def _unpromoted(survey: Survey) -> list[Note]:
+    """Return a note if learners make a cluster look as if it could lose a node."""
+    learners = [str(one["id"]) for one in survey.members if one.get("role") == "learner"]
+    count = len(_voters(survey))
+    if not learners or count > 2:
+        return []
+    text = (
+        f"{', '.join(learners)}: a learner does not vote, and with "
+        f"{terminal.count_of(count, 'voter')}, the loss of one stops the cluster"
+    )
+    return [Note(text, f"Run `raftkv member promote {learners[0]}`.")]
+
+
+def _unfinished_upgrade(survey: Survey) -> list[Note]:
+    versions: dict[str, list[str]] = {}
+    for node in survey.nodes:
+        if version := node.info.get("raftkv_version"):
+            versions.setdefault(version, []).append(node.status.node_id)
+    awaited = survey.leader and survey.leader.status.fields.get("upgrade_waits_for")
+    if len(versions) > 1:
+        state = "; ".join(f"{one} on {', '.join(nodes)}" for one, nodes in sorted(versions.items()))
+    elif awaited and not any(node.failure for node in survey.nodes):
+        state = f"it waits for {awaited.replace(',', ', ')}"
+    else:
+        return []
+    return [Note(f"an upgrade is not finished: {state}", "Upgrade and restart the older nodes.")]
+
+
 def maxmemory_reached(node: Report) -> Note | None:
     """Return a note if a node's dataset is over `maxmemory`."""
     used, limit = (node.info.get(name, "") for name in ("used_memory_dataset", "maxmemory"))
@@ -242,13 +282,19 @@ def maxmemory_reached(node: Report) -> Note | None:
 
 def notes(survey: Survey, target: Target) -> list[Note]:
     """Return everything that needs attention in a cluster, the most urgent first."""
-    found = [*failures(survey, target), *leaderless(survey), *_not_counted(survey)]
+    found = [
+        *conflicts(survey),
+        *failures(survey, target),
+        *leaderless(survey),
+        *_not_counted(survey),
+    ]
     leader = survey.leader
     # Nodes of 0.2.0 do not report this themselves.
     if leader and "maxmemory_warning" not in leader.status.fields:
         found += filter(None, [maxmemory_reached(leader)])
     statuses = [_without_repetition(node, survey) for node in survey.nodes]
-    return [*found, *map(Note, warnings(statuses)), *strays(survey, target)]
+    found += map(Note, warnings(statuses))
+    return [*found, *_unpromoted(survey), *_unfinished_upgrade(survey), *strays(survey, target)]
 
 
 def _without_repetition(node: Report, survey: Survey) -> NodeStatus:
@@ -268,7 +314,7 @@ def _without_repetition(node: Report, survey: Survey) -> NodeStatus:
 def why_no_writes(survey: Survey) -> str:
     """Return why the nodes' reports rule out writes, or an empty string if they do not."""
     leader = survey.leader
-    if leader is None:
+    if leader is None or survey.conflict:
         return headline(survey)[0]
     if maxmemory_reached(leader):
         return "maxmemory is reached"

@@ -16,7 +16,7 @@ import click
 from raftkv.cli.diagnosis.causes import Cause, Failure
 from raftkv.cli.diagnosis.probe import Report, examine, failed
 from raftkv.cli.target import Target
-from raftkv.client.cluster_check import cluster_key, several_clusters
+from raftkv.client.cluster_check import cluster_key, is_digest, several_clusters
 from raftkv.client.status import NodeStatus
 from raftkv.client.topology import ADDRESSES_MAX
 
@@ -39,9 +39,9 @@ class Survey:
 
     @property
     def cluster_id(self) -> str:
-        """The id that the members gave, or else its digest; empty if unknown."""
+        """The id that the members gave; empty if none did."""
         named = [node.cluster for node in self.nodes if node.cluster and node.failure is None]
-        return min(named, key=len, default="")
+        return next((one for one in named if not is_digest(one)), "")
 
     @property
     def statuses(self) -> list[NodeStatus]:

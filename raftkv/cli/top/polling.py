@@ -12,9 +12,10 @@ from typing import Any, Final
 
 from raftkv import Client
 from raftkv.cli.top.figures import Answer, fields_of, sample_of
+from raftkv.client.cluster_check import cluster_in, cluster_key, cluster_name, several_clusters
 from raftkv.client.retry_policy import Request
-from raftkv.client.status import members_from_reply
-from raftkv.errors import CommandError, NoLeaderError, RequestError
+from raftkv.client.status import members_from_reply, status_from_reply
+from raftkv.errors import CommandError, DefiniteError, NoLeaderError, RequestError
 
 # A node waits 2 s for a peer, and as long for a leader that could confirm a login.
 _REPLY_S: Final = 2.5
@@ -31,6 +32,14 @@ def _ask(client: Client[bytes], timeout_s: float, line: str) -> Any:
     return reply
 
 
+def _cluster_of(node: Client[bytes], status: Any) -> str:
+    """Return a node's cluster id or its digest, given its reply to RAFT STATUS; "" if unknown."""
+    if isinstance(status, RequestError):
+        return ""
+    named = status_from_reply("", status).cluster_id
+    return named or cluster_in(_ask(node, _INFO_S, "INFO replication")) or ""
+
+
 class Poller:
     """Polls one cluster repeatedly."""
 
@@ -39,12 +48,13 @@ class Poller:
         self._client = client
         self._top = f"RAFT TOP {max(count, _ROWS_MIN)}"
         self._home: Client[bytes] | None = None
+        self._cluster = ""
 
     def poll(self) -> list[Answer]:
         """Return one answer per member.
 
         Raises:
-            RequestError: No node answers, or the user may not ask.
+            RequestError: No node answers, two clusters do, or the user may not ask.
         """
         home = self._home or self._find_home()
         self._home = None
@@ -79,9 +89,14 @@ class Poller:
 
     def _find_home(self) -> Client[bytes]:
         """Return a client of a node that answers, preferably one that knows the leader."""
-        nodes = [self._client.node(address) for address in self._client.addresses]
+        addresses = self._client.addresses
+        nodes = [self._client.node(address) for address in addresses]
         with ThreadPoolExecutor(max_workers=len(nodes)) as threads:
             replies = list(threads.map(lambda node: _ask(node, _REPLY_S, "RAFT STATUS"), nodes))
+            clusters = list(threads.map(_cluster_of, nodes, replies))
+        if conflict := several_clusters(dict(zip(addresses, clusters, strict=True))):
+            raise DefiniteError(conflict)
+        self._cluster = cluster_key(max(clusters))
         best, best_rank = None, 0
         for node, reply in zip(nodes, replies, strict=True):
             if isinstance(reply, RequestError):
@@ -108,6 +123,9 @@ class Poller:
         info = dict(line.split(":", 1) for line in lines if ":" in line)
         if info.get("raft_node_id", node) != node:
             return Answer(node, error=f"{before}another node answers at {address}")
+        cluster = info.get("raft_cluster_id") or cluster_in(text)
+        if cluster and self._cluster not in ("", cluster_key(cluster)):
+            return Answer(node, error=f"{before}{address} belongs to {cluster_name(cluster)}")
         reply = _ask(client, _REPLY_S, self._top)
         if not isinstance(reply, RequestError):
             return Answer(node, sample_of(reply))

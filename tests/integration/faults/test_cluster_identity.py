@@ -1,0 +1,151 @@
+"""A node that lost its disk, with and without a pin, and two clusters at the same addresses."""
+
+import json
+import shutil
+
+import pytest
+
+from raftkv.deploy.pins import read_pin_file, write_pin
+from tests.support.cli.runner import run_command
+from tests.support.cluster.members import EXIT_REFUSED, join
+from tests.support.cluster.processes import Cluster
+
+pytestmark = pytest.mark.slow
+OTHER = "0123456789abcdef" * 2
+
+
+def run(cluster, *words):
+    return run_command([*map(str, words), "--nodes", ",".join(cluster.addresses)])
+
+
+def id_of(node):
+    return node.call("HELLO", "CLUSTERID").decode()
+
+
+def wipe(node):
+    node.kill()
+    shutil.rmtree(node.data_dir)
+
+
+@pytest.fixture
+def alone(tmp_path):
+    with Cluster(tmp_path, size=1) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        cluster["n1"].call("SET", "real", "1")
+        yield cluster
+
+
+@pytest.fixture
+def grown(alone):
+    """Three voters, of which n1 has a file that lists only itself."""
+    for number in (2, 3):
+        join(alone, number, "voter", client_port=alone.base_port + number - 1)
+    alone.wait_until_converged()
+    return alone
+
+
+def test_a_pinned_founder_with_an_empty_disk_waits_and_joins(grown):
+    n1, real = grown["n1"], id_of(grown["n1"])
+    warned = run(grown, "health", "--strict")
+    assert (warned.exit_code, "n1: with an empty disk" in warned.stdout) == (1, True)
+    assert "raftkv pin" in warned.stdout
+    assert run(grown, "pin", n1.config).exit_code == 0
+    for node in grown.nodes:
+        node.kill()
+    wipe(n1)
+    n1.start("timing.leader_wait_ms=700")
+    assert "CLUSTERDOWN" in str(n1.call("SET", "lost", "1"))
+    code, body = n1.http("/readyz")
+    assert (code, f"waiting to join cluster {real}" in body) == (503, True)
+    grown.heal()
+    grown.wait_until(lambda: run(grown, "health", "--strict").exit_code == 0, "all is well")
+    assert (id_of(n1), n1.status()["cluster_id"]) == (real, real)
+    n1.kill()
+    code, said = n1.run_to_exit(f"node.cluster_id={OTHER}")
+    assert (code, real in said, OTHER in said) == (EXIT_REFUSED, True, True)
+
+
+def test_an_unpinned_founder_stops_for_good_when_its_old_members_claim_it(grown):
+    n1, real = grown["n1"], id_of(grown["n1"])
+    for node in grown.nodes:
+        node.kill()
+    wipe(n1)
+    n1.start()
+    grown.wait_until(lambda: n1.call("SET", "stray", "1") in ("OK", b"OK"), "a second cluster")
+    stray = id_of(n1)
+    grown["n2"].start()
+    assert n1.wait_for_exit(15) == EXIT_REFUSED
+    grown["n2"].kill()
+    code, said = n1.run_to_exit()
+    assert (code, real in said, stray in said) == (EXIT_REFUSED, True, True)
+
+    n1.start(f"node.cluster_id={stray}")
+    for node in grown.others(n1):
+        node.start()
+    grown.wait_until(lambda: "other cluster" in n1.log_since_start(), "another claim")
+    assert n1.call("GET", "stray") == b"1"
+
+    # This time the others are running, and connect while it founds.
+    wipe(n1)
+    code, said = n1.run_to_exit(limit_s=15)
+    assert (code, f"--cluster-id {real}" in said) == (EXIT_REFUSED, True), said
+
+
+@pytest.mark.parametrize("pinned", [["n1", "n2"], ["n2"]])
+def test_empty_nodes_found_nothing_if_one_is_pinned(tmp_path, pinned):
+    with Cluster(tmp_path, size=2, overrides=["timing.leader_wait_ms=900"]) as cluster:
+        for node in cluster.nodes:
+            node.start(*[f"node.cluster_id={OTHER}"] * (node.id in pinned))
+        assert "CLUSTERDOWN" in str(cluster["n1"].call("SET", "lost", "1"))
+        assert [node.status()["admitted"] for node in cluster.nodes] == [0, 0]
+        assert f"waiting to join cluster {OTHER}" in run(cluster, "status").stdout
+        assert OTHER in cluster["n2"].log_text()
+
+
+def test_a_mistyped_pin_joins_nothing_and_stops_nobody(alone):
+    n1, n2 = alone["n1"], join(alone, 2, "voter", client_port=alone.base_port + 1)
+    wipe(n2)
+    n2.start(f"node.cluster_id={OTHER}")
+    alone.wait_until(lambda: "node.cluster_id" in n1.log_text(), "the refusal", 15)
+    assert (n1.status()["node_id"], n2.status()["last_index"]) == ("n1", 0)
+
+
+def test_old_machines_do_not_stop_a_recovered_cluster_and_health_names_both(grown):
+    n1, old = grown["n1"], id_of(grown["n1"])
+    n1.stop()
+    plan = json.loads(run_command(["recover", str(n1.data_dir), "--json"]).stdout)["plan"]
+    said = run_command(["recover", str(n1.data_dir), "--token", plan["token"]]).stdout
+    n1.start()
+    new = id_of(n1)
+    grown.wait_until(lambda: "other cluster" in n1.log_since_start(), "the claim")
+    health = run(grown, "health")
+    assert (health.exit_code, old in health.stdout, new in health.stdout) == (1, True, True)
+    assert n1.call("GET", "real") == b"1"
+    assert f"raftkv pin --replace --cluster-id {new} FILE" in said
+    write_pin(n1.config, old)
+    assert run(grown, "pin", "--cluster-id", new, n1.config).exit_code == 1
+    assert run(grown, "pin", "--replace", "--cluster-id", new, n1.config).exit_code == 0
+    assert read_pin_file(n1.config).pin == new
+
+
+def test_new_members_are_pinned_and_have_addresses_that_can_be_dialed(alone):
+    n1 = alone["n1"]
+    client, peer = (f"127.0.0.1:{alone.base_port + step}" for step in (1, 101))
+    for host in ("0.0.0.0", "[::]", "0", "0x0", "[::ffff:0.0.0.0]"):
+        for change in (("ADD", "n2"), ("MOVE", "n1")):
+            reply = n1.call("RAFT", "MEMBER", *change, f"{host}:{alone.base_port + 1}", peer)
+            assert "cannot be dialed" in str(reply)
+    pin = f'cluster_id = "{id_of(n1)}"'
+    assert pin in run(alone, "member", "add", "n2", client, peer, "--write-config", "-").stdout
+    assert pin in run(alone, "member", "config", "n2").stdout
+    assert pin not in run(alone, "member", "config", "n2", "--set", "node.cluster_id=").stdout
+
+
+def test_learners_beside_one_voter_are_not_healthy(alone):
+    assert run(alone, "health", "--strict").exit_code == 0
+    for number in (2, 3):
+        node = join(alone, number, "voter", client_port=alone.base_port + number - 1)
+        assert run(alone, "member", "demote", node.id).exit_code == 0
+    result = run(alone, "health", "--strict")
+    assert (result.exit_code, "raftkv member promote" in result.stdout) == (1, True)
