@@ -117,7 +117,10 @@ def _open(path: str, keys: Sequence[DataKeys], locks: contextlib.ExitStack) -> _
         problem = f"its node must be stopped: {error}"
     except DamagedDataError as error:
         if not is_too_new(error) and not replacement.unfinished_token(disk):
-            return _Found(path, problem=f"damaged: {error}")
+            problem = f"damaged: {error}"
+            if os.path.basename(error.file) == IDENTITY_NAME:
+                problem += f"; `raftkv restore {shlex.quote(path)}` can still read the data"
+            return _Found(path, problem=problem)
         problem = f"{error.detail}. {error.advice}"
     except (StorageError, ProtocolError) as error:
         problem = str(error)

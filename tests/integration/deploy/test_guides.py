@@ -17,7 +17,9 @@ from tests.support.programs import require_tool
 
 pytestmark = pytest.mark.slow
 
-INSTALL, INIT_WITH_TLS, START, CHECK, INIT_WITHOUT_TLS = blocks("", page="deploy.md")
+INSTALL, INIT_WITH_TLS, START, CHECK, PIN_NODE, PIN_COPIES, INIT_WITHOUT_TLS = blocks(
+    "", page="deploy.md"
+)
 (
     CONNECT, CERTIFY_N4,
     CERTIFY, OFFER, REQUIRE, MOVE_CLIENTS, CLOSE_PLAIN_PORT,
@@ -52,6 +54,9 @@ def deploy(hosts, init):
         node.type(START)
     wait_until_healthy(hosts, hosts.nodes[0])
     assert "n3" in hosts.admin.type(CHECK)
+    for node in hosts.nodes[:3]:
+        node.type(PIN_NODE)
+    assert "is now pinned" in hosts.admin.type(PIN_COPIES)
 
 
 def wait_until_healthy(hosts, asking, *, nodes=3):

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from raftkv import Client, ConnectFailedError
 from raftkv.deploy.pins import read_pin_file, write_pin
 from tests.support.cli.runner import run_command
 from tests.support.cluster.members import EXIT_REFUSED, join
@@ -101,6 +102,24 @@ def test_empty_nodes_found_nothing_if_one_is_pinned(tmp_path, pinned):
         assert [node.status()["admitted"] for node in cluster.nodes] == [0, 0]
         assert f"waiting to join cluster {OTHER}" in run(cluster, "status").stdout
         assert OTHER in cluster["n2"].log_text()
+
+
+def test_a_pinned_client_and_its_watch_check_again_when_they_reconnect(alone):
+    n1 = alone["n1"]
+    with Client(n1.client, cluster_id=id_of(n1), reach_s_max=0.5) as client:
+        watch = client.watch("real")
+        wipe(n1)
+        alone.start()
+        with pytest.raises(ConnectFailedError, match="not to the pinned"):
+            client.set("lost", 1)
+
+        def is_refused():
+            with pytest.raises(ConnectFailedError) as failure:
+                watch.next_change(timeout_s=30)
+            return "not to the pinned" in str(failure.value)
+
+        alone.wait_until(is_refused, "the watch names the cause")
+    assert n1.call("DBSIZE") == 0
 
 
 def test_a_mistyped_pin_joins_nothing_and_stops_nobody(alone):

@@ -131,6 +131,17 @@ def test_the_cluster_of_up_comes_first_while_it_runs(saved: Path, tmp_path: Path
     assert target_of().addresses == ("a:1", "b:1")
 
 
+def test_a_pinned_profile_does_not_yield_to_the_cluster_of_up(saved: Path, tmp_path: Path) -> None:
+    profile.prefer_local_cluster(tmp_path)
+    save_record(tmp_path / "n1.pid", ProcessRecord(os.getpid(), identity_of(os.getpid())))
+    assert target_of().bypassed_profile == str(saved)
+    saved.write_text(f'{TEXT}cluster_id = "{"AB" * 16}"\n')
+    with pytest.raises(click.ClickException, match="two clusters could be meant"):
+        target_of()
+    assert target_of("-n", "a:1").cluster_id == "ab" * 16
+    assert target_of("--profile", "none").cluster_id is None
+
+
 def test_up_writes_nothing_without_a_profile(saved: Path, tmp_path: Path) -> None:
     saved.unlink()
     assert profile.prefer_local_cluster(tmp_path) is None
