@@ -48,6 +48,7 @@ def take(engine: SnapshotOverrides, item: Inbound) -> None:
         _peer_down(engine, item.node)
     elif type(item) is DiskSpace:
         engine.disk_full = item.full
+        engine.refuses_commands = item.full and not item.has_margin
     elif type(item) is EntriesRead:
         engine.on_entries_read(item)
     elif type(item) is SnapshotTaken:

@@ -199,9 +199,15 @@ class Synced(Struct, frozen=True):
 
 
 class DiskSpace(NamedTuple):
-    """Engine input: the disk has become full, or has room for entries again."""
+    """Engine input: the disk has become full, or has room for entries again.
+
+    Attributes:
+        full: A leader must propose nothing that needs this disk.
+        has_margin: Although full, it can still store the entries of this step.
+    """
 
     full: bool
+    has_margin: bool = False
 
 
 class SnapshotTaken(NamedTuple):

@@ -22,6 +22,7 @@ from raftkv.engine.messages import VoteReply, VoteRequest
 from raftkv.engine.ready import PeerBusy
 from raftkv.engine.syncobj_library import CANDIDATE, SyncObj
 from raftkv.engine.syncobj_replication import ReplicationOverrides
+from raftkv.engine.syncobj_state import PeerState
 from raftkv.types import Index, MemberRole, NodeId
 
 
@@ -299,17 +300,32 @@ class ElectionOverrides(ReplicationOverrides):
             return
         self.step_down()
 
+    def _hears(self, state: PeerState) -> bool:
+        heard_ms = round(self._SyncObj__lastResponseTime[state.node] * 1000)
+        return not self._is_overdue(heard_ms) or not self._is_overdue(state.busy_until_ms)
+
     def _hears_quorum(self) -> bool:
-        heard_s = self._SyncObj__lastResponseTime
         peers, own, quorum, _ = self.quorum_view
         count: int = own
         for state in peers:
-            heard_ms = round(heard_s[state.node] * 1000)
-            if not self._is_overdue(heard_ms) or not self._is_overdue(state.busy_until_ms):
+            if self._hears(state):
                 count += 1
                 if count >= quorum:
                     break
         return count >= quorum
+
+    def quorum_takes_entries(self) -> bool:
+        """Whether the leader and a quorum have disk space for entries.
+
+        A peer that is down cannot stand in for a full one: entries would pile up uncommitted.
+        """
+        if self.disk_full:
+            return False
+        peers, own, quorum, _ = self.quorum_view
+        spacious = [state for state in peers if not state.full]
+        if len(spacious) < len(peers):
+            spacious = [state for state in spacious if state.connected and self._hears(state)]
+        return own + len(spacious) >= quorum
 
     def _disk_stalled(self) -> bool:
         if self.log.synced >= self.log.last_sequence:

@@ -84,7 +84,7 @@ class ReplicationOverrides(ReadOverrides):
         if previous < log.last_index:
             entries, previous = self._skip_held(entries, previous)
         if entries:
-            if self.disk_full and any(command[0] == KIND_COMMANDS for _, command in entries):
+            if self.refuses_commands and any(command[0] == KIND_COMMANDS for _, command in entries):
                 self._reject(node_id, message.round, previous + 1, full=True)
                 return
             self._add(node_id, entries, previous)
@@ -243,16 +243,6 @@ class ReplicationOverrides(ReadOverrides):
         if candidate > self.commit_index and self.log.term_at(candidate) == self.term:
             self._SyncObj__leaderCommitIndex = candidate
             self._commit(candidate)
-
-    def quorum_takes_entries(self) -> bool:
-        """Whether the leader and a quorum have disk space for entries."""
-        if self.disk_full:
-            return False
-        peers, own, quorum, _ = self.quorum_view
-        count: int = own
-        for state in peers:
-            count += not state.full
-        return count >= quorum
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         """Defer a broadcast requested by PySyncObj to the end of the Raft step."""

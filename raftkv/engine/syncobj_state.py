@@ -242,7 +242,7 @@ class EngineState(SyncObj):  # type: ignore[misc]
         self.members_version = 0
         # Removed members, and the time until which the leader keeps notifying each.
         self.removed_members: dict[NodeId, tuple[Member, int]] = {}
-        self.disk_full = False
+        self.disk_full = self.refuses_commands = False
         self.round = 0
         self.round_requested = False
         self.broadcast_requested = False

@@ -8,6 +8,10 @@ and announces it. It is true in every later term too.
 Invariant: every quorum contains a data voter that holds all entries that any witness has dropped.
 An elected witness can therefore bring that voter up to date from its own log, and hand over.
 
+One exception: if full disks keep the leader from committing, a data voter's new disk counts as a
+copy before it is admitted, since the admission needs space on a witness. It still neither votes nor
+commits.
+
 See docs/adr/0059-witnesses.md.
 """
 
@@ -52,7 +56,8 @@ class WitnessOverrides(TransferOverrides):
     def held_by_data_quorum(self) -> Index:
         """Return the highest committed index that a quorum's number of data voters hold durably."""
         configuration = self.configurations.in_force
-        held = sorted((self._held_by(one.id) for one in configuration.data_voters), reverse=True)
+        held_by = self._held_by_any_disk if self._waits_for_space() else self._held_by
+        held = sorted((held_by(one.id) for one in configuration.data_voters), reverse=True)
         if len(held) < configuration.quorum:
             return Index(0)
         return Index(min(self.commit_index, held[configuration.quorum - 1]))
@@ -65,6 +70,20 @@ class WitnessOverrides(TransferOverrides):
         if self.is_other_disk(node_id, state) or not self.fits_role(node_id, state):
             return 0
         return self.match_indexes[state.node]
+
+    def _waits_for_space(self) -> bool:
+        """Whether nothing more can commit until a witness has freed space."""
+        return not self.quorum_takes_entries() and any(
+            state.full and state.hello is not None and state.hello.witness
+            for state in self.counted_peers()
+        )
+
+    def _held_by_any_disk(self, node_id: NodeId) -> int:
+        """Like `_held_by`, but also for a new disk that is waiting to be admitted."""
+        state = self.peers.get(node_id)
+        if state and state.connected and not state.admitted and self.fits_role(node_id, state):
+            return self.match_indexes[state.node]
+        return self._held_by(node_id)
 
     def may_send_snapshot(self) -> bool:
         """Whether this node's snapshots may replace a peer's state. A witness's hold no keys."""

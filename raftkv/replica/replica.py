@@ -205,7 +205,12 @@ class Replica(ReadLevels):
             fail=fail,
         )
         self._space = DiskSpaceGuard(
-            wal=wal, background=background, observer=self._observer, clock=clock, fail=fail
+            wal=wal,
+            background=background,
+            observer=self._observer,
+            clock=clock,
+            fail=fail,
+            keeps_margin=core.is_witness,
         )
         self._reader = LogReader(
             disk=self._disk, wal=wal, background=background, deliver=self._entries_read, fail=fail
@@ -534,7 +539,7 @@ class Replica(ReadLevels):
         if self._inbox.items:
             self._wake()
         if self._space.check(needed_bytes(inbox, proposals)):
-            inbox.insert(0, DiskSpace(self._space.full))
+            inbox.insert(0, DiskSpace(self._space.full, self._space.has_margin))
         has_reads = self._takes_reads(now_ms, proposals) if reads.new else False
         ready = core.step(
             now_ms,

@@ -3,6 +3,10 @@
 The background worker allocates space ahead of need, one segment at a time. If there is no room for
 the next write, the state becomes `full`. The engine then accepts no entries, but votes,
 heartbeats and reads continue using a reserve. The state clears itself when space returns.
+
+A witness is `full` one segment earlier, and keeps that one as a margin for what the leader has
+already appended. A refused entry would block all behind it, such as the next leader's no-op, and a
+witness cannot free space by itself.
 """
 
 from __future__ import annotations
@@ -46,7 +50,8 @@ class DiskSpaceGuard:
     """Keeps a preallocated WAL segment ready, and reports when there is no space for one.
 
     Attributes:
-        full: No entries can be accepted.
+        full: No new writes can be accepted.
+        has_margin: The disk is full, but the next step still fits.
         missing_bytes: Space to free before another segment fits; 0 if no allocation has failed.
             Entries are still accepted while the last segment has room.
         retry_ms: When to check for space again; None unless an allocation has failed.
@@ -61,6 +66,7 @@ class DiskSpaceGuard:
         observer: Observer,
         clock: Clock,
         fail: Callable[[BaseException], None],
+        keeps_margin: bool = False,
     ) -> None:
         self._wal = wal
         self._background = background
@@ -69,22 +75,27 @@ class DiskSpaceGuard:
         self._fail = fail
         self._preparing = False
         self.retry_ms: int | None = None
-        self.full = False
+        self._keeps_margin = keeps_margin
+        self.full = self.has_margin = False
         self.missing_bytes = 0
         self.path = wal.path
 
     def check(self, needed_bytes: int) -> bool:
-        """Ensure that `needed_bytes` can be written, and return whether `full` changed.
+        """Ensure that `needed_bytes` can be written, and return whether the state changed.
 
         Blocks to create a segment only if the worker has not kept up.
         """
-        was = self.full
-        if not was and self._wal.room_bytes() >= needed_bytes:
+        was, had_margin = self.full, self.has_margin
+        fits = self._wal.room_bytes() >= needed_bytes
+        self.has_margin = (
+            self._keeps_margin and fits and self.retry_ms is not None and self._wal.needs_segment()
+        )
+        if fits and not was and not self.has_margin:
             return False
-        self.full = not self._has_room(needed_bytes)
+        self.full = self.has_margin or not self._has_room(needed_bytes)
         if self.full != was:
             self._log_event("disk_full" if self.full else "disk_space_returned")
-        return self.full != was
+        return (self.full, self.has_margin) != (was, had_margin)
 
     def _has_room(self, needed_bytes: int) -> bool:
         # Stay full until a new segment is allocated. Otherwise the room left in the last one would

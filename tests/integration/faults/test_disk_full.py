@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts
 from tests.support.cluster.processes import SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode, run_raftkv
 from tests.support.cluster.stalls import STEADY, wait_for_log
 from tests.support.cluster.tmpfs import mount
@@ -40,10 +42,10 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @contextlib.contextmanager
 def on_small_disks(
-    directory: Path, overrides: tuple[str, ...], disk_bytes: int
+    directory: Path, overrides: tuple[str, ...], disk_bytes: int, roles: RoleCounts = ALL_VOTERS
 ) -> Iterator[Cluster]:
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(directory, overrides=(*STEADY, *overrides))
+        cluster = Cluster(directory, overrides=(*STEADY, *overrides), roles=roles)
         mounted: list[Path] = []
         stack.callback(lambda: [subprocess.run(["umount", str(path)]) for path in mounted])
         stack.enter_context(cluster)
@@ -249,3 +251,36 @@ def test_a_new_node_without_space_for_its_log_says_what_it_needs(tmp_path: Path)
         assert code == 6
         assert "No space left on device" in said
         assert "free 16 MiB on that disk, then restart the node" in said
+
+
+def test_a_full_witness_allows_reads_a_backup_and_a_new_disk_after_a_restart(
+    tmp_path: Path,
+) -> None:
+    with on_small_disks(tmp_path, SMALL_SEGMENTS, 4 * DISK_BYTES, RoleCounts(0, 1)) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        cluster.wait_until_converged()
+        survivor, witness = cluster.wait_for_leader(), cluster["n3"]
+        (lost,) = cluster.others(survivor, witness)
+        lost.kill()
+        shutil.rmtree(lost.data_dir, ignore_errors=True)  # All but the mount point.
+        fill_disk(witness)
+        written, refusals = write_until_refused(survivor)
+        assert "disk full" in refusals[-1]
+        assert is_full(witness)
+        key, value = written.popitem()
+
+        survivor.kill()
+        survivor.start()
+        cluster.wait_until(lambda: survivor.call("GET", key) == value, "a read")
+        saved = run_raftkv("backup", "create", "b", "--nodes", survivor.client, directory=tmp_path)
+        assert saved.returncode == 0, saved.stderr
+
+        lost.start()
+        cluster.wait_until_caught_up(lost)
+        cluster.wait_until(
+            lambda: cluster.wait_for_leader().call("SET", "a", 1) == b"OK", "a write"
+        )
+        cluster.wait_until_converged()
+        survivor.kill()
+        cluster.wait_until(lambda: lost.call("GET", key) == value, "the new disk to serve")

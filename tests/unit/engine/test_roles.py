@@ -327,6 +327,28 @@ def test_a_witness_with_a_full_disk_stops_acknowledging():
     assert cluster["A"].core.commit_index == before
 
 
+def test_a_full_witness_stores_what_was_in_flight_and_the_leader_adds_nothing():
+    cluster = led("ABW")
+    cluster.isolate("B")
+    cluster.step("W", [DiskSpace(True, has_margin=True)])
+    assert write(cluster) == cluster["A"].core.commit_index
+    assert [one.reason for one in cluster.propose("A", b"more", "token").outcomes] == ["disk full"]
+
+
+def test_a_new_disk_lets_a_full_witness_drop_entries_but_commits_none():
+    cluster = led("ABW")
+    cluster.isolate("B")
+    committed = write(cluster)
+    cluster.step("W", [DiskSpace(True)])
+    write(cluster)
+    assert cluster["W"].core.data_quorum_index < committed
+    cluster.restart("B", wipe=True)
+    cluster.connect("A", "B")
+    cluster.beat(n=6)
+    assert cluster["W"].core.data_quorum_index == cluster["A"].core.commit_index == committed
+    assert not cluster["B"].core.admitted
+
+
 # ----------------------------------------------------------------- elections
 
 

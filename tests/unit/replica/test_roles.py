@@ -168,6 +168,8 @@ def test_a_full_witness_stops_writes_until_the_data_voter_is_back():
     other.start()
     settle(cluster)
     assert other.replica.store.key_count >= acknowledged
+    cluster.run_until(lambda: not witness.replica.status().disk_full)
+    cluster.run(100)  # The leader learns of it with a heartbeat.
     other.crash(power_cut=True)
     cluster.run_until(lambda: cluster.leader() is leader)
     write(cluster, 1)

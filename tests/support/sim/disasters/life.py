@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from raftkv.engine.core import RaftCore
 from raftkv.kv.catalog import cluster_version
@@ -42,6 +42,7 @@ class Run:
 
     Attributes:
         counts: Faults and other events, by name.
+        limits: Limits that a scenario needs, in place of the seed's.
     """
 
     seed: int
@@ -50,12 +51,14 @@ class Run:
     clusters: list[Cluster] = field(default_factory=list)
     ledgers: list[Ledger] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
+    limits: dict[str, Any] = field(default_factory=dict)
 
     @property
     def mix(self) -> Mix:
         """The seed's mix, without the limits that the ledger's model does not know."""
         mix = draw(self.seed)
-        return replace(mix, limits=replace(mix.limits, maxmemory=0, batch_bytes_max=1024 * KIB))
+        limits = replace(mix.limits, maxmemory=0, batch_bytes_max=1024 * KIB, **self.limits)
+        return replace(mix, limits=limits)
 
     def cluster(
         self, roles: Mapping[str, MemberRole], mix: Mix, start_ms: float = START_MS

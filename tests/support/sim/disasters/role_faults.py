@@ -158,6 +158,13 @@ def full_witness(nemesis: Nemesis) -> Scheme:
             yield 20
         if leader.alive:
             nemesis.propose(leader, (Opcode.DEL, b"filler"))
+        if nemesis.world.chance(0.5):
+            # The witness can now get space only by relying on a disk that is not admitted.
+            lose_disk(nemesis, behind[0])
+            hold.release(breaks=True)
+            if nemesis.world.chance(0.5):
+                crash(nemesis, leader, (20, 100))
+            yield nemesis.world.random.uniform(500, 3000)
     finally:
         disk.space = max(space, disk.space)
         hold.release(breaks=True)

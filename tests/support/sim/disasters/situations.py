@@ -12,6 +12,7 @@ from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
 from tests.support.sim.disasters import lost_majority
 from tests.support.sim.disasters.life import Life, Mixture, Run, destroy, start
 from tests.support.sim.disasters.role_checks import MEMBERS_MAX
+from tests.support.sim.disasters.role_faults import all_disks_are_admitted
 from tests.support.sim.disk import PLENTY_BYTES
 from tests.support.sim.faults.scenarios import around, between
 from tests.support.sim.healthy_cluster import leader_of
@@ -207,6 +208,55 @@ def witness_fills_up(run: Run) -> None:
     life.finish()
 
 
+def _new_disk_beside_a_full_witness(run: Run, *, overflows: bool) -> None:
+    """A data voter's disk dies, the witness fills up, and the other data voter restarts."""
+    segment_bytes = 256 * 1024
+    run.limits = {"wal_segment_bytes": segment_bytes, "append_bytes_max": 16 * 1024}
+    life = _started(run, Mixture(2, 1))
+    cluster = life.cluster
+    survivor, witness = leader_of(cluster), cluster.nodes["n3"]
+    (lost,) = (node for node in cluster.data_nodes() if node is not survivor)
+    cluster.run_until(lambda: all_disks_are_admitted(cluster))
+    destroy([lost])
+    lost.wipe()
+    for _ in range(16):
+        _fill(cluster, segment_bytes // 4)
+    witness.disk.space = witness.disk.used_bytes
+    for size in [segment_bytes * 3 // 2] if overflows else [segment_bytes // 8] * 20:
+        _fill(cluster, size)
+    cluster.run_until(lambda: witness.replica.status().disk_full)
+    survivor.crash(power_cut=True)
+    survivor.start()
+    cluster.run(2000)
+    if not overflows:
+        read: list[object] = []
+        slot = SimSlot(lambda results, _failure: read.append(results))
+        leader_of(cluster).replica.read([(int(Opcode.GET), b"filler")], slot)
+        cluster.run_until(lambda: any(read), SERVE_MS, invariant="a_full_witness_allows_reads")
+    elif survivor.replica._core.has_own_noop:
+        raise Violation(f"the witness took the large write: {cluster.describe()}")
+    lost.is_destroyed = False
+    lost.start()
+    cluster.run_until(lambda: all_disks_are_admitted(cluster), 3 * SERVE_MS)
+    if not life.ledger.serves_within(SERVE_MS):
+        raise Violation(cluster.describe(), invariant="a_quorum_serves")
+    witness.disk.space = PLENTY_BYTES
+    survivor.crash(power_cut=True)
+    survivor.wipe()
+    survivor.start()
+    life.finish()
+
+
+def new_disk_beside_a_full_witness(run: Run) -> None:
+    """Reads continue, and the new disk is admitted."""
+    _new_disk_beside_a_full_witness(run, overflows=False)
+
+
+def new_disk_behind_a_write_that_the_witness_refused(run: Run) -> None:
+    """Nothing can commit until the witness has dropped what the new disk holds."""
+    _new_disk_beside_a_full_witness(run, overflows=True)
+
+
 def _change(cluster: Cluster, kind: ChangeKind, name: str, **fields: Any) -> bool:
     """Ask for a change until it is made or refused for good; return whether it was made."""
     change = MembershipChange(
@@ -293,6 +343,8 @@ SITUATIONS = (
     shrinking_past_a_laggard,
     witness_needs_a_snapshot,
     witness_fills_up,
+    new_disk_beside_a_full_witness,
+    new_disk_behind_a_write_that_the_witness_refused,
     dead_data_voter_replaced,
     member_commands,
 )
