@@ -6,6 +6,7 @@ The server has one cache for its clients, and each store has one for its scripts
 from __future__ import annotations
 
 from raftkv.kv.acl.checker import AclChecker
+from raftkv.kv.acl.equivalents import with_implied_denials
 from raftkv.kv.acl.users import NO_USERS, Users
 
 
@@ -40,5 +41,5 @@ class CheckerCache:
             name = self._names.get(number)
             if name is None:
                 return None
-            self._checkers[number] = AclChecker(self.users.by_name[name])
+            self._checkers[number] = AclChecker(with_implied_denials(self.users.by_name[name]))
         return self._checkers[number]

@@ -1,0 +1,50 @@
+"""Extends a rule that denies a command of Redis to the RAFT subcommand that does the same.
+
+Rules that were written for Redis, such as `+@all -config`, know nothing of RAFT. Stored rules do
+not change, and a rule that grants the subcommand by its own name prevails.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.kv.acl.command_sets import covered_by
+from raftkv.kv.acl.selectors import Selector
+from raftkv.kv.acl.users import User
+
+# Only those in @admin: clients need the others to find the leader and to set up a connection.
+EQUIVALENTS: Final = {
+    "raft|config": ("config|set",),
+    "raft|settings": ("config|get",),
+    "raft|snapshot": ("save", "bgsave"),
+    "raft|top": ("client|list",),
+    "raft|backup": ("sync", "psync"),
+    "raft|transfer": ("failover", "cluster|failover"),
+    "raft|member": ("replicaof", "slaveof", "cluster|meet", "cluster|forget"),
+}
+
+
+def with_implied_denials(user: User) -> User:
+    """Return the user whose rules are to be enforced."""
+    return user._replace(selectors=tuple(map(_extended, user.selectors)))
+
+
+def _extended(selector: Selector) -> Selector:
+    rules = [rule.decode("utf-8", "replace") for rule in selector.commands]
+    denials = (
+        f"-{own}".encode()
+        for own, names in EQUIVALENTS.items()
+        if f"+{own}" not in rules and any(_is_denied_by_name(name, rules) for name in names)
+    )
+    return selector._replace(commands=(*selector.commands, *denials))
+
+
+def _is_denied_by_name(name: str, rules: list[str]) -> bool:
+    """Whether a rule denies the command or its container, and no later one grants it."""
+    for rule in reversed(rules):
+        is_grant, operand = rule.startswith("+"), rule[1:]
+        if operand in (name, name.partition("|")[0]):
+            return not is_grant
+        if is_grant and name in covered_by(operand):
+            return False
+    return False
