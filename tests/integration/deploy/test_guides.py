@@ -23,7 +23,7 @@ INSTALL, INIT_WITH_TLS, START, CHECK, PIN_NODE, PIN_COPIES, INIT_WITHOUT_TLS = b
 (
     CONNECT, CERTIFY_N4,
     CERTIFY, OFFER, REQUIRE, MOVE_CLIENTS, CLOSE_PLAIN_PORT,
-    RENEW, TRUST_BOTH, USE_NEW, TRUST_NEW, ADD_SECRET, DROP_SECRET,
+    RENEW, SHOW_DATES, TRUST_BOTH, USE_NEW, TRUST_NEW, ADD_SECRET, DROP_SECRET,
 ) = blocks("", page="tls.md")  # fmt: skip
 COPY_SECRETS, JOIN = blocks("Add a node")
 
@@ -127,7 +127,9 @@ def test_tls_from_the_start_and_every_renewal(hosts):
     files = [r1.file(f"/etc/raftkv/{name}") for name in ("ca.pem", "peer.secret")]
     old = [file.read_text() for file in files]
     first = served_certificate(hosts, r1)
+    dates = admin.type(SHOW_DATES).splitlines()
     round_of(hosts, RENEW)
+    assert [line in dates for line in admin.type(SHOW_DATES).splitlines()] == [False] * 3
     assert first != served_certificate(hosts, r1) == r1.file("/etc/raftkv/node.pem").read_text()
     for block in (TRUST_BOTH, USE_NEW, TRUST_NEW, ADD_SECRET, DROP_SECRET):
         round_of(hosts, block)
