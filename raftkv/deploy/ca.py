@@ -11,6 +11,8 @@ the two steps finds a mismatched pair and must retry.
 
 from __future__ import annotations
 
+import ipaddress
+import re
 import tempfile
 from collections import Counter
 from collections.abc import Sequence
@@ -22,6 +24,7 @@ from typing import NamedTuple
 from cryptography import x509
 
 from raftkv.config.schema import is_node_id, split_address
+from raftkv.deploy.git_ignore import ignore
 from raftkv.deploy.signing import KeyPair, create_authority, load_authority
 from raftkv.errors import ConfigError
 from raftkv.file_writing import replace_file
@@ -130,7 +133,7 @@ def write_certificates(
     _check(directory, wanted, cluster, clients)
     ca = files_of(directory, CA_NAME)
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        ignore(directory, "*-key.pem")
         if not (ca.certificate.exists() or ca.key.exists()):
             _write(ca, create_authority(cluster, now))
         authority = load_authority(ca.certificate, ca.key, now)
@@ -157,9 +160,9 @@ def _check(
     problems = []
     for host in dict.fromkeys(host for node in nodes for host in node.hosts):
         try:
-            split_address(f"[{host.strip('[]')}]:1" if ":" in host else f"{host}:1")
+            _check_host(host)
         except ValueError:
-            problems.append(f"{host}: is not a valid host name or IP address")
+            problems.append(f"{host}: is not a valid host name or IP address for a certificate")
     names = (cluster, *(node.id for node in nodes), *clients)
     problems += [f"{name}: is not a valid name" for name in names if not is_node_id(name)]
     counts = Counter(node.files for node in nodes)
@@ -174,6 +177,16 @@ def _check(
     ]
     if problems:
         raise ConfigError(problems)
+
+
+def _check_host(host: str) -> None:
+    """Raise `ValueError` for a host that TLS clients would match with no certificate."""
+    split_address(f"[{host.strip('[]')}]:1" if ":" in host else f"{host}:1")
+    host.encode("idna")  # Refuses empty and long labels.
+    if re.fullmatch(r"(\d+\.){3}\d+\.?", host):
+        ipaddress.IPv4Address(host)
+    if "%" in host:
+        raise ValueError("a certificate cannot name the zone of an IPv6 address")
 
 
 def _check_trusted(pair: KeyPair, ca_file: Path) -> None:

@@ -17,9 +17,17 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.config.schema import MEMBERS_MAX, Config, ListenConfig, is_loopback, split_address
+from raftkv.config.schema import (
+    MEMBERS_MAX,
+    Config,
+    ListenConfig,
+    is_loopback,
+    is_wildcard,
+    split_address,
+)
 from raftkv.config.validation import check_roles
 from raftkv.config.writer import FILE_HEADER, quoted, render_members
+from raftkv.deploy.git_ignore import ignore
 from raftkv.errors import ConfigError
 from raftkv.file_writing import create_file, link_target
 from raftkv.types import Member, MemberRole, NodeId
@@ -305,7 +313,8 @@ def host_members(hosts: Sequence[str], *, roles: RoleCounts, base_port: int) -> 
     problems = []
     for host, member in zip(hosts, members, strict=True):
         try:
-            split_address(member.client)
+            if is_wildcard(member.client):
+                problems.append(f"{host}: is a wildcard address, which nobody can connect to")
         except ValueError:
             problems.append(f"{host}: is not a valid host name or IP address")
     problems += [f"{host}: is listed twice" for host in sorted(set(hosts)) if hosts.count(host) > 1]
@@ -372,6 +381,7 @@ def write_files(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> N
                 # Whatever the umask: commands refuse a profile that others may write.
                 path.chmod(0o644)
         for path in secrets:
+            ignore(path.parent, f"/{path.name}")
             ensure_peer_secret(path)
     except OSError as error:
         where = error.filename or directory

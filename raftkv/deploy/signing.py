@@ -61,6 +61,8 @@ class CertificateAuthority:
         if uri:
             # A node acts as both TLS client and TLS server on peer links.
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
+            # Some clients drop the final dot of a name before they compare it, and some do not.
+            hosts = [form for host in hosts for form in (host.rstrip("."), host)]
             names = [*dict.fromkeys(map(_host_name, hosts)), x509.UniformResourceIdentifier(uri)]
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -167,7 +169,7 @@ def _host_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
-        return x509.DNSName(host.rstrip("."))
+        return x509.DNSName(host)
 
 
 def _as_pem(chain: Sequence[x509.Certificate], key: ec.EllipticCurvePrivateKey) -> KeyPair:

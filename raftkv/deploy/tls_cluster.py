@@ -15,10 +15,9 @@ from pathlib import Path
 from raftkv.config.writer import quoted
 from raftkv.deploy import ca, cluster_files
 from raftkv.deploy.cluster_files import HOST_DIRECTORY, PROFILE_NAME, ClusterFiles, RoleCounts
+from raftkv.deploy.git_ignore import ignore
 from raftkv.errors import ConfigError
 from raftkv.file_writing import replace_file
-
-_DAYS = 365
 
 
 def write_with_tls(
@@ -27,6 +26,7 @@ def write_with_tls(
     *,
     cluster: str | None,
     extra_hosts: Sequence[str],
+    days: int,
     roles: RoleCounts,
     base_port: int,
     routing: str,
@@ -58,13 +58,14 @@ def write_with_tls(
         ca.for_member(directory, member.id, (host, *extra_hosts))
         for member, host in zip(members, hosts, strict=True)
     ]
-    ca.write_certificates(directory, nodes, cluster=cluster, days=_DAYS, now=datetime.now(UTC))
+    ca.write_certificates(directory, nodes, cluster=cluster, days=days, now=datetime.now(UTC))
     peer_secret = directory / cluster_files.PEER_SECRET_NAME
     password = directory / cluster_files.PASSWORD_NAME
     cluster_files.write_files(texts, peer_secret, password, overwrite=True)
     try:
         for home in homes:
             for secret in (peer_secret, password):
+                ignore(directory, f"/{home.name}/{secret.name}")
                 replace_file(home / secret.name, secret.read_bytes())
     except OSError as error:
         raise ConfigError([f"{error.filename or directory}: {error.strerror or error}"]) from None

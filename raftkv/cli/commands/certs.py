@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.commands.node import CLUSTER, EXTRA_HOSTS, load_file, refuse
+from raftkv.cli.commands.node import CLUSTER, DAYS, EXTRA_HOSTS, load_file, refuse
 from raftkv.config.schema import Config, split_address
 from raftkv.errors import ConfigError
 
@@ -54,8 +54,7 @@ def _members_of(config: Config) -> list[tuple[str, list[str]]]:
 @click.option("--client", "clients", multiple=True, metavar="NAME",
               help="Also create a client certificate for NAME; may be repeated.")  # fmt: skip
 @CLUSTER
-@click.option("--days", type=click.IntRange(1, 3650), default=365, show_default=True,
-              metavar="N", help="How long the certificates are valid.")  # fmt: skip
+@DAYS
 def certs(
     directory: Path, path: str | None, members: list[tuple[str, list[str]]], hosts: str,
     extra_hosts: tuple[str, ...], clients: tuple[str, ...], cluster: str | None, days: int,

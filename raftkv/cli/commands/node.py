@@ -38,6 +38,10 @@ CLUSTER = click.option(
     help="Cluster name in the certificates; nodes reject peers of other clusters. "
          "[default: that of the existing certificates, or raftkv]",
 )  # fmt: skip
+DAYS = click.option(
+    "--days", type=click.IntRange(1, 3650), default=365, show_default=True, metavar="N",
+    help="How long the certificates are valid.",
+)  # fmt: skip
 EXTRA_HOSTS = click.option(
     "--extra-host", "extra_hosts", multiple=True, metavar="HOST",
     help="Also name HOST, such as a gateway, in each node's certificate; may be repeated.",
@@ -182,6 +186,7 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @click.option("--tls", is_flag=True, help="With --hosts: TLS on all ports; a directory per node.")
 @CLUSTER
 @EXTRA_HOSTS
+@DAYS
 @click.option("--dir", "directory", type=click.Path(file_okay=False, path_type=Path),
               default=Path("cluster-configs"), show_default=True, metavar="DIR",
               help="Directory for the files.")  # fmt: skip
@@ -192,7 +197,7 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 def init(
     nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
     base_port: int, routing: str, force: bool, tls: bool, cluster: str | None,
-    extra_hosts: tuple[str, ...],
+    extra_hosts: tuple[str, ...], days: int,
 ) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
 
@@ -203,8 +208,10 @@ def init(
 
     if tls and hosts is None:
         raise click.UsageError("--tls needs --hosts; for a local cluster, see `raftkv certs`.")
-    if not tls and (cluster is not None or extra_hosts):
-        raise click.UsageError("--cluster and --extra-host need --tls.")
+    source = click.get_current_context().get_parameter_source("days")
+    has_days = source is not click.core.ParameterSource.DEFAULT
+    if not tls and (cluster is not None or extra_hosts or has_days):
+        raise click.UsageError("--cluster, --extra-host and --days need --tls.")
     names = [host.strip() for host in (hosts or "").split(",") if host.strip()]
     roles = RoleCounts(observers or 0, witnesses or 0)
     try:
@@ -212,7 +219,7 @@ def init(
             from raftkv.deploy.tls_cluster import write_with_tls
 
             files = write_with_tls(
-                directory, names, cluster=cluster, extra_hosts=extra_hosts, roles=roles,
+                directory, names, cluster=cluster, extra_hosts=extra_hosts, days=days, roles=roles,
                 base_port=base_port, routing=routing, overwrite=force,
             )  # fmt: skip
         elif hosts is not None:

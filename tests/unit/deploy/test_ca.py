@@ -3,6 +3,7 @@
 import shutil
 import socket
 import ssl
+import subprocess
 import threading
 import tomllib
 from datetime import UTC, datetime, timedelta
@@ -15,10 +16,11 @@ from raftkv.config.loader import load_config
 from raftkv.deploy.ca import read_node_certificate, write_certificates
 from raftkv.errors import ConfigError
 from raftkv.transport.tls_certificates import read_certificates
-from raftkv.transport.tls_chain import expiry_warning
+from raftkv.transport.tls_chain import expiry_warning, parse_certificates
 from tests.support import openssl
 from tests.support.cases import first_short
 from tests.support.cli.runner import run_command
+from tests.support.programs import require_tool
 from tests.support.repo import ROOT
 
 PRODUCTION = str(ROOT / "cluster-configs/production/node.toml")
@@ -302,3 +304,64 @@ def test_init_again_replaces_nothing_and_with_force_keeps_the_secrets():
 def test_init_with_bad_options_writes_nothing(words):
     assert run_command(["init", *words]).exit_code == 2
     assert not [*Path().iterdir()]
+
+
+def first_node():
+    moved = Path("moved.toml")
+    moved.write_text(Path("new/n1/node.toml").read_text().replace("/etc/raftkv", "new/n1"))
+    return read_certificates(load_config(moved).config)
+
+
+@pytest.mark.parametrize("host", ["b.test.", "B.Test", "a_b."])
+def test_a_node_accepts_the_certificate_for_its_host_also_after_a_renewal(host):
+    assert run_command(["init", "--tls", "--hosts", host, "--dir", "new"]).exit_code == 0
+    connect(first_node(), "new/ca.pem", host)
+    certs("--dir", "new")
+    connect(first_node(), "new/ca.pem", host)
+
+
+@pytest.mark.parametrize(
+    "host", ["a..test", "x" * 64 + ".test", "10.0.0.1.", "010.0.0.1", "fe80::1%eth0", "0.0.0.0"]
+)
+def test_init_refuses_a_host_that_no_node_could_use(host):
+    result = run_command(["init", "--tls", "--hosts", host])
+    assert (result.exit_code, f"{host}: " in result.stderr) == (2, True)
+    assert not [*Path().iterdir()]
+
+
+def test_init_issues_certificates_for_the_given_days():
+    assert run_command([*INIT, "--days", "30"]).exit_code == 0
+    (own,) = parse_certificates(Path("new/n1/node.pem").read_bytes())
+    assert (own.not_valid_after_utc - own.not_valid_before_utc).days == 30
+    assert "need --tls" in run_command(["init", "--days", "365"]).stderr
+
+
+def seen_by_git():
+    git = [require_tool("git"), "-c", "core.excludesFile="]
+    subprocess.run([*git, "init", "-q"], check=True)
+    listed = subprocess.check_output([*git, "ls-files", "-o", "--exclude-standard"], text=True)
+    return [Path(name) for name in listed.splitlines()]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [["init"], ["init", "--hosts", "a", "--dir", "."], INIT, ["certs", "--client", "app"]],
+    ids=" ".join,
+)
+def test_git_sees_no_secret_in_any_repository(words):
+    Path(".gitignore").write_text("mine")
+    Path("mine").touch()
+    assert run_command(words).exit_code == 0
+    names = {path.name for path in seen_by_git()}
+    assert names & {"node1.toml", "ca.pem"}
+    assert not [one for one in names if one.endswith(("mine", "password", "secret", "-key.pem"))]
+
+
+def test_this_repository_ignores_the_secrets_of_the_guides():
+    if not (ROOT / ".gitignore").exists():
+        return  # A source distribution.
+    shutil.copy(ROOT / ".gitignore", ".")
+    for name in ("secrets/password", "secrets/backup.keys", "a/peer.secret", "old-ca/ca-key.pem"):
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).touch()
+    assert seen_by_git() == [Path(".gitignore")]

@@ -80,7 +80,10 @@ def test_the_secret_is_where_the_config_says_and_for_its_owner_only(tmp_path: Pa
     assert tmp_path / config.security.peer_secret_file == files.peer_secret
     assert stat.S_IMODE(files.peer_secret.stat().st_mode) == 0o600
     assert len(bytes.fromhex(files.peer_secret.read_text().strip())) == 32
-    assert sorted(path.name for path in files.peer_secret.parent.iterdir()) == ["peer.secret"]
+    assert sorted(path.name for path in files.peer_secret.parent.iterdir()) == [
+        ".gitignore",
+        "peer.secret",
+    ]
 
 
 def test_nothing_is_overwritten(tmp_path: Path) -> None:
@@ -164,6 +167,7 @@ def test_a_local_cluster_gets_its_secret_at_the_first_start(
 ) -> None:
     files = write_cluster(tmp_path, working_directory=tmp_path)
     files.peer_secret.unlink()
+    files.peer_secret.with_name(".gitignore").unlink()
     files.peer_secret.parent.rmdir()
     monkeypatch.chdir(tmp_path)
     config = load_config(files.configs[0]).config

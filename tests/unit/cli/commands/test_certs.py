@@ -52,7 +52,7 @@ def test_keys_are_for_their_owner_only(run: Run, tmp_path: Path) -> None:
         "ada-key.pem", "ca-key.pem", "node1-key.pem", "node2-key.pem", "node3-key.pem",
     ]  # fmt: skip
     assert {key.stat().st_mode & 0o777 for key in keys} == {0o600}
-    assert not list(tmp_path.glob(".*"))
+    assert [path.name for path in tmp_path.glob(".*")] == [".gitignore"]
 
 
 def test_the_same_command_renews_the_certificates_and_keeps_the_ca(
@@ -62,7 +62,11 @@ def test_the_same_command_renews_the_certificates_and_keeps_the_ca(
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
     run("certs", "--dir", str(tmp_path), "--days", "5")
     after = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
-    assert {name for name in before if before[name] == after[name]} == {"ca.pem", "ca-key.pem"}
+    assert {name for name in before if before[name] == after[name]} == {
+        ".gitignore",
+        "ca.pem",
+        "ca-key.pem",
+    }
     shown_to_a_client(tmp_path, "node1", "localhost")
 
 
