@@ -2,18 +2,21 @@
 
 The manifest says how far the log reaches. Whatever a log file holds beyond that, or beyond the
 start of the next file, is an interrupted write and is never read. Anything missing before that is
-damage. docs/reference/backup-format.md has the layout; `archive_writer` writes it.
+damage. If the cluster leaves the archived history, the next one gets a subdirectory of the same
+form. docs/reference/backup-format.md has the layout; `archive_writer` writes it.
 """
 
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 import msgspec
 
+from raftkv.backup.backup_file import BackupHeader
 from raftkv.backup.records import BackupError, FileKind, RecordReader
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import KINDS, LogEntry
@@ -26,19 +29,31 @@ from raftkv.storage.snapshot_format import SnapshotFormatError, decode_chunk, en
 MANIFEST_NAME: Final = "archive.manifest"
 BACKUP_PREFIX: Final = "backup-"
 LOG_PREFIX: Final = "log-"
+HISTORY_PREFIX: Final = "history-"
 _TERM_BYTES: Final = 8
+# Replaying an entry costs as much as this many further bytes of commands.
+_ENTRY_COST_BYTES: Final = 128
+
+
+class OutdatedManifestError(DamagedDataError):
+    """Log files were written after this manifest."""
 
 
 class Block(NamedTuple):
     """Consecutive committed entries.
 
     Attributes:
-        entries: At least one, as in the WAL. An entry that the cluster skips is a no-op.
+        entries: As in the WAL; at least one in a file. An entry that the cluster skips is a no-op.
         state_hash: The state hash after the last of them; empty if the node no longer knew it.
     """
 
     entries: list[LogEntry]
     state_hash: bytes
+
+    @property
+    def replay_bytes(self) -> int:
+        """An estimate of the cost of replaying them."""
+        return sum(len(record) + _ENTRY_COST_BYTES for record, _, _ in self.entries)
 
 
 class Span(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,9 +62,13 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         base_index: Index of the backup with which it began.
         last_index: Index of its last entry; `base_index` if it has none.
-        last_term: Term at `last_index`.
+        last_term: Term at `last_index`; 0 if unknown.
         until_ms: Every write acknowledged before this time is at or below `last_index`.
         revision: A revision that includes those writes, at or below the one at `last_index`.
+        state_hash: The state hash at `last_index`; empty if unknown.
+        newest_base: Index of the backup since which continuity is proved; 0 if there is none, as
+            in an archive of 0.3.0 or a rebuilt manifest.
+        replay_bytes: The cost of replaying the log after it.
     """
 
     base_index: int
@@ -57,13 +76,39 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
     last_term: int
     until_ms: int
     revision: int
+    state_hash: bytes = b""
+    newest_base: int = 0
+    replay_bytes: int = 0
+
+    @classmethod
+    def at(cls, header: BackupHeader) -> Span:
+        """Return the span that consists of one backup."""
+        meta = header.meta
+        return cls(
+            base_index=meta.index,
+            last_index=meta.index,
+            last_term=meta.term,
+            until_ms=header.origin.taken_ms,
+            revision=meta.revision,
+            state_hash=meta.state_hash,
+        )
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
-    """The only record of the manifest file; `spans` are in order, with gaps between them."""
+    """The only record of the manifest file.
+
+    Attributes:
+        spans: In order, with gaps between them.
+        kept_from: Index of the backup before which retention has deleted the files, or 0.
+    """
 
     cluster_id: str
     spans: tuple[Span, ...]
+    kept_from: int = 0
+
+    def span_of(self, index: int) -> Span | None:
+        found = (one for one in reversed(self.spans) if one.base_index <= index <= one.last_index)
+        return next(found, None)
 
 
 class LogHeader(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,6 +129,36 @@ def indexes_of(directory: Path, prefix: str) -> list[int]:
     return sorted(int(match[1]) for match in matches if match)
 
 
+def log_starts(directory: Path, first: int, last: int) -> list[int]:
+    """Return the first indexes of the log files that should hold these entries."""
+    starts = [start for start in indexes_of(directory, LOG_PREFIX) if start <= last]
+    return starts[max(0, bisect_right(starts, first) - 1) :] if first <= last else []
+
+
+def last_named_index(directory: Path) -> int:
+    """Return the last entry that the names of the files show to have been archived, or 0."""
+    before_logs = (start - 1 for start in indexes_of(directory, LOG_PREFIX))
+    return max([0, *before_logs, *indexes_of(directory, BACKUP_PREFIX)])
+
+
+def histories_of(directory: Path) -> dict[int, Path]:
+    """Return the directories of an archive's histories by number, in order; 1 is its own."""
+    pattern = re.compile(HISTORY_PREFIX + r"([2-9]|[1-9][0-9]+)")
+    matches = (pattern.fullmatch(path.name) for path in directory.iterdir())
+    return dict(
+        sorted({1: directory, **{int(m[1]): directory / m[0] for m in matches if m}}.items())
+    )
+
+
+def has_files(directory: Path) -> bool:
+    """Whether a directory has a manifest, a backup or a log file."""
+    return (directory / MANIFEST_NAME).exists() or last_named_index(directory) > 0
+
+
+def not_an_archive(directory: Path) -> BackupError:
+    return BackupError(f"{directory} is not a log archive: it has no file {MANIFEST_NAME!r}")
+
+
 def open_file(path: Path) -> BinaryIO:
     """Open a file for reading, or raise `BackupError`."""
     try:
@@ -96,11 +171,15 @@ def read_manifest(directory: Path, keys: DataKeys) -> Manifest:
     """Read an archive's manifest. Raises like `RecordReader`."""
     path = directory / MANIFEST_NAME
     if not path.exists():
-        raise BackupError(f"{directory} is not a log archive: it has no file {MANIFEST_NAME!r}")
+        raise DamagedDataError(str(path), 0, "the file is missing")
+    # Listed first, because a writer may be adding files.
+    last_start = max(indexes_of(directory, LOG_PREFIX), default=0)
     with open_file(path) as stream:
         reader = RecordReader(stream, str(path), FileKind.MANIFEST, keys)
         manifest = reader.read_as(Manifest)
         reader.expect_end()
+    if last_start > max((one.last_index + 1 for one in manifest.spans), default=0):
+        raise OutdatedManifestError(str(path), 0, "the file is older than the log files")
     return manifest
 
 
@@ -115,19 +194,18 @@ def read_blocks(
     """
     if first > last:
         return
-    starts = [start for start in indexes_of(directory, LOG_PREFIX) if start <= last]
+    starts = log_starts(directory, first, last)
     if not starts or starts[0] > first:
         path = directory / file_name(LOG_PREFIX, first)
         raise DamagedDataError(str(path), 0, f"the log file with entry {first} is missing")
     for start, end in zip(starts, [*starts[1:], last + 1], strict=True):
-        if end > first:
-            path = directory / file_name(LOG_PREFIX, start)
-            header = LogHeader(cluster_id=cluster_id, first_index=start)
-            with open_file(path) as stream:
-                reader = RecordReader(stream, str(path), FileKind.LOG, keys)
-                for entries, state_hash in read_log(reader, header, end):
-                    if entries[-1][1] >= first:
-                        yield Block(entries[max(0, first - entries[0][1]) :], state_hash)
+        path = directory / file_name(LOG_PREFIX, start)
+        header = LogHeader(cluster_id=cluster_id, first_index=start)
+        with open_file(path) as stream:
+            reader = RecordReader(stream, str(path), FileKind.LOG, keys)
+            for entries, state_hash in read_log(reader, header, end):
+                if entries[-1][1] >= first:
+                    yield Block(entries[max(0, first - entries[0][1]) :], state_hash)
 
 
 def read_log(reader: RecordReader, expected: LogHeader, end: int) -> Iterator[Block]:
@@ -143,7 +221,10 @@ def read_log(reader: RecordReader, expected: LogHeader, end: int) -> Iterator[Bl
         try:
             pieces = decode_chunk(reader.read(), number, reader.position)
         except (SnapshotFormatError, DamagedDataError) as error:
-            raise reader.damaged(f"cannot read entry {index}: {error.detail}") from error
+            detail = error.detail
+            if reader.is_at_end:
+                detail = f"the file is truncated, or {file_name(LOG_PREFIX, index)} is missing"
+            raise reader.damaged(f"cannot read entry {index}: {detail}") from error
         entries = [
             (piece[_TERM_BYTES:], at, int.from_bytes(piece[:_TERM_BYTES], "little"))
             for at, piece in enumerate(pieces[1:], index)

@@ -2,12 +2,15 @@
 
 Invariants: files are durable before the manifest refers to them; the manifest is replaced
 atomically; a log file is never reopened, so each run starts a new one after the manifest's last
-entry; one process writes at a time.
+entry; no backup or log file is overwritten; only the newest history changes; one process writes at
+a time.
 """
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
+import itertools
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -16,16 +19,21 @@ from typing import BinaryIO, Final
 import msgspec
 from msgspec.structs import replace
 
-from raftkv.backup import archive
+from raftkv.backup import archive, retention
 from raftkv.backup.archive import Block, LogHeader, Manifest, Span
-from raftkv.backup.backup_file import BackupHeader, BackupReader, Origin, write_backup
+from raftkv.backup.backup_file import BackupHeader, Origin, write_backup
+from raftkv.backup.integrity import NewestFiles
+from raftkv.backup.manifest_rebuild import rebuild_manifest
 from raftkv.backup.new_file import PARTIAL_SUFFIX, new_file, sync_file
-from raftkv.backup.records import BackupError, FileKind, RecordWriter
+from raftkv.backup.records import UNREADABLE, BackupError, FileKind, RecordWriter
+from raftkv.backup.source import Backup, open_base
+from raftkv.errors import DamagedDataError
 from raftkv.file_writing import create_file, sync_directory
 from raftkv.seams import DataKeys
 
 # A log file is closed once it has this size, and never changes again.
 LOG_FILE_BYTES: Final = 64 * 1024 * 1024
+_SET_ASIDE_SUFFIX: Final = ".unused"
 
 
 class ArchiveWriter:
@@ -34,62 +42,90 @@ class ArchiveWriter:
     Every method blocks, and raises `OSError` if the directory cannot be written.
 
     Attributes:
-        manifest: What the archive durably holds; None until its cluster is known.
+        directory: That of the newest history.
+        manifest: What it durably holds; None until its cluster is known.
+        files: Those that a restore of the newest state reads.
+        lost_manifest: Why the manifest was rebuilt, if it was.
 
     Raises:
-        BackupError: The directory is in use, has other files, or lacks its newest backup, or a key
-            is missing.
-        DamagedDataError: The manifest, or the start of that backup, is damaged.
+        BackupError: The directory is in use or has only other files, or a key is missing.
     """
 
     def __init__(
         self, directory: Path, keys: DataKeys, *, log_file_bytes: int = LOG_FILE_BYTES
     ) -> None:
-        self.directory = directory
+        self._root = directory
         self._keys = keys
         self._log_file_bytes = log_file_bytes
-        self._log: tuple[BinaryIO, RecordWriter] | None = None
+        self._log: tuple[Path, BinaryIO, RecordWriter] | None = None
         self._blocks = 0
-        self._backup: Path | None = None
+        self._locks: dict[Path, int] = {}
+        self._cluster_id = ""
+        self.manifest: Manifest | None = None
+        self.lost_manifest: DamagedDataError | None = None
         directory.mkdir(0o700, parents=True, exist_ok=True)
         sync_directory(directory.parent)
-        self._lock = os.open(directory, os.O_RDONLY)
         try:
-            self.manifest = self._open()
-            if self.span is not None:
-                self._check_backup(self.span)
+            self._open()
         except BaseException:
-            os.close(self._lock)
+            self.close()
             raise
 
-    def _open(self) -> Manifest | None:
+    def _enter(self, directory: Path) -> None:
+        self.directory, self.files = directory, NewestFiles(directory, self._keys)
+        if directory not in self._locks:
+            self._locks[directory] = os.open(directory, os.O_RDONLY)
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self._locks[directory], fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise BackupError(f"another process is writing to {self.directory}") from None
-        partial = set(self.directory.glob(f".raftkv-*{PARTIAL_SUFFIX}"))
-        is_new = all(one in partial or one.name == "lost+found" for one in self.directory.iterdir())
-        manifest = None if is_new else archive.read_manifest(self.directory, self._keys)
+            raise BackupError(f"another process is writing to {directory}") from None
+
+    def _open(self) -> None:
+        self._enter(self._root)
+        *earlier, directory = archive.histories_of(self._root).values()
+        self._enter(directory)
+        partial = set(directory.glob(f".raftkv-*{PARTIAL_SUFFIX}"))
+        if archive.has_files(directory):
+            self._read_manifest()
+        elif any(not _is_leftover(one) for one in {*directory.iterdir()} - partial):
+            raise archive.not_an_archive(directory)
         for path in partial:
             path.unlink()
-        return manifest
+        if self.manifest is not None:
+            self._cluster_id = self.manifest.cluster_id
+        for other in () if self._cluster_id else earlier:
+            with contextlib.suppress(*UNREADABLE):
+                self._cluster_id = archive.read_manifest(other, self._keys).cluster_id
+        if self.span is not None:
+            with contextlib.suppress(DamagedDataError):
+                # Fails if its key is missing.
+                base = self.open_newest_base()
+                if not self.span.state_hash:
+                    self._read_last_hash(base, self.span)
 
-    def _check_backup(self, span: Span) -> None:
-        """Raise unless the span has a backup that the keys open; its log is useless without one."""
-        if self._backup is not None and self._backup.exists():
-            return
-        indexes = archive.indexes_of(self.directory, archive.BACKUP_PREFIX)
-        within = (one for one in indexes if span.base_index <= one <= span.last_index)
-        index = max(within, default=span.base_index)
-        path = self.directory / archive.file_name(archive.BACKUP_PREFIX, index)
-        if not path.exists():
-            raise BackupError(
-                f"{path} is missing, so the log after it cannot be restored; put it back, or use a "
-                "new directory"
-            )
-        with archive.open_file(path) as stream:
-            BackupReader(stream, str(path), self._keys)
-        self._backup = path
+    def _read_manifest(self) -> None:
+        try:
+            self.manifest = archive.read_manifest(self.directory, self._keys)
+        except DamagedDataError as error:
+            self.lost_manifest = error
+            self.manifest = rebuild_manifest(self.directory, self._keys)
+            if self.manifest is not None:
+                self._save(self.manifest)
+
+    def _read_last_hash(self, base: Backup, span: Span) -> None:
+        """Take from the files what a manifest of 0.3.0 lacks."""
+        last, state_hash = span.last_index, base.header.meta.state_hash
+        if last > base.header.meta.index:
+            (block,) = archive.read_blocks(self.directory, self._keys, self._cluster_id, last, last)
+            state_hash = block.state_hash
+        self.manifest = self._with_span(replace(span, state_hash=state_hash))
+
+    def close(self) -> None:
+        try:
+            self.close_log()
+        finally:
+            while self._locks:
+                os.close(self._locks.popitem()[1])
 
     @property
     def span(self) -> Span | None:
@@ -98,92 +134,193 @@ class ArchiveWriter:
 
     def expect_cluster(self, cluster_id: str) -> None:
         """Bind a new archive to a cluster; raise `BackupError` if it belongs to another."""
-        if self.manifest is None:
-            self._save(Manifest(cluster_id=cluster_id, spans=()))
-        elif self.manifest.cluster_id != cluster_id:
+        if self._cluster_id not in ("", cluster_id):
             raise BackupError(
-                f"{self.directory} is the archive of cluster {self.manifest.cluster_id}, but this "
+                f"{self._root} is the archive of cluster {self._cluster_id}, but this "
                 f"is cluster {cluster_id}; a restored or recovered cluster needs a new directory"
             )
+        self._cluster_id = cluster_id
+        if self.manifest is None:
+            self._save(Manifest(cluster_id=cluster_id, spans=()))
+
+    def is_past(self, index: int) -> bool:
+        """Whether this history has gone beyond an entry."""
+        last = self.span.last_index if self.span else 0
+        return max(last, archive.last_named_index(self.directory)) > index
+
+    def start_history(self) -> None:
+        """Leave the present files as they are for good, and go on in a new subdirectory."""
+        self.close_log()
+        number = max(archive.histories_of(self._root)) + 1
+        directory = self._root / f"{archive.HISTORY_PREFIX}{number}"
+        directory.mkdir(0o700)
+        sync_directory(self._root)
+        self._enter(directory)
+        self._save(Manifest(cluster_id=self._cluster_id, spans=()))
+
+    # ------------------------------------------------------------ bases
+
+    def _newest_base_index(self, span: Span) -> int:
+        indexes = archive.indexes_of(self.directory, archive.BACKUP_PREFIX)
+        return max([span.base_index, *(one for one in indexes if one <= span.last_index)])
+
+    @property
+    def has_proved_base(self) -> bool:
+        """Whether continuity is proved since the base that a restore of the newest state loads."""
+        return self.span is not None and self.span.newest_base >= self._newest_base_index(self.span)
+
+    def open_newest_base(self) -> Backup:
+        """Open that base. Raises like `Backup`."""
+        assert self.span is not None
+        index = self._newest_base_index(self.span)
+        return open_base(self.directory, self._keys, self._cluster_id, index, self.span)
+
+    def verify_newest(self) -> BackupHeader:
+        """Verify the proved base and the log after it; return its header. Raises like `Backup`."""
+        assert self.span is not None
+        self._leave_touched_log()
+        return self.files.verify(self._cluster_id, self.span)
 
     def add_backup(
-        self, index: int, origin: Origin, next_block: Callable[[], bytes]
+        self,
+        index: int,
+        origin: Origin,
+        next_block: Callable[[], bytes],
+        confirm: Callable[[BackupHeader], None] = lambda _header: None,
     ) -> BackupHeader:
-        """Store a backup of the snapshot at `index`. Raises like `write_backup`."""
+        """Store the snapshot at `index`, unless `confirm` raises. Raises like `write_backup`."""
         path = self.directory / archive.file_name(archive.BACKUP_PREFIX, index)
-        with new_file(path, replace=True) as file:
+        with contextlib.suppress(FileExistsError), new_file(path, replace=False) as file:
             header = write_backup(file, origin, next_block, self._keys)
             self.expect_cluster(header.cluster_id)
+            confirm(header)
+            if not self._has_backup(header):
+                _set_aside(path)
         return header
 
+    def _has_backup(self, header: BackupHeader) -> bool:
+        try:
+            found = open_base(self.directory, self._keys, self._cluster_id, header.meta.index)
+            found.verify()
+        except UNREADABLE:
+            return False
+        return found.header.meta.state_hash == header.meta.state_hash
+
     def start_span(self, header: BackupHeader) -> None:
-        """Continue the log after a stored backup, which must be beyond the last entry."""
+        """Continue the log after a stored backup, which must not be before the last entry."""
         assert self.manifest is not None
-        self._close_log()
-        self._backup = None
-        meta = header.meta
-        span = Span(
-            base_index=meta.index,
-            last_index=meta.index,
-            last_term=meta.term,
-            until_ms=header.origin.taken_ms,
-            revision=meta.revision,
-        )
+        self.close_log()
+        self.files.forget()
+        span = replace(Span.at(header), newest_base=header.meta.index)
         self._save(replace(self.manifest, spans=(*self.manifest.spans, span)))
 
-    def append(self, block: Block | None, *, until_ms: int = 0, revision: int = 0) -> None:
+    def adopt_base(self, header: BackupHeader) -> None:
+        """Make a stored backup inside the span its newest base."""
+        assert self.span is not None
+        self.close_log()
+        self.files.forget()
+        self._save(
+            self._with_span(replace(self.span, newest_base=header.meta.index, replay_bytes=0))
+        )
+
+    def prune(self, since_ms: int) -> list[Path]:
+        """Delete and return the files that no restore to this time or a later one needs."""
+        manifest = self.manifest
+        assert manifest is not None
+        index = retention.oldest_needed_base(self.directory, self._keys, manifest, since_ms)
+        if index == manifest.kept_from:
+            return []
+        spans = tuple(one for one in manifest.spans if one.last_index >= index)
+        manifest = replace(manifest, spans=spans, kept_from=index)
+        self._save(manifest)
+        files = list(retention.expired_files(self.directory, self._keys, manifest))
+        for path in files:
+            path.unlink(missing_ok=True)
+        return files
+
+    # ------------------------------------------------------------ the log
+
+    def append(self, block: Block, *, until_ms: int = 0, revision: int = 0) -> Span:
         """Durably add the next entries, if any, and advance the span's time and revision."""
         span = self.span
-        assert self.manifest is not None
         assert span is not None
-        self._check_backup(span)
-        if block is not None:
+        self._check_directory()
+        if block.entries:
             if block.entries[0][1] != span.last_index + 1:
                 raise AssertionError(
                     f"cannot archive entry {block.entries[0][1]}: the archive ends at entry "
                     f"{span.last_index}"
                 )
-            self._write(self.manifest.cluster_id, block)
+            self._write(block)
             _, index, term = block.entries[-1]
-            span = replace(span, last_index=index, last_term=term)
+            span = replace(span, last_index=index, last_term=term, state_hash=b"")
         span = replace(
-            span, until_ms=max(span.until_ms, until_ms), revision=max(span.revision, revision)
+            span,
+            until_ms=max(span.until_ms, until_ms),
+            revision=max(span.revision, revision),
+            state_hash=block.state_hash or span.state_hash,
+            replay_bytes=span.replay_bytes + block.replay_bytes,
         )
-        self._save(replace(self.manifest, spans=(*self.manifest.spans[:-1], span)))
+        self._save(self._with_span(span))
+        return span
 
-    def close(self) -> None:
-        try:
-            self._close_log()
-        finally:
-            os.close(self._lock)
+    def close_log(self) -> None:
+        """Make the next entry begin a new file."""
+        log, self._log = self._log, None
+        if log is not None:
+            log[1].close()
 
-    def _write(self, cluster_id: str, block: Block) -> None:
-        file, writer = self._log or self._start_log(cluster_id, block.entries[0][1])
+    def _leave_touched_log(self) -> None:
+        if self._log is not None and not self.files.is_untouched(self._log[0]):
+            self.close_log()
+
+    def _write(self, block: Block) -> None:
+        self._leave_touched_log()
+        path, file, writer = self._log or self._start_log(block.entries[0][1])
         writer.write(archive.encode_block(block, self._blocks))
         self._blocks += 1
+        file.flush()
+        self.files.note_written(path, file.fileno())
         sync_file(file)
         if writer.size >= self._log_file_bytes:
-            self._close_log()
+            self.close_log()
 
-    def _start_log(self, cluster_id: str, first: int) -> tuple[BinaryIO, RecordWriter]:
+    def _start_log(self, first: int) -> tuple[Path, BinaryIO, RecordWriter]:
         path = self.directory / archive.file_name(archive.LOG_PREFIX, first)
-        # A file of this name is an interrupted write: the manifest ends before its first entry.
-        path.unlink(missing_ok=True)
+        _set_aside(path)
         file = create_file(path)
         writer = RecordWriter(file, FileKind.LOG, self._keys)
-        self._log, self._blocks = (file, writer), 0
-        writer.write(msgspec.msgpack.encode(LogHeader(cluster_id=cluster_id, first_index=first)))
+        self._log, self._blocks = (path, file, writer), 0
+        header = LogHeader(cluster_id=self._cluster_id, first_index=first)
+        writer.write(msgspec.msgpack.encode(header))
         sync_directory(self.directory)
         return self._log
 
-    def _close_log(self) -> None:
-        log, self._log = self._log, None
-        if log is not None:
-            log[0].close()
+    # ------------------------------------------------------------ the manifest
+
+    def _check_directory(self) -> None:
+        if not os.path.samestat(self.directory.stat(), os.fstat(self._locks[self.directory])):
+            raise BackupError(f"{self.directory} was replaced by another directory")
+
+    def _with_span(self, span: Span) -> Manifest:
+        assert self.manifest is not None
+        return replace(self.manifest, spans=(*self.manifest.spans[:-1], span))
 
     def _save(self, manifest: Manifest) -> None:
+        self._check_directory()
         with new_file(self.directory / archive.MANIFEST_NAME, replace=True) as file:
             RecordWriter(file, FileKind.MANIFEST, self._keys).write(
                 msgspec.msgpack.encode(manifest)
             )
         self.manifest = manifest
+
+
+def _set_aside(path: Path) -> None:
+    """Free a name. A file that has it is damaged or an interrupted write, and is never read."""
+    if os.path.lexists(path):
+        names = (f"{path}.{number}{_SET_ASIDE_SUFFIX}" for number in itertools.count(1))
+        path.rename(next(name for name in names if not os.path.lexists(name)))
+
+
+def _is_leftover(path: Path) -> bool:
+    return path.name == "lost+found" or path.suffix == _SET_ASIDE_SUFFIX

@@ -69,6 +69,11 @@ class BackupHeader:
         """The time at which the store had this state."""
         return max(self.origin.taken_ms, self.meta.log_time_ms)
 
+    @property
+    def load_bytes(self) -> int:
+        """The cost of loading it, in the unit of `Block.replay_bytes`; keys may compress well."""
+        return max(self.origin.snapshot_bytes, 32 * self.meta.keys)
+
 
 class _Snapshot:
     """Verifies a snapshot file that arrives in blocks, by presenting it to the snapshot reader."""

@@ -7,9 +7,10 @@ inside a transaction or a script is.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from raftkv.backup.log_replay import blocks_up_to
 from raftkv.backup.records import BackupError
 from raftkv.backup.source import Backup
 from raftkv.engine.ready import KIND_COMMANDS, LogEntry
@@ -61,12 +62,14 @@ class Finding(NamedTuple):
         revision_before: Restoring to this revision gives the state just before it.
         command: Its name, and the transaction or script that it was part of.
         effect: `flushed`; or for the key, `created`, `changed`, `deleted` or `expired`.
+        database: The only database that it flushed, if there is one.
     """
 
     time_ms: int
     revision_before: int
     command: str
     effect: str
+    database: int | None = None
 
 
 def contents_of(store: KvStore) -> Contents:
@@ -87,12 +90,9 @@ def contents_of(store: KvStore) -> Contents:
     )
 
 
-def oldest_of_each_span(backups: Sequence[Backup]) -> list[Backup]:
-    """Return the backups whose entries together cover an archive once."""
-    return list({one.last_index: one for one in reversed(backups)}.values())[::-1]
-
-
-def replay_findings(store: KvStore, backup: Backup, key: bytes | None = None) -> Iterator[Finding]:
+def replay_findings(
+    store: KvStore, backup: Backup, key: bytes | None = None, last_index: int | None = None
+) -> Iterator[Finding]:
     """Replay the log after a backup on its loaded store, and check the recorded state hashes.
 
     Yields:
@@ -103,7 +103,7 @@ def replay_findings(store: KvStore, backup: Backup, key: bytes | None = None) ->
         DamagedDataError: A log file is damaged.
     """
     try:
-        for entries, state_hash in backup.blocks():
+        for entries, state_hash in blocks_up_to(backup, last_index or backup.last_index):
             for entry in entries:
                 yield from _replay_entry(store, entry, key)
             if state_hash:
@@ -138,10 +138,22 @@ def _flushes(store: KvStore, batch: Batch) -> list[Finding]:
     steps = store.steps_of(batch, b"")
     time_ms = max(batch.log_time_ms, store.log_time_ms)
     return [
-        Finding(time_ms, before.revision, _describe(command, None), "flushed")
+        Finding(
+            time_ms,
+            before.revision,
+            _describe(command, None),
+            "flushed",
+            _flushed_database(command),
+        )
         for command, before, after in zip(batch.commands, steps, steps[1:], strict=False)
         if after.has_flushed
     ]
+
+
+def _flushed_database(command: Command) -> int | None:
+    flushes = {one[1:] for one, _ in _flattened(command) if one[0] == Opcode.FLUSH}
+    only = flushes.pop() if len(flushes) == 1 else ()
+    return int(only[0]) if only else None
 
 
 def _changes(store: KvStore, batch: Batch, key: bytes) -> list[Finding]:

@@ -21,6 +21,17 @@ class Range(NamedTuple):
     first_ms: int
     last_ms: int
 
+    def joined(self, later: Range) -> Range:
+        return self._replace(
+            last_revision=max(self.last_revision, later.last_revision),
+            last_ms=max(self.last_ms, later.last_ms),
+        )
+
+    def covers(self, moment: Moment) -> bool:
+        if moment.revision is not None:
+            return self.first_revision <= moment.revision <= self.last_revision
+        return moment.time_ms is not None and self.first_ms <= moment.time_ms <= self.last_ms
+
     def __str__(self) -> str:
         revisions = f"revision {self.first_revision}"
         if self.last_revision > self.first_revision:
@@ -43,15 +54,11 @@ def format_moment(moment: Moment) -> str:
 
 
 def ranges_of(backups: Sequence[Backup]) -> list[Range]:
-    """Return what the result of `open_backups` covers, oldest first, with gaps in between."""
+    """Return what backups cover if their files are intact, oldest first, with gaps in between."""
     ranges: dict[int, Range] = {}
     for backup in backups:
         meta = backup.header.meta
         found = Range(meta.revision, backup.until_revision, meta.log_time_ms, backup.until_ms)
         # The backups of one span end at the same entry, and the oldest covers the others.
-        first = ranges.get(backup.last_index, found)
-        ranges[backup.last_index] = first._replace(
-            last_revision=max(first.last_revision, found.last_revision),
-            last_ms=max(first.last_ms, found.last_ms),
-        )
+        ranges[backup.last_index] = ranges.get(backup.last_index, found).joined(found)
     return list(ranges.values())

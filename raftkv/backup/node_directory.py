@@ -42,6 +42,7 @@ class NodeBackup:
     def __init__(self, found: Survey, later: Sequence[NodeBackup]) -> None:
         self._found = found
         self._later = later
+        self.damage = found.damage
         disk, meta = found.disk, found.snapshot
         self.last_index: int = found.log.last_index
         if meta is None:
@@ -85,9 +86,7 @@ class NodeBackup:
         return self._found.load_snapshot()
 
     def verify(self) -> None:
-        """Raise the first damage that was found in the directory."""
-        if self._found.damage:
-            raise self._found.damage[0]
+        """Do nothing: the files were verified when the directory was opened."""
 
     def blocks(self) -> Iterator[Block]:
         """Yield the entries after the snapshot. Only later snapshots have state hashes."""

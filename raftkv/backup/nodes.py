@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+import copy
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 import msgspec
 
+from raftkv.backup.archive import Block
 from raftkv.backup.backup_file import Origin
 from raftkv.backup.records import BackupError, NodeFailedError
 from raftkv.client._sync.connection import Connection, open_connection
+from raftkv.client.cluster_check import ASK_CLUSTER_ID, cluster_in, several_clusters
 from raftkv.client.protocol import Login, encode_arguments, encode_request, unreachable
 from raftkv.client.retry_policy import ExchangeStatus
 from raftkv.client.status import members_from_reply
@@ -23,8 +26,14 @@ if TYPE_CHECKING:
 CONNECT_S_MAX: Final = 2.0
 # A request that takes longer continues only while the node answers on another connection.
 REPLY_S: Final = 10.0
+# The same for a request for the log, which any other node can serve at once. It doubles, up to
+# REPLY_S, while no node is that fast.
+LOG_REPLY_S_MIN: Final = 0.5
 # Limit: how many times that happens. A snapshot takes about 15 s per million keys.
 WAITS_MAX: Final = 360
+_IMPATIENT_WAITS_MAX: Final = 6
+# Time between two calls of `meanwhile` during a wait.
+_SLICE_S: Final = 0.25
 _CONFIGURATION: Final = bytes((KIND_CONFIGURATION,))
 _DENIALS: Final = ("NOAUTH", "NOPERM", "WRONGPASS")
 
@@ -63,6 +72,15 @@ class LogReply(msgspec.Struct, frozen=True, kw_only=True):
     time_ms: int
     terms: list[int]
     records: list[bytes]
+    # Version 0.3.0 sends neither.
+    previous_hash: bytes = b""
+    last_hash: bytes = b""
+
+    def block(self, first: int) -> Block:
+        """Return the entries, which were requested from index `first` on."""
+        end = first + len(self.records)
+        entries = list(zip(self.records, range(first, end), self.terms, strict=True))
+        return Block(entries, self.state_hash if end == self.applied_index + 1 else self.last_hash)
 
 
 class Nodes:
@@ -70,14 +88,25 @@ class Nodes:
 
     Requests raise:
         NodeFailedError: The node is unreachable, cut off, too old, or holds no data.
-        BackupError: The login or the permission was denied.
+        BackupError: The login or the permission was denied, or the node is of another cluster.
+
+    Args:
+        addresses: Some nodes of the cluster.
+        login: Returns the present credentials, for each new connection.
+        tls: TLS settings, which reload their own files.
+        cluster_id: The cluster that the nodes must belong to, if it is pinned.
 
     Attributes:
         addresses: The given nodes and the members that they listed; the current one is first.
     """
 
     def __init__(
-        self, addresses: Sequence[str], *, login: Login | None = None, tls: Tls | None = None
+        self,
+        addresses: Sequence[str],
+        *,
+        login: Callable[[], Login | None] = lambda: None,
+        tls: Tls | None = None,
+        cluster_id: str | None = None,
     ) -> None:
         self.addresses = list(addresses)
         self._given = frozenset(addresses)
@@ -85,6 +114,44 @@ class Nodes:
         self._tls = tls
         self._connection: Connection | None = None
         self._refused_login: set[str] = set()
+        self._cluster_id = cluster_id
+        self._reply_s = REPLY_S
+        self._log_reply_s = LOG_REPLY_S_MIN
+        self._meanwhile: Callable[[], None] = lambda: None
+
+    @property
+    def connection(self) -> object:
+        """Stays the same object as long as requests reach the same process; None if closed."""
+        return self._connection
+
+    def twin(self, meanwhile: Callable[[], None] = lambda: None) -> Nodes:
+        """Return a copy with its own connection, which calls `meanwhile` during requests."""
+        twin = copy.copy(self)
+        twin.addresses, twin._connection, twin._meanwhile = list(self.addresses), None, meanwhile
+        return twin
+
+    def each(self) -> Iterator[str]:
+        """Make each node the current one in turn, also those that are learned meanwhile."""
+        tried: set[str] = set()
+        while not tried.issuperset(self.addresses):
+            if self.addresses[0] not in tried:
+                tried.add(self.addresses[0])
+                yield self.addresses[0]
+            self.rotate()
+
+    def adjust_patience(self, *, has_failed: bool) -> None:
+        """Note whether any node has served the log in the time that it was given."""
+        wanted_s = self._log_reply_s * (2 if has_failed else 0.9)
+        self._log_reply_s = min(REPLY_S, max(LOG_REPLY_S_MIN, wanted_s))
+
+    @contextlib.contextmanager
+    def patiently(self) -> Iterator[None]:
+        """Give requests for the log as much time as all others."""
+        before_s, self._log_reply_s = self._log_reply_s, REPLY_S
+        try:
+            yield
+        finally:
+            self._log_reply_s = before_s
 
     def close(self) -> None:
         connection, self._connection = self._connection, None
@@ -95,9 +162,39 @@ class Nodes:
         self.close()
         self.addresses.append(self.addresses.pop(0))
 
+    def require_one_cluster(self) -> None:
+        """Raise `BackupError` if the nodes that answer, or their members, are of several."""
+        found: dict[str, str] = {}
+        with contextlib.closing(self.twin()) as twin:
+            twin._reply_s, twin._refused_login = CONNECT_S_MAX, set()
+            for address in twin.each():
+                twin._given = frozenset(twin.addresses)
+                with contextlib.suppress(BackupError):
+                    twin._connection = twin._connect()
+                    named = cluster_in(twin._call(*ASK_CLUSTER_ID))
+                    found[address] = named or ""
+                    if named != "":
+                        twin._greet()
+                    if named is None:
+                        # Version 0.3.0 tells a backup user its cluster only in this way.
+                        reply = twin._decode(twin._ask("LOG", 0), LogReply)
+                        found[address] = reply.cluster_id.decode(errors="replace")
+        if conflict := several_clusters(found):
+            raise BackupError(conflict)
+        self.addresses.sort(key=lambda address: address not in found)
+
     def begin(self, *, keeps_log: bool = False) -> Offer:
         """Have the node take a snapshot."""
-        return self._decode(self._ask("BEGIN", *["KEEPLOG"] * keeps_log), Offer)
+        offer = self._decode(self._ask("BEGIN", *["KEEPLOG"] * keeps_log), Offer)
+        self._check_cluster(offer.cluster_id)
+        return offer
+
+    def report(self, kind: Literal["BACKUP", "ARCHIVE"], time_ms: int) -> None:
+        """Tell the cluster up to which time it is backed up, if it can record that now."""
+        # A refusal closes the connection, on which a proof of continuity may rest.
+        with contextlib.suppress(BackupError), contextlib.closing(self.twin()) as twin:
+            twin._reply_s = max(self._log_reply_s, CONNECT_S_MAX)
+            twin._ask("DONE", kind, time_ms)
 
     def blocks_of(self, offer: Offer) -> Callable[[], bytes]:
         """Return a function that fetches the next block of the snapshot."""
@@ -114,7 +211,12 @@ class Nodes:
         return next_block
 
     def read_log(self, first: int) -> LogReply:
-        reply = self._decode(self._ask("LOG", first), LogReply)
+        self._reply_s = self._log_reply_s
+        try:
+            reply = self._decode(self._ask("LOG", first), LogReply)
+        finally:
+            self._reply_s = REPLY_S
+        self._check_cluster(reply.cluster_id)
         if len(reply.terms) != len(reply.records):
             raise self._failed("unexpected reply to RAFT BACKUP LOG")
         if any(record[:1] == _CONFIGURATION for record in reply.records):
@@ -137,10 +239,16 @@ class Nodes:
             self.close()
         if self._connection is None:
             self._connection = self._connect()
-            if self._login is not None:
-                self._log_in(self._login)
-            self.learn_members()
+            self._greet()
         return self._check(self._call("RAFT", "BACKUP", *arguments))
+
+    def _greet(self) -> None:
+        # No password goes to another cluster.
+        if self._cluster_id and (named := cluster_in(self._call(*ASK_CLUSTER_ID))):
+            self._check_cluster(named.encode())
+        if login := self._login():
+            self._log_in(login)
+        self.learn_members()
 
     def _log_in(self, login: Login) -> None:
         """Log in. Only a majority's refusal is final: a node with an empty disk knows no users."""
@@ -155,18 +263,25 @@ class Nodes:
     def _connect(self) -> Connection:
         address = self.addresses[0]
         try:
-            return open_connection(address, connect_s_max=CONNECT_S_MAX, tls=self._tls)
+            return open_connection(
+                address, connect_s_max=min(CONNECT_S_MAX, self._reply_s), tls=self._tls
+            )
         except OSError as error:
             raise NodeFailedError(unreachable(address, error)) from error
 
     def _call(self, *arguments: str | bytes | int) -> object:
         assert self._connection is not None
         request = encode_request(encode_arguments(arguments))
-        for _ in range(WAITS_MAX):
-            result = self._connection.exchange(request, 1, reply_s_max=REPLY_S)
+        slices = round(self._reply_s / _SLICE_S)
+        waits = WAITS_MAX if self._reply_s == REPLY_S else _IMPATIENT_WAITS_MAX
+        for count in range(1, slices * waits + 1):
+            self._meanwhile()
+            result = self._connection.exchange(request, 1, reply_s_max=_SLICE_S)
             if result.replies:
                 return result.replies[0]
-            if result.fate is not ExchangeStatus.TIMED_OUT or not self._is_alive():
+            if result.fate is not ExchangeStatus.TIMED_OUT or not (
+                count % slices or self._is_alive()
+            ):
                 break
             request = b""
         self.close()
@@ -178,8 +293,15 @@ class Nodes:
             contextlib.closing(self._connect()) as connection,
         ):
             ping = encode_request([b"PING"])
-            return bool(connection.exchange(ping, 1, reply_s_max=REPLY_S).replies)
+            return bool(connection.exchange(ping, 1, reply_s_max=self._reply_s).replies)
         return False
+
+    def _check_cluster(self, found: bytes) -> None:
+        if self._cluster_id not in (None, name := found.decode(errors="replace")):
+            self.close()
+            raise BackupError(
+                f"{self.addresses[0]} belongs to cluster {name}, not to cluster {self._cluster_id}"
+            )
 
     def _check(self, reply: object) -> object:
         if not isinstance(reply, RequestError):

@@ -32,6 +32,7 @@ _START: Final = struct.Struct("<HH")  # version, kind of file; the key label fol
 _NUMBER: Final = struct.Struct("<Q")
 # A frame is read in steps, so that a damaged length allocates no more than the file holds.
 _READ_BYTES: Final = 1 << 20
+_GZIP_MAGIC: Final = b"\x1f\x8b"
 _ADVICE: Final = "Nothing was changed. Use another copy of this file, or another backup."
 
 T = TypeVar("T")
@@ -43,6 +44,10 @@ class BackupError(RaftKvError):
 
 class NodeFailedError(BackupError):
     """A node cannot serve a backup now; another one may."""
+
+
+# What opening or reading a file raises.
+UNREADABLE: Final = (BackupError, DamagedDataError)
 
 
 class FileKind(enum.IntEnum):
@@ -142,6 +147,11 @@ class RecordReader:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise self.damaged(f"the record is malformed: {error}") from error
 
+    @property
+    def is_at_end(self) -> bool:
+        """Whether the last read found no byte of its frame."""
+        return self.position == self._end
+
     def expect_end(self) -> None:
         self.position = self._end
         if self._stream.read(1):
@@ -159,6 +169,8 @@ class RecordReader:
             raise self.damaged(f"the file is truncated after {self._end} bytes")
         if header is None or header.kind != kind:
             is_first = kind == KIND_START
+            if is_first and head.startswith(_GZIP_MAGIC):
+                raise self.damaged("this file is compressed with gzip; pipe it through zcat")
             raise self.damaged(
                 "this is not a raftkv backup" if is_first else "invalid frame header"
             )
@@ -171,8 +183,11 @@ class RecordReader:
 
     def _take(self, size: int) -> bytes:
         parts = []
-        while size and (part := self._stream.read(min(size, _READ_BYTES))):
-            parts.append(part)
-            size -= len(part)
-            self._end += len(part)
+        try:
+            while size and (part := self._stream.read(min(size, _READ_BYTES))):
+                parts.append(part)
+                size -= len(part)
+                self._end += len(part)
+        except OSError as error:
+            raise self.damaged(f"cannot read the file: {error.strerror or error}") from error
         return b"".join(parts)

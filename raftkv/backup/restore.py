@@ -13,16 +13,19 @@ from typing import NamedTuple
 import msgspec
 
 from raftkv.backup.backup_file import BackupHeader
+from raftkv.backup.log_replay import LogReplay, Position
 from raftkv.backup.moments import format_moment, ranges_of
-from raftkv.backup.records import BackupError
-from raftkv.backup.source import Backup
+from raftkv.backup.records import UNREADABLE, BackupError
+from raftkv.backup.source import Backup, History
+from raftkv.backup.verification import is_short, verify_history
+from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.replica.offline.new_cluster import NewCluster, Token, begin_cluster
-from raftkv.replica.offline.replay import NEWEST, Moment, ReplayError, check_state, replay
+from raftkv.replica.offline.replay import NEWEST, Moment
 from raftkv.types import Member
 
 
@@ -33,12 +36,16 @@ class PastState(NamedTuple):
         revision: The last revision included.
         time_ms: The time of the moment; on an idle cluster, later than the store's log time.
         header: That of the backup from which the state was rebuilt.
+        warnings: What the user should know before relying on it.
+        unverified_from: The first revision that no state hash of the cluster confirms, if any.
     """
 
     store: KvStore
     revision: int
     time_ms: int
     header: BackupHeader
+    warnings: tuple[str, ...] = ()
+    unverified_from: int | None = None
 
 
 class Changes(NamedTuple):
@@ -66,47 +73,135 @@ def state_at(backups: Sequence[Backup], moment: Moment = NEWEST) -> PastState:
         moment: What to restore.
 
     Raises:
-        BackupError: The backups do not cover the moment, or the replay gives another state than the
-            cluster had. Also as `Backup` does.
+        BackupError: The backups do not cover the moment, or cover it in two histories, or the
+            replay gives another state than the cluster had. Also as `Backup` does.
         DamagedDataError: A file that is needed is damaged.
     """
+    newest = backups if isinstance(backups, History) else History(backups)
+    history = _history_of(newest, moment)
+    warnings = list(history.warnings)
+    if history is not newest:
+        warnings.append(f"this moment is in history {history.number}, which the cluster has left")
+    elif newest.others:
+        warnings.append(f"this is history {history.number}; see --history for the earlier ones")
+    if moment == NEWEST and history.lost_end:
+        raise _with_ranges(history.lost_end, newest)
     earlier = [
         one
-        for one in backups
+        for one in history
         if not moment.precedes(one.header.meta.revision, one.header.meta.log_time_ms)
     ]
     if not earlier:
-        raise _not_covered(backups, moment, "is before the oldest backup")
-    backup = earlier[-1]
-    store = backup.load()
-    if _replay_log(store, backup, moment):
-        time_ms = store.log_time_ms
-    else:
-        time_ms = max(backup.until_ms, store.log_time_ms)
-        if (moment.revision or 0) > store.revision or (moment.time_ms or 0) > time_ms:
-            is_last = backup is backups[-1]
+        raise _not_covered(newest, moment, "is before the oldest backup")
+    failures: list[RaftKvError] = []
+    for backup in reversed(earlier):
+        if backup.last_index < earlier[-1].last_index and not _covers([backup], moment):
+            break
+        try:
+            state = _replayed(backup, moment)
+        except UNREADABLE as error:
+            if backup.last_index == backup.header.meta.index and len(history) == 1:
+                raise
+            # The log after an older backup may lead to the same state.
+            failures.append(error.with_traceback(None))
+            continue
+        if isinstance(state, RaftKvError):
+            failures.append(state)
+            break
+        if state is None:
+            is_last = backup.last_index == history[-1].last_index and not history.lost_end
             where = "is after the newest state" if is_last else "is in a span that is missing"
-            raise _not_covered(backups, moment, where)
+            raise _not_covered(newest, moment, where)
+        passed_over = [*failures, *history.unopened]
+        warnings += [f"{one}; another backup was used" for one in passed_over]
+        warnings += history.caveats(state.store.applied_index)
+        return state._replace(warnings=(*warnings, *state.warnings))
+    raise _with_ranges(failures[0], newest, replays=not isinstance(failures[-1], DamagedDataError))
+
+
+def _covers(backups: Sequence[Backup], moment: Moment) -> bool:
+    return any(one.covers(moment) for one in ranges_of(backups))
+
+
+def _history_of(newest: History, moment: Moment) -> History:
+    if not newest.others:
+        return newest
+    found = [one for one in (*newest.others, newest) if _covers(one, moment)]
+    if len(found) > 1:
+        options = " or ".join(f"--history {one.number}" for one in found)
+        raise _not_covered(newest, moment, f"is in more than one history; give {options}")
+    return found[0] if found else newest
+
+
+def _replayed(backup: Backup, moment: Moment) -> PastState | RaftKvError | None:
+    """Return the state at a moment, the failure in the log before it, or None if the log ends.
+
+    A replay that stops inside a block has no state hash to compare. So a first one goes on to the
+    next recorded hash. Only one store is in memory at a time.
+    """
+    verified, failure, warnings = 0, None, []
+    if moment != NEWEST and backup.last_index > backup.header.meta.index:
+        replay = LogReplay(backup)
+        replay.verify_past(moment)
+        verified, good = replay.verified.revision, replay.good
+        failure = replay.failure if replay.has_diverged else None
+        del replay
+    if failure is None:
+        replay = LogReplay(backup)
+        has_stopped = replay.run(backup.last_index, moment)
+        failure, good = replay.failure, replay.good
+        if failure is not None:
+            del replay.store
+    if failure is not None:
+        if not good.covers(moment):
+            return failure
+        warnings.append(f"the log cannot be used after revision {good.revision}: {failure}")
+        replay = LogReplay(backup)
+        replay.run(good.log_index, moment)
+        if replay.failure:
+            return replay.failure
+        has_stopped = True
+    store = replay.store
+    time_ms = store.log_time_ms if has_stopped else max(backup.until_ms, store.log_time_ms)
+    if (
+        not has_stopped
+        and not Position(0, store.revision, time_ms).covers(moment)
+        and moment != NEWEST
+    ):
+        return None
     revision = store.revision if moment.revision is None else moment.revision
-    return PastState(store, revision, moment.time_ms or time_ms, backup.header)
+    verified = max(verified, replay.verified.revision)
+    unverified_from = verified + 1 if verified < store.revision else None
+    if unverified_from:
+        warnings.append(
+            f"unverified from revision {unverified_from} on: no later state hash of the cluster "
+            "is recorded, or can be reached"
+        )
+    time_ms = moment.time_ms or time_ms
+    return PastState(store, revision, time_ms, backup.header, tuple(warnings), unverified_from)
 
 
-def _replay_log(store: KvStore, backup: Backup, moment: Moment) -> bool:
-    """Replay the entries after a backup; return whether they go on beyond the moment."""
-    try:
-        for entries, state_hash in backup.blocks():
-            if replay(store, entries, moment):
-                return True
-            if state_hash:
-                check_state(store, state_hash)
-    except ReplayError as error:
-        raise BackupError(f"cannot replay the log after {backup.name}: {error}") from error
-    return False
+def _not_covered(newest: History, moment: Moment, where: str) -> RaftKvError:
+    error = BackupError(f"{format_moment(moment)} {where}")
+    return _with_ranges(error, newest, verifies=all(map(is_short, (*newest.others, newest))))
 
 
-def _not_covered(backups: Sequence[Backup], moment: Moment, where: str) -> BackupError:
-    lines = "".join(f"\n  {one}" for one in ranges_of(backups))
-    return BackupError(f"{format_moment(moment)} {where}. These can be restored:{lines}")
+def _with_ranges(
+    error: RaftKvError, newest: History, *, verifies: bool = True, replays: bool = False
+) -> RaftKvError:
+    """Return the error with a list of what the files still give."""
+    lines = []
+    for history in (*newest.others, newest):
+        ranges = ranges_of(history)
+        if verifies:
+            ranges = [run.range for run in verify_history(history, replays=replays).runs]
+        title = f"--history {history.number}: " if newest.others else ""
+        lines += [f"\n  {title}{one}" for one in ranges]
+    listed = f"These can be restored{'' if verifies else ' if their files are intact'}:"
+    text = f". {listed}{''.join(lines)}" if lines else ". Nothing can be restored"
+    if isinstance(error, DamagedDataError):
+        return DamagedDataError(error.file, error.position, error.detail + text)
+    return BackupError(f"{error}{text}")
 
 
 def settle_deadlines(state: PastState, now_ms: int, *, keeps_ttls: bool) -> None:

@@ -1,36 +1,62 @@
-"""Opens a backup file, standard input or a log archive in the same way, for restore and inspect."""
+"""Opens a backup file, a pipe, a log archive or a data directory in the same way."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Iterator
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 from raftkv.backup import archive
-from raftkv.backup.archive import Block, Span
+from raftkv.backup.archive import Block, Manifest, Span
 from raftkv.backup.backup_file import BackupHeader, BackupReader
-from raftkv.backup.records import BackupError
-from raftkv.errors import DamagedDataError
+from raftkv.backup.manifest_rebuild import rebuild_manifest
+from raftkv.backup.node_directory import is_node_directory, open_node_directory
+from raftkv.backup.records import UNREADABLE, BackupError
+from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.store import KvStore
 from raftkv.seams import DataKeys
 
 STANDARD_STREAM = "-"
 
 
-class Backup:
-    """A backup, and the committed entries that follow it without a gap.
+class Backup(Protocol):
+    """A snapshot, and the log entries that follow it without a gap.
 
-    The constructor and every method raise:
+    Every method raises:
         BackupError: A file cannot be opened, is of a later version, or its key is missing.
         DamagedDataError: A file is damaged or truncated.
 
     Attributes:
-        name: The backup file's name in messages.
-        last_index: Index of the last entry; that of the backup if none follows it.
-        until_ms: Every write acknowledged before this time is in the backup or the entries.
-        until_revision: A revision that includes those writes; the entries may reach further.
+        name: The snapshot file's name in messages.
+        last_index: Index of the last entry; that of the snapshot if none follows it.
+        until_ms: Every write acknowledged before this time is in the snapshot or the entries.
     """
+
+    name: str
+    header: BackupHeader
+    last_index: int
+    until_ms: int
+
+    @property
+    def until_revision(self) -> int:
+        """A revision that includes those writes; the entries may reach further."""
+
+    def load(self) -> KvStore:
+        """Verify the snapshot and return a new store with its state; once only for a pipe."""
+
+    def verify(self) -> None:
+        """Verify the snapshot."""
+
+    def blocks(self) -> Iterator[Block]:
+        """Yield the entries, up to `last_index`, in bounded memory."""
+
+
+class BackupFile:
+    """A `Backup` in a file or pipe, with the log of its span if it is part of an archive."""
 
     def __init__(self, path: str, keys: DataKeys, span: Span | None = None) -> None:
         self._path = Path(path)
@@ -40,6 +66,10 @@ class Backup:
         if path == STANDARD_STREAM:
             self.name = "standard input"
             self._piped = BackupReader(sys.stdin.buffer, self.name, keys)
+        elif self._path.exists() and not self._path.is_file():
+            stream = archive.open_file(self._path)
+            weakref.finalize(self, stream.close)
+            self._piped = BackupReader(stream, self.name, keys)
         with self._reader() as reader:
             self.header: BackupHeader = reader.header
         self.last_index: int = self.header.meta.index if span is None else span.last_index
@@ -47,7 +77,6 @@ class Backup:
         self.until_revision = max(self.header.meta.revision, 0 if span is None else span.revision)
 
     def load(self) -> KvStore:
-        """Verify the backup file and return a new store with its state; once only for a pipe."""
         with self._reader() as reader:
             return reader.load()
 
@@ -58,7 +87,6 @@ class Backup:
                 pass
 
     def blocks(self) -> Iterator[Block]:
-        """Yield the entries after the backup, up to `last_index`, in bounded memory."""
         first, cluster_id = self.header.meta.index + 1, self.header.cluster_id
         directory = self._path.parent
         return archive.read_blocks(directory, self._keys, cluster_id, first, self.last_index)
@@ -72,38 +100,155 @@ class Backup:
             yield BackupReader(stream, self.name, self._keys)
 
 
-def open_backups(path: str, keys: DataKeys) -> list[Backup]:
-    """Return the backups at `path`, oldest first and at least one, reading only their headers.
+class History(list[Backup]):
+    """The backups of one history that can be opened, oldest first.
+
+    Attributes:
+        number: Its number in the archive.
+        others: The archive's earlier histories, unless this one was chosen by number.
+        problems: The damage that was found while it was opened.
+        unopened: Those problems that keep a backup out of the list.
+        warnings: What a restore from it should tell the user.
+        caveats: The same, given the index of the restored state.
+        lost_end: Why its newest state is in none of the backups.
+        deleted: Backups that began a span, and that retention has not deleted, but somebody else.
+        has_expired: Whether retention, which may run meanwhile, has deleted the backup at an index.
+    """
+
+    def __init__(self, backups: Iterable[Backup] = (), number: int = 1) -> None:
+        super().__init__(backups)
+        self.number = number
+        self.others: list[History] = []
+        self.problems: list[RaftKvError] = []
+        self.unopened: list[RaftKvError] = []
+        self.warnings: list[str] = []
+        self.caveats: Callable[[int], list[str]] = lambda _index: []
+        self.lost_end: RaftKvError | None = None
+        self.deleted: list[Path] = []
+        self.has_expired: Callable[[int], bool] = lambda _index: False
+
+
+def open_backups(path: str, keys: DataKeys, history: int | None = None) -> History:
+    """Return the backups at `path`, reading only their headers. It or its `others` has one.
 
     Args:
-        path: A backup file, a log archive's directory, or `-` for standard input.
+        path: A backup file, a log archive, a data directory, or `-` for standard input.
         keys: Encryption keys of the files.
+        history: The number of one of the archive's histories; by default the newest.
 
     Raises:
-        BackupError, DamagedDataError: As `Backup` does.
+        BackupError, DamagedDataError: No backup can be opened.
     """
     directory = Path(path)
-    if path == STANDARD_STREAM or not directory.is_dir():
-        return [Backup(path, keys)]
-    manifest = archive.read_manifest(directory, keys)
-    backups = []
-    for index in archive.indexes_of(directory, archive.BACKUP_PREFIX):
-        name = str(directory / archive.file_name(archive.BACKUP_PREFIX, index))
-        spans = (span for span in manifest.spans if span.base_index <= index <= span.last_index)
-        backup = Backup(name, keys, next(spans, None))
-        found = (backup.header.cluster_id, backup.header.meta.index)
-        if found != (manifest.cluster_id, index):
-            raise DamagedDataError(
-                name,
-                0,
-                f"this is a backup of cluster {found[0]} at entry {found[1]}, "
-                f"not of cluster {manifest.cluster_id} at entry {index}",
+    if path == STANDARD_STREAM or not directory.is_dir() or is_node_directory(path):
+        if history is not None:
+            raise BackupError(f"{path} is not a log archive, so it has no histories")
+        if path != STANDARD_STREAM and directory.is_dir():
+            return _node_history(path, keys)
+        return History([BackupFile(path, keys)])
+    places = {
+        n: one for n, one in archive.histories_of(directory).items() if archive.has_files(one)
+    }
+    if not places:
+        raise archive.not_an_archive(directory)
+    if history is not None:
+        if history not in places:
+            raise BackupError(
+                f"{path} has no history {history}, only {', '.join(map(str, places))}"
             )
-        backups.append(backup)
-    if not backups:
-        raise BackupError(f"{path} has no backup yet")
+        places = {history: places[history]}
+    *others, newest = (_open_history(one, keys, number) for number, one in places.items())
+    newest.others = others
+    if not newest and not any(others):
+        assert newest.lost_end is not None
+        raise newest.lost_end
+    return newest
+
+
+def _node_history(path: str, keys: DataKeys) -> History:
+    backups = open_node_directory(path, keys)
+    history = History(backups)
+    history.problems += backups[-1].damage
+    history.caveats = backups[-1].caveats
+    return history
+
+
+def open_base(
+    directory: Path, keys: DataKeys, cluster_id: str, index: int, span: Span | None = None
+) -> Backup:
+    """Open a backup of an archive, and check that it is what its name says."""
+    path = directory / archive.file_name(archive.BACKUP_PREFIX, index)
+    if not path.is_file():
+        raise DamagedDataError(str(path), 0, "the file is missing")
+    backup = BackupFile(str(path), keys, span)
+    found = (backup.header.cluster_id, backup.header.meta.index)
+    if found != (cluster_id, index):
+        raise DamagedDataError(
+            backup.name,
+            0,
+            f"this is a backup of cluster {found[0]} at entry {found[1]}, "
+            f"not of cluster {cluster_id} at entry {index}",
+        )
+    return backup
+
+
+def _open_history(directory: Path, keys: DataKeys, number: int) -> History:
+    history = History(number=number)
+    history.has_expired = partial(_has_expired, directory, keys)
+    # Listed before the manifest is read, because a writer may be adding files.
+    listed = archive.indexes_of(directory, archive.BACKUP_PREFIX)
+    try:
+        manifest = _manifest_of(directory, keys, history)
+    except UNREADABLE as error:
+        history.problems, history.lost_end = [error], error
+        return history
+    spans = manifest.spans
+    named = {max(span.base_index, manifest.kept_from) for span in spans}
+    newest = spans[-1].newest_base if spans else 0
+    for index in sorted({*listed, *named, newest} - {0}):
+        path = directory / archive.file_name(archive.BACKUP_PREFIX, index)
+        if index != newest and not path.exists():
+            if index in named and not history.has_expired(index):
+                history.deleted.append(path)
+            continue
+        try:
+            span = manifest.span_of(index)
+            history.append(open_base(directory, keys, manifest.cluster_id, index, span))
+        except UNREADABLE as error:
+            if not history.has_expired(index):
+                history.unopened.append(error)
+    history.problems += history.unopened
     # Older spans may have been deleted on purpose, but a restore must not silently end early.
-    if manifest.spans and backups[-1].last_index < manifest.spans[-1].last_index:
-        name = archive.file_name(archive.BACKUP_PREFIX, manifest.spans[-1].base_index)
-        raise DamagedDataError(str(directory / name), 0, "the newest backup is missing")
-    return backups
+    if not history or (spans and history[-1].last_index < spans[-1].last_index):
+        if history.deleted and not history.problems:
+            lost = DamagedDataError(str(history.deleted.pop()), 0, "the newest backup is missing")
+            history.problems.append(lost)
+        history.problems = history.problems or [BackupError(f"{directory} has no backup yet")]
+        history.lost_end = history.problems[-1]
+    return history
+
+
+def _has_expired(directory: Path, keys: DataKeys, index: int) -> bool:
+    if (directory / archive.file_name(archive.BACKUP_PREFIX, index)).exists():
+        return False
+    try:
+        return archive.read_manifest(directory, keys).kept_from > index
+    except UNREADABLE:
+        return False
+
+
+def _manifest_of(directory: Path, keys: DataKeys, history: History) -> Manifest:
+    try:
+        return archive.read_manifest(directory, keys)
+    except DamagedDataError as error:
+        manifest = rebuild_manifest(directory, keys)
+        if manifest is None:
+            raise
+        # A copy of an archive that was being written has an old manifest, and lacks nothing.
+        if not isinstance(error, archive.OutdatedManifestError):
+            history.problems.append(error)
+        history.warnings.append(
+            f"{error}; it was rebuilt from the other files, which cannot show whether newer ones "
+            "are lost"
+        )
+        return manifest

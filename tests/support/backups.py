@@ -10,8 +10,9 @@ from pathlib import Path
 from raftkv.backup.archive import Block
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import Origin, write_backup
+from raftkv.backup.nodes import Nodes
 from raftkv.config.schema import Limits
-from raftkv.engine.ready import KIND_COMMANDS, LogEntry
+from raftkv.engine.ready import KIND_COMMANDS, KIND_NOOP, LogEntry
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, Opcode
@@ -46,6 +47,7 @@ class LoggedStore:
         self.store = KvStore()
         self.term = 1
         self.entries: list[LogEntry] = []
+        self.hashes: dict[int, bytes] = {}
         self.write((int(Opcode.SET_LEVEL), 3))
 
     @property
@@ -59,6 +61,19 @@ class LoggedStore:
         index = self.store.applied_index + 1
         self.store.apply(index, payload)
         self.entries.append((bytes((KIND_COMMANDS,)) + payload, index, self.term))
+        self.hashes[index] = self.store.state_hash
+
+    def replayed(self, last: int, skipped: int = 0) -> LoggedStore:
+        """Return another store with these entries up to an index, one of which may be skipped."""
+        other = LoggedStore(self.cluster_id)
+        for record, index, term in self.entries[1:last]:
+            if index == skipped:
+                other.store.skip(index)
+            else:
+                other.store.apply(index, record[1:])
+            other.entries.append((bytes((KIND_NOOP,)) if index == skipped else record, index, term))
+            other.hashes[index] = other.store.state_hash
+        return other
 
     def snapshot(self) -> tuple[Origin, bytes]:
         """Return the snapshot file of the present state."""
@@ -98,6 +113,56 @@ class LoggedStore:
         """Add the entries that the archive lacks, as one block."""
         block = Block(self.entries[writer.span.last_index :], self.store.state_hash)
         writer.append(block, until_ms=self.time_ms, revision=self.store.revision)
+
+
+class StoreNodes(Nodes):
+    """A node that serves a `LoggedStore`, three entries at a time.
+
+    Attributes:
+        first_index: It has compacted the entries before this one.
+        knows_hashes: False for the replies of 0.3.0.
+    """
+
+    def __init__(self, logged: LoggedStore) -> None:
+        super().__init__(["n1"])
+        self.logged, self.first_index, self.knows_hashes = logged, 1, True
+        self.on_request = lambda _verb: None
+
+    @property
+    def connection(self):
+        return self.logged
+
+    def _ask(self, verb, *arguments):
+        self.on_request(verb)
+        self._meanwhile()
+        logged, store = self.logged, self.logged.store
+        fields = {"cluster_id": logged.cluster_id.encode(), "time_ms": logged.time_ms}
+        if verb == "READ":
+            return self._file[arguments[1] :][:4096]
+        if verb == "BEGIN":
+            _, self._file = logged.snapshot()
+            fields |= {"node": b"n1", "version": b"0.4.0", "index": store.applied_index}
+            fields["size"] = len(self._file)
+        else:
+            (first,) = arguments
+            entries = logged.entries[first - 1 : first + 2] if first >= self.first_index else []
+            fields |= {
+                "first_index": self.first_index, "previous_term": logged.term,
+                "applied_index": store.applied_index, "revision": store.revision,
+                "state_hash": store.state_hash, "terms": [one[2] for one in entries],
+                "records": [one[0] for one in entries],
+            }  # fmt: skip
+            if self.knows_hashes:
+                fields["previous_hash"] = logged.hashes.get(first - 1, b"")
+                fields["last_hash"] = logged.hashes[entries[-1][1]] if entries else b""
+        return [one for name, value in fields.items() for one in (name.encode(), value)]
+
+
+def flip_bit(path: Path, position: int = -5) -> None:
+    data = bytearray(path.read_bytes())
+    data[position] ^= 1
+    with path.open("r+b") as file:
+        file.write(data)
 
 
 def sample() -> LoggedStore:

@@ -3,37 +3,44 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import re
 import signal
 import sys
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
+from raftkv.cli import profile as profiles
 from raftkv.cli import terminal
 from raftkv.cli.commands.backup_reading import (
+    LocalPath,
     header_fields,
     inspect,
     key_file_option,
+    prune,
     summary,
     verify,
 )
 from raftkv.cli.options import Target, target_options
-from raftkv.errors import RaftKvError
+from raftkv.errors import ConfigError, RaftKvError
 
 if TYPE_CHECKING:
-    from raftkv.backup.archive import Span
-    from raftkv.backup.follow import BackedUp, Followed, Stalled
     from raftkv.backup.nodes import Nodes
+    from raftkv.client.protocol import Login
     from raftkv.seams import DataKeys
 
-# Time between two reports of `follow` that say the same.
-REPORT_S: Final = 10.0
+# Time between two reports of the archive's progress to the cluster; each is a log entry.
+RECORD_S: Final = 30.0
+# There is no `m`: whoever means months must not get minutes.
+_SECONDS: Final = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
-@click.group(commands=[verify, inspect])
+@click.group(commands=[verify, inspect, prune])
 def backup() -> None:
     """Take, check and inspect backups.
 
@@ -45,10 +52,67 @@ def backup() -> None:
 def _nodes(target: Target) -> contextlib.closing[Nodes]:
     from raftkv.backup.nodes import Nodes
 
+    if target.bypassed_profile and (directory := profiles.running_local_cluster()):
+        raise RaftKvError(
+            f"two clusters could be meant: give `--profile {target.bypassed_profile}`, or "
+            f"`--profile {profiles.NONE}` for that of `raftkv up` in {directory}"
+        )
     try:
-        return contextlib.closing(Nodes(target.addresses, login=target.login(), tls=target.tls()))
+        return contextlib.closing(
+            Nodes(
+                target.addresses,
+                login=_login_of(target),
+                tls=target.tls(),
+                cluster_id=target.cluster_id,
+            )
+        )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
+
+
+def _login_of(target: Target) -> Callable[[], Login | None]:
+    """Return a function that gives the credentials, with the present content of a password file."""
+    from raftkv.secret_files import password_of, read_option_file
+
+    login, path = target.login(), target.password_file
+
+    def read() -> bytes | None:
+        with contextlib.suppress(ConfigError):
+            if path and os.path.isfile(path):
+                return password_of(read_option_file("--password-file", path))
+        return None
+
+    known = read()
+
+    def present() -> Login | None:
+        nonlocal login, known
+        if login and (found := read()) and found != known:
+            login, known = login._replace(password=found), found
+        return login
+
+    return present
+
+
+def _read_period(_context: click.Context, _parameter: click.Parameter, text: str | None) -> int:
+    found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) *(s|min|h|d|w)", text or "")
+    period_ms = round(float(found[1]) * _SECONDS[found[2]] * 1000) if found else 0
+    if text is not None and not period_ms:
+        raise click.BadParameter(
+            f"must be a period with s, min, h, d or w, such as 14d; got {text!r}"
+        )
+    return period_ms
+
+
+def _read_size(_context: click.Context, _parameter: click.Parameter, text: str) -> int:
+    from raftkv.config.units import parse_quantity
+
+    try:
+        size = parse_quantity(text, "bytes")
+    except ValueError as error:
+        raise click.BadParameter(f"{text!r} {error}") from None
+    if size < 0:
+        raise click.BadParameter(f"{text!r} is negative")
+    return size
 
 
 def _interrupt_on_sigterm() -> None:
@@ -58,7 +122,7 @@ def _interrupt_on_sigterm() -> None:
 
 
 @backup.command()
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True, readable=False))
+@click.argument("file", type=LocalPath(dir_okay=False, allow_dash=True, readable=False))
 @key_file_option("Encrypt with the first key of this file; see `raftkv data-key add`.")
 @click.option("--force", is_flag=True, help="Replace FILE once the new backup is complete.")
 @target_options
@@ -76,10 +140,13 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
     _interrupt_on_sigterm()
     try:
         with _nodes(target) as nodes:
+            nodes.require_one_cluster()
             if is_piped:
                 header = create_stream(nodes, sys.stdout.buffer, keys, deadline_s=target.deadline_s)
             else:
                 header = create_file(nodes, file, keys, replace=force, deadline_s=target.deadline_s)
+            with contextlib.suppress(KeyboardInterrupt):
+                nodes.report("BACKUP", header.origin.taken_ms)
     except KeyboardInterrupt:
         raise RaftKvError("interrupted; no complete backup was written") from None
     with contextlib.redirect_stdout(sys.stderr if is_piped else sys.stdout):
@@ -90,7 +157,7 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
 
 
 @backup.command()
-@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", type=LocalPath(file_okay=False, path_type=Path))
 @key_file_option("Encrypt with the first key of this file; see `raftkv data-key add`.")
 @click.option(
     "--interval",
@@ -101,110 +168,58 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
     help="Pause once the archive is up to date.",
 )
 @click.option("--once", is_flag=True, help="Exit once the archive is up to date.")
+@click.option("--keep", "keep_ms", metavar="PERIOD", callback=_read_period,
+              help="Delete what no restore to the last PERIOD (14d, 36h) needs.")  # fmt: skip
+@click.option("--base-after", metavar="SIZE", default="8mb", show_default=True, callback=_read_size,
+              help="Take no new backup for a shorter log.")  # fmt: skip
 @target_options
-def follow(directory: Path, keys: DataKeys, interval: float, target: Target, *, once: bool) -> None:
-    """Keep a backup and the committed log after it in DIRECTORY, until interrupted.
+def follow(
+    directory: Path, keys: DataKeys, interval: float, keep_ms: int, base_after: int,
+    target: Target, *, once: bool,
+) -> None:  # fmt: skip
+    """Keep backups and the committed log after them in DIRECTORY, until interrupted.
 
-    `raftkv restore DIRECTORY --at` then goes back to any moment since the backup. After any
-    interruption, the same command resumes. If the cluster has compacted the missing entries
-    meanwhile, it takes a new backup and reports the span that cannot be restored.
+    `raftkv restore DIRECTORY --at` then goes back to any moment since the first backup. After any
+    interruption, the same command resumes. It takes a new backup when the log has grown long, when
+    files are damaged, and when the cluster's log no longer continues the archive.
     """
     from raftkv.backup.archive_writer import ArchiveWriter
-    from raftkv.backup.follow import Followed, Stalled, follow_once
+    from raftkv.backup.follow import Followed, Follower, Policy, Stalled
+    from raftkv.cli.commands.backup_progress import Reporter
 
     _interrupt_on_sigterm()
     try:
         with _nodes(target) as nodes, contextlib.closing(ArchiveWriter(directory, keys)) as writer:
-            reporter = _Reporter(directory, writer.span, as_json=target.json)
-            served_s = time.monotonic()
+            reporter = Reporter(directory, writer.span, as_json=target.json)
+            if writer.lost_manifest:
+                reporter.damaged(writer.lost_manifest, "it was rebuilt")
+            nodes.require_one_cluster()
+            follower = Follower(
+                nodes,
+                writer,
+                Policy(keep_ms, base_after),
+                now_s=time.monotonic,
+                wall_ms=lambda: int(datetime.now(UTC).timestamp() * 1000),
+            )
+            served_s = record_s = time.monotonic()
             while True:
-                outcome = follow_once(nodes, writer)
+                outcome = follower.step()
                 reporter.report(outcome)
                 if not isinstance(outcome, Stalled):
                     served_s = time.monotonic()
                 elif once and time.monotonic() - served_s > target.deadline_s:
                     raise RaftKvError(f"no node can serve the log: {'; '.join(outcome.reasons)}")
-                is_current = isinstance(outcome, Followed) and not outcome.lag_entries
-                if once and is_current:
-                    return
-                if is_current or isinstance(outcome, Stalled):
+                if isinstance(outcome, Followed) and not outcome.lag_entries:
+                    if served_s >= record_s:
+                        nodes.report("ARCHIVE", outcome.span.until_ms)
+                        record_s = served_s + RECORD_S
+                    if once:
+                        return
+                    time.sleep(interval)
+                elif isinstance(outcome, Stalled):
                     time.sleep(interval)
     except OSError as error:
         raise RaftKvError(f"cannot write to {directory}: {error.strerror or error}") from error
     except KeyboardInterrupt:
         if once:
             raise RaftKvError(f"interrupted before {directory} was up to date") from None
-
-
-class _Reporter:
-    """Prints each change in the state of `follow`, and its lag at intervals."""
-
-    def __init__(self, directory: Path, span: Span | None, *, as_json: bool) -> None:
-        self._directory = directory
-        self._as_json = as_json
-        # When the archive was last complete. Until a node answers, the local clock has to tell.
-        age_s = 0 if span is None else datetime.now(UTC).timestamp() - span.until_ms / 1000
-        self._complete_s = time.monotonic() - max(0, age_s)
-        self._due_s = 0.0
-        self._state = ""
-
-    def report(self, outcome: BackedUp | Followed | Stalled) -> None:
-        from raftkv.backup.follow import BackedUp, Followed
-        from raftkv.backup.moments import format_time
-
-        now_s = time.monotonic()
-        if isinstance(outcome, BackedUp):
-            self._state = ""
-            self._backed_up(outcome)
-        elif isinstance(outcome, Followed):
-            span, lag_entries, lag_ms = outcome
-            self._complete_s = now_s - lag_ms / 1000
-            # Under load, many replies leave the archive behind for a moment; that is no change.
-            is_behind = lag_entries and self._state != "current"
-            if self._is_due("behind" if is_behind else "current", now_s):
-                until = format_time(span.until_ms)
-                self._say(
-                    f"complete up to revision {span.revision} at {until}; "
-                    f"lag {lag_entries} entries, {lag_ms / 1000:.1f} s",
-                    "progress",
-                    revision=span.revision,
-                    time=until,
-                    lag_entries=lag_entries,
-                    lag_s=lag_ms / 1000,
-                )
-        elif self._is_due("stalled", now_s):
-            lag_s = round(now_s - self._complete_s, 3)
-            text = f"stalled, lag {lag_s:.1f} s: {'; '.join(outcome.reasons)}"
-            self._say(text, "stalled", lag_s=lag_s, reasons=outcome.reasons)
-
-    def _is_due(self, state: str, now_s: float) -> bool:
-        if state == self._state and now_s < self._due_s:
-            return False
-        self._state, self._due_s = state, now_s + REPORT_S
-        return True
-
-    def _backed_up(self, outcome: BackedUp) -> None:
-        from raftkv.backup.moments import format_time
-
-        header, span = outcome
-        if span is not None:
-            first, last = format_time(span.until_ms), format_time(header.meta.log_time_ms)
-            self._say(
-                f"the cluster has compacted entries that the archive lacks; the span after "
-                f"revision {span.revision} at {first} and before revision {header.meta.revision} "
-                f"at {last} is missing",
-                "gap",
-                after_revision=span.revision,
-                after_time=first,
-                before_revision=header.meta.revision,
-                before_time=last,
-            )
-        self._say(f"new backup: {summary(header)}", "backup", **header_fields(header))
-
-    def _say(self, text: str, event: str, **fields: object) -> None:
-        if self._as_json:
-            terminal.echo_json({"event": event, **fields})
-        elif event in ("gap", "stalled"):
-            terminal.echo_warning(f"{self._directory}: {text}")
-        else:
-            terminal.echo_value(f"{self._directory}: {text}")

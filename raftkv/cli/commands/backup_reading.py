@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Callable, Iterator
+from itertools import pairwise
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -15,10 +18,33 @@ from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
 if TYPE_CHECKING:
     from raftkv.backup.backup_file import BackupHeader
     from raftkv.backup.inspection import Contents, Finding
-    from raftkv.backup.source import Backup
+    from raftkv.backup.moments import Range
+    from raftkv.backup.source import Backup, History
+    from raftkv.backup.verification import Segment, Verdict
     from raftkv.seams import DataKeys
 
-_SOURCE = click.argument("source", type=click.Path(allow_dash=True, readable=False))
+_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+
+
+class LocalPath(click.Path):
+    """A path, and not a URL, which would name a local directory such as `s3:`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Refuse a URL."""
+        if isinstance(value, str) and (found := _URL.match(value)):
+            self.fail(
+                f"{found[0]} is not supported: name a local path, and copy it to or from other "
+                "storage with a tool such as rclone.",
+                param,
+                ctx,
+            )
+        return super().convert(value, param, ctx)
+
+
+_SOURCE = click.argument("source", type=LocalPath(allow_dash=True, readable=False))
+_HISTORY = click.option(
+    "--history", type=click.IntRange(min=1), metavar="N", help="Only this history of an archive."
+)
 _JSON = click.option("--json", "json_output", is_flag=True, help="Write JSON, one value per line.")
 _KEY_HELP = "Key file, if the backup is encrypted."
 
@@ -83,7 +109,11 @@ def _reporting(source: str, *, as_json: bool) -> Iterator[None]:
     except (RaftKvError, OSError) as error:
         failure = error if isinstance(error, RaftKvError) else RaftKvError(f"{source}: {error}")
         terminal.echo_error(failure, as_json_line=as_json)
-        if isinstance(error, DamagedDataError) and error.advice and not as_json:
+        if (
+            isinstance(error, DamagedDataError)
+            and error.advice
+            and not (as_json or os.path.isdir(source))
+        ):
             click.echo(error.advice, err=True)
         raise SystemExit(terminal.EXIT_FAILED) from None
 
@@ -92,32 +122,107 @@ def _reporting(source: str, *, as_json: bool) -> Iterator[None]:
 @_SOURCE
 @key_file_option(_KEY_HELP)
 @click.option("--replay", is_flag=True, help="Also load the data and replay the log, in memory.")
+@click.option("--strict", is_flag=True, help="Also fail if the newest history has a gap.")
+@_HISTORY
 @_JSON
-def verify(source: str, keys: DataKeys, *, replay: bool, json_output: bool) -> None:
+def verify(
+    source: str,
+    keys: DataKeys,
+    history: int | None,
+    *,
+    replay: bool,
+    strict: bool,
+    json_output: bool,
+) -> None:
     """Check every byte of SOURCE: a backup, a directory of `backup follow`, or - for a pipe.
 
-    Exits with 1 and names the file if anything is damaged, truncated or missing.
+    Exits with 1 and names the file if anything is damaged, truncated or missing. For a directory,
+    it lists the revisions that can be restored all the same.
     """
-    from raftkv.backup.inspection import replay_findings
     from raftkv.backup.source import open_backups
+    from raftkv.backup.verification import verify_history
 
     as_json = _wants_json(json_output)
     with _reporting(source, as_json=as_json):
-        backups = open_backups(source, keys)
-        for backup in backups:
-            if not replay:
-                backup.verify()
-            for _ in replay_findings(backup.load(), backup) if replay else backup.blocks():
-                pass
-            entries = backup.last_index - backup.header.meta.index
-            if as_json:
-                fields = header_fields(backup.header)
-                terminal.echo_json({"file": backup.name, **fields, "entries": entries})
-            else:
-                log = f"; log entries after it: {entries}" if entries else ""
-                terminal.echo_value(f"{backup.name}: intact; {summary(backup.header)}{log}")
-        if os.path.isdir(source):
-            _show_ranges(backups, as_json=as_json)
+        newest, problems = open_backups(source, keys, history), []
+        for one in (*newest.others, newest):
+            verdict = verify_history(one, replays=replay)
+            for segment in verdict.segments:
+                _show_segment(segment, as_json=as_json)
+            if os.path.isdir(source):
+                _show_ranges([run.range for run in verdict.runs], one, newest, as_json=as_json)
+            problems += verdict.problems
+        if strict:
+            problems += _gaps_of(newest, verdict)
+        _fail_with(problems, as_json=as_json)
+
+
+def _show_segment(segment: Segment, *, as_json: bool) -> None:
+    backup = segment.backup
+    entries = segment.last_index - backup.header.meta.index
+    if as_json:
+        fields = header_fields(backup.header)
+        terminal.echo_json({"file": backup.name, **fields, "entries": entries})
+        return
+    log = f"; log entries after it: {entries}" if entries else ""
+    state = "intact"
+    if segment.failure:
+        state = f"its log is broken, and the last good revision is {segment.range.last_revision}"
+    terminal.echo_value(f"{backup.name}: {state}; {summary(backup.header)}{log}")
+
+
+def _gaps_of(history: History, verdict: Verdict) -> list[RaftKvError]:
+    texts = [f"{path} is missing" for path in history.deleted]
+    for before, after in pairwise(run.range for run in verdict.runs):
+        texts.append(
+            f"the log has a gap after revision {before.last_revision} and before revision "
+            f"{after.first_revision}"
+        )
+    return list(map(RaftKvError, texts))
+
+
+def _fail_with(problems: list[RaftKvError], *, as_json: bool) -> None:
+    for problem in problems[:-1]:
+        terminal.echo_error(problem, as_json_line=as_json)
+    if problems:
+        raise problems[-1]
+
+
+@click.command()
+@click.argument("directory", type=LocalPath(exists=True, file_okay=False, path_type=Path))
+@click.option("--keep", type=click.IntRange(min=1), required=True, metavar="N",
+              help="How many backups of each cluster to keep.")  # fmt: skip
+@key_file_option(_KEY_HELP)
+@click.option("--dry-run", is_flag=True, help="Only show what would be deleted.")
+@_JSON
+def prune(directory: Path, keep: int, keys: DataKeys, *, dry_run: bool, json_output: bool) -> None:
+    """Delete all but the newest of the backups named raftkv-*Z.backup in DIRECTORY.
+
+    Only intact backups of the same cluster displace an older one, so those of a cluster that came
+    back empty never displace the real ones. A file that cannot be read stays, with a warning.
+    """
+    from raftkv.backup.retention import surplus_backups
+
+    as_json = _wants_json(json_output)
+    with _reporting(str(directory), as_json=as_json):
+        found = sorted(directory.glob("raftkv-*Z.backup"))
+        paths = [path for path in found if path.is_file() and not path.is_symlink()]
+        files, kept, problems = surplus_backups(paths, keys, keep)
+        if not kept:
+            _fail_with(problems, as_json=as_json)
+        for problem in problems:
+            terminal.echo_warning(f"not counted and not deleted: {problem}")
+        if len(kept) > 1:
+            terminal.echo_warning(f"{directory} has backups of the clusters {' and '.join(kept)}")
+        for path in files:
+            if not dry_run:
+                path.unlink()
+            if not as_json:
+                terminal.echo_value(f"{path}: {'would be deleted' if dry_run else 'deleted'}")
+        if as_json:
+            terminal.echo_json({"deleted": list(map(str, files)), "kept": dict(kept)})
+        else:
+            terminal.echo_value(f"Kept {terminal.count_of(kept.total(), 'backup')}.")
 
 
 @click.command()
@@ -126,16 +231,24 @@ def verify(source: str, keys: DataKeys, *, replay: bool, json_output: bool) -> N
 @click.option("--changes", "key", metavar="KEY", help="List the changes of KEY, not the flushes.")
 @click.option("--db", type=click.IntRange(0, 15), default=0, metavar="N", help="Database of KEY.")
 @click.option("--header", is_flag=True, help="Read only the headers; do not load the data.")
+@_HISTORY
 @_JSON
 def inspect(
-    source: str, keys: DataKeys, key: str | None, db: int, *, header: bool, json_output: bool
+    source: str,
+    keys: DataKeys,
+    key: str | None,
+    db: int,
+    history: int | None,
+    *,
+    header: bool,
+    json_output: bool,
 ) -> None:
     """Show what SOURCE holds: a backup, a directory of `backup follow`, or - for a pipe.
 
     For a directory, it replays the log and lists each FLUSHALL and FLUSHDB, with the value of
     `raftkv restore --at` that gives the state just before. It needs as much memory as a node.
     """
-    from raftkv.backup.inspection import contents_of, oldest_of_each_span, replay_findings
+    from raftkv.backup.inspection import contents_of
     from raftkv.backup.source import open_backups
     from raftkv.kv.catalog.databases import prefix_of
 
@@ -144,19 +257,66 @@ def inspect(
         raise click.UsageError("--changes needs a directory of `backup follow`, and no --header.")
     stored_key = None if key is None else prefix_of(db) + os.fsencode(key)
     with _reporting(source, as_json=as_json):
-        backups = open_backups(source, keys)
-        for backup in backups if header else oldest_of_each_span(backups):
+        newest, problems = open_backups(source, keys, history), []
+        if not is_archive:
+            contents = None if header else contents_of(newest[0].load())
+            _show_backup(newest[0], contents, as_json=as_json)
+            return
+        for one in (*newest.others, newest):
             if header:
-                _show_backup(backup, None, as_json=as_json)
-                continue
-            store = backup.load()
-            _show_backup(backup, contents_of(store), as_json=as_json)
-            if is_archive:
+                problems += _show_headers(one, newest, as_json=as_json)
+            else:
                 what = "flush" if key is None else f"change of {key}"
-                _show_findings(replay_findings(store, backup, stored_key), what, as_json=as_json)
-            del store
-        if is_archive:
-            _show_ranges(backups, as_json=as_json)
+                problems += _show_log(one, newest, stored_key, what, as_json=as_json)
+        _fail_with(problems, as_json=as_json)
+
+
+def _show_headers(history: History, newest: History, *, as_json: bool) -> list[RaftKvError]:
+    from raftkv.backup.moments import ranges_of
+    from raftkv.backup.verification import is_short, verify_history
+
+    for backup in history:
+        _show_backup(backup, None, as_json=as_json)
+    ranges, problems = ranges_of(history), history.problems
+    if is_short(history):
+        verdict = verify_history(history)
+        ranges, problems = [run.range for run in verdict.runs], verdict.problems
+    else:
+        terminal.echo_warning("the files were not checked; `raftkv backup verify` does that")
+    _show_ranges(ranges, history, newest, as_json=as_json)
+    return problems
+
+
+def _show_log(
+    history: History, newest: History, key: bytes | None, what: str, *, as_json: bool
+) -> list[RaftKvError]:
+    """Show the findings in all of a history that can be read; return what is wrong with it."""
+    from raftkv.backup.inspection import contents_of, replay_findings
+    from raftkv.backup.records import UNREADABLE
+    from raftkv.backup.verification import verify_history
+
+    verdict, failures = verify_history(history), []
+    number = history.number if newest.others or newest.number > 1 else None
+    runs, is_replayed = verdict.runs, False
+    while runs:
+        backup, last_index, _, _ = runs.pop(0)
+        store = backup.load()
+        _show_backup(backup, contents_of(store), as_json=as_json)
+        try:
+            findings = replay_findings(store, backup, key, last_index)
+            _show_findings(findings, what, number, as_json=as_json)
+        except UNREADABLE as error:
+            failures.append(error.with_traceback(None))
+        del store
+        if failures and not is_replayed:
+            verdict, is_replayed = verify_history(history, replays=True), True
+            runs = [
+                one
+                for one in verdict.runs
+                if one.backup.header.meta.index > backup.header.meta.index
+            ]
+    _show_ranges([run.range for run in verdict.runs], history, newest, as_json=as_json)
+    return [*(verdict.problems or failures)]
 
 
 def _show_backup(backup: Backup, contents: Contents | None, *, as_json: bool) -> None:
@@ -181,30 +341,39 @@ def _text(value: object) -> object:
     return ", ".join(terminal.printable(one) if type(one) is bytes else one for one in value) or "-"
 
 
-def _show_findings(findings: Iterator[Finding], what: str, *, as_json: bool) -> None:
+def _show_findings(
+    findings: Iterator[Finding], what: str, history: int | None, *, as_json: bool
+) -> None:
     from raftkv.backup.moments import format_time
 
     count = 0
-    for count, (time_ms, at, command, effect) in enumerate(findings, 1):
+    for count, (time_ms, at, command, effect, database) in enumerate(findings, 1):
         time = format_time(time_ms)
+        given = (("at", at), ("history", history), ("db", database))
+        options = {name: value for name, value in given if value is not None}
         if as_json:
-            terminal.echo_json({"time": time, "command": command, "effect": effect, "at": at})
+            terminal.echo_json({"time": time, "command": command, "effect": effect, **options})
             continue
         if count == 1:
             click.echo(f"{'time':<24}  {'effect':<7}  {'command':<24}  to restore to just before")
-        click.echo(f"{time}  {effect:<7}  {command:<24}  --at {at}")
+        words = f"--at {at}" + (f" --history {history}" if history else "")
+        words += "" if database is None else f" (with --keys, add --db {database})"
+        click.echo(f"{time}  {effect:<7}  {command:<24}  {words}")
     if not as_json:
         terminal.echo_value("" if count else f"No {what} in the log after this backup.\n")
 
 
-def _show_ranges(backups: list[Backup], *, as_json: bool) -> None:
-    from raftkv.backup.moments import format_time, ranges_of
+def _show_ranges(ranges: list[Range], history: History, newest: History, *, as_json: bool) -> None:
+    from raftkv.backup.moments import format_time
 
-    for number, one in enumerate(ranges_of(backups)):
+    for warning in (*history.warnings, *history.caveats(history[-1].last_index if history else 0)):
+        terminal.echo_warning(warning)
+    named = {"history": history.number} if newest.others else {}
+    option = f", with --history {history.number}" if named else ""
+    for number, one in enumerate(ranges):
         if as_json:
             times = [format_time(one.first_ms), format_time(one.last_ms)]
-            terminal.echo_json(
-                {"revisions": [one.first_revision, one.last_revision], "times": times}
-            )
+            revisions = [one.first_revision, one.last_revision]
+            terminal.echo_json({"revisions": revisions, "times": times, **named})
         else:
-            click.echo(f"{'After a gap, can' if number else 'Can'} restore {one}")
+            click.echo(f"{'After a gap, can' if number else 'Can'} restore {one}{option}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.errors import CommandError
 from raftkv.replica.offline.replay import Moment
+from raftkv.replica.offline.skip_entry import record_skip
 from raftkv.storage.encryption_keys import NO_KEYS, add_data_key, load_data_keys
 from raftkv.testing import LocalCluster
 from tests.support.backups import command_of
@@ -65,6 +67,7 @@ def following(directory, nodes, *words, **environment):
         subprocess.Popen(
             [*command, "--nodes", nodes, "--interval", "0.02"],
             env={**node_environment(), **environment},
+            cwd=directory.parent,
             stdout=log,
             stderr=log,
         ) as process,
@@ -118,7 +121,7 @@ def test_a_backup_through_tls_and_a_follower_has_everything(cluster, client, tmp
 
 def test_only_an_administrator_who_may_read_all_keys_gets_anything(cluster, client, tmp_path):
     rules = {
-        "operator": ("+@admin", "%R~*"),
+        "operator": ("%R~*", "+raft|backup", "+acl|list", "+raft|members"),
         "some-keys": ("+@all", "~app:*"),
         "writer": ("+@all", "%W~*"),
         "no-admin": ("+@all", "-@admin", "~*"),
@@ -231,6 +234,89 @@ def test_follow_reports_the_missing_span_and_refuses_another_cluster(cluster, tm
     result = backup("follow", archive, nodes=cluster.addresses[0])
     assert result.exit_code == 1
     assert "but this is cluster" in result.stderr
+
+
+@pytest.mark.parametrize("accident", ["skip", "disk copy"])
+def test_follow_keeps_the_history_that_the_cluster_has_left(tmp_path, accident):
+    archive = tmp_path / "archive"
+    with Cluster(tmp_path, size=1) as single, following(archive, single.addresses[0]):
+        single.start()
+        single.wait_until_upgraded()
+        (node,) = single.nodes
+        node.call("SET", "balance", 100)
+        wait_for_archive(single, archive)
+        single.wait_until(lambda: node.status()["archive_time_ms"], "the archive's first report")
+        shutil.copytree(node.data_dir, tmp_path / "copy")
+        node.call("INCRBY", "balance", 5000)
+        status = node.status()
+        node.call("INCRBY", "balance", 7)
+        wait_for_archive(single, archive)
+        node.kill()
+        if accident == "skip":
+            record_skip(str(node.data_dir), (status["applied_index"], status["term"]))
+        else:
+            shutil.rmtree(node.data_dir)
+            (tmp_path / "copy").rename(node.data_dir)
+        single.start()
+        wait_for_archive(single, archive / "history-2")
+        balances = [node.call("INCR", "balance") for _ in range(4)]
+        wait_for_archive(single, archive / "history-2")
+    assert "left the archived history" in archive.with_suffix(".log").read_text()
+    backups = open_backups(str(archive), NO_KEYS)
+    assert int(state_at(backups).store.find(b"balance")[0]) == balances[-1] < 5000
+    assert state_at(open_backups(str(archive), NO_KEYS, 1)).store.find(b"balance")[0] == b"5107"
+
+
+def test_follow_leaves_a_frozen_node_and_reads_a_changed_password(cluster, client, tmp_path):
+    archive, password = tmp_path / "archive", tmp_path / "password"
+    rules = ("on", "%R~*", "+raft|backup", "+acl|list", "+raft|members")
+    client.execute("ACL", "SETUSER", "archiver", ">old", *rules)
+    password.write_text("old\n")
+    cluster.wait_until_converged()
+    feeder = cluster.followers()[0]
+    with following(archive, feeder.client, "--user", "archiver", "--password-file", password):
+        wait_for_archive(cluster, archive)
+        client.execute("ACL", "SETUSER", "archiver", "resetpass", ">new")
+        password.write_text("new\n")
+        cluster.wait_until_converged()
+        feeder.pause()
+        client.set("after", "1")
+        wait_for_archive(cluster, archive)
+    assert len(open_backups(str(archive), NO_KEYS)) == 1
+
+
+def test_nothing_is_saved_from_two_clusters_or_from_one_that_is_not_pinned(cluster, tmp_path):
+    (tmp_path / "other").mkdir()
+    with Cluster(tmp_path / "other", size=1) as other:
+        other.start()
+        ids = [one.nodes[0].call("HELLO", "CLUSTERID").decode() for one in (cluster, other)]
+        both = ",".join([*other.addresses, *cluster.addresses])
+        for words in (("create", tmp_path / "b"), ("follow", tmp_path / "a", "--once")):
+            for result in (
+                backup(*words, nodes=both),
+                backup(*words, "--cluster-id", ids[0], nodes=other.addresses[0]),
+            ):
+                assert result.exit_code == 1
+                assert all(one in result.stderr for one in ids), result.stderr
+    assert not [*tmp_path.glob("b"), *tmp_path.glob("a/*")]
+
+
+def test_files_of_0_3_0_are_continued_and_its_nodes_are_followed(tmp_path):
+    source, archive = require_release("0.3.0", tmp_path / "source"), tmp_path / "archive"
+    with Cluster(tmp_path, size=1) as old:
+        (node,) = old.nodes
+        node.environment = {"PYTHONPATH": str(source)}
+        old.start()
+        for environment in (node.environment, {}, {}):
+            node.call("INCR", "n")
+            with following(archive, node.client, **environment):
+                wait_for_archive(old, archive)
+                node.call("INCR", "n")
+                wait_for_archive(old, archive)
+    assert run_command(["backup", "verify", str(archive), "--strict", "--replay"]).exit_code == 0
+    backups = open_backups(str(archive), NO_KEYS)
+    for revision in range(1, 7):
+        assert int(state_at(backups, Moment(revision)).store.find(b"n")[0]) == revision
 
 
 def test_a_witness_refuses_and_the_command_finds_a_data_node(tmp_path):

@@ -15,6 +15,11 @@ class SimulatedNodes(Nodes):
         super().__init__(names or list(cluster.nodes))
         self._cluster = cluster
 
+    @property
+    def connection(self):
+        node = self._cluster.nodes[self.addresses[0]]
+        return node.replica if node.alive else None
+
     def _call(self, *arguments):
         assert arguments == ("RAFT", "MEMBERS")
         members = self._cluster.nodes[self.addresses[0]].replica.configuration.members

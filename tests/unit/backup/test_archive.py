@@ -7,11 +7,12 @@ import shutil
 
 import pytest
 
-from raftkv.backup.archive import MANIFEST_NAME
+from raftkv.backup.archive import MANIFEST_NAME, Block
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.new_file import new_file
 from raftkv.backup.records import BackupError
 from raftkv.backup.source import open_backups
+from raftkv.backup.verification import verify_history
 from raftkv.errors import DamagedDataError
 from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
 from tests.support.backups import KEY, sample, sample_keys
@@ -22,8 +23,8 @@ FILES = sorted(path.name for path in (GOLDEN / "backup-v1" / "plain").iterdir())
 
 def entries_of(directory, keys=NO_KEYS):
     backups = open_backups(str(directory), keys)
-    for backup in backups:
-        backup.verify()
+    for problem in verify_history(backups).problems:
+        raise problem
     return [entry for one in backups for block in one.blocks() for entry in block.entries]
 
 
@@ -94,23 +95,12 @@ def test_a_writer_refuses_what_is_not_its_own(archive, tmp_path):
         ArchiveWriter(archive, NO_KEYS)
 
 
-def test_an_archive_whose_backup_was_deleted_is_not_continued(tmp_path):
-    logged = sample()
-    with contextlib.closing(ArchiveWriter(tmp_path, NO_KEYS)) as writer:
-        logged.start_span(writer)
-        next(tmp_path.glob("backup-*")).unlink()
-        with pytest.raises(BackupError, match="cannot be restored"):
-            writer.append(None, until_ms=logged.time_ms + 1)
-    with pytest.raises(BackupError, match="cannot be restored"):
-        ArchiveWriter(tmp_path, NO_KEYS)
-
-
 def test_an_archive_is_not_continued_without_the_key_of_its_backup(tmp_path):
     logged, new = sample(), make_key(bytes(32))
     with contextlib.closing(ArchiveWriter(tmp_path, sample_keys())) as writer:
         logged.start_span(writer)
     with contextlib.closing(ArchiveWriter(tmp_path, DataKeys([new, KEY]))) as writer:
-        writer.append(None, until_ms=logged.time_ms + 1)
+        writer.append(Block([], b""), until_ms=logged.time_ms + 1)
     with pytest.raises(BackupError, match=f"is encrypted with key {KEY.id.hex()}"):
         ArchiveWriter(tmp_path, DataKeys([new]))
 

@@ -7,13 +7,12 @@ import dataclasses
 from functools import partial
 from io import BytesIO
 
-import msgspec
 import pytest
 
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupReader, write_backup
 from raftkv.backup.create import create_stream
-from raftkv.backup.follow import BackedUp, Followed, Stalled, follow_once
+from raftkv.backup.follow import BackedUp, Followed, Follower, Stalled
 from raftkv.backup.records import BackupError, NodeFailedError
 from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
@@ -72,6 +71,10 @@ def links_of(cluster, name):
 
 def follower_of(cluster):
     return next(name for name, node in cluster.nodes.items() if node is not cluster.leader())
+
+
+def follow_once(nodes, writer):
+    return Follower(nodes, writer, now_s=float, wall_ms=int).step()
 
 
 def catch_up(nodes, writer):
@@ -240,17 +243,12 @@ def test_a_skipped_entry_is_served_as_a_no_op():
     assert reply.records[0] == bytes((KIND_NOOP,))
 
 
-def test_another_cluster_or_history_is_refused_and_nothing_changes(writer):
+def test_another_cluster_is_refused_and_nothing_changes(writer):
     cluster = started()
     catch_up(SimulatedNodes(cluster), writer)
     before = {path: path.read_bytes() for path in writer.directory.iterdir()}
     with pytest.raises(BackupError, match="but this is cluster"):
         follow_once(SimulatedNodes(started(seed=6)), writer)
-    for change in ({"last_term": 99}, {"last_index": 99}):
-        span = msgspec.structs.replace(writer.span, **change)
-        writer.manifest = msgspec.structs.replace(writer.manifest, spans=(span,))
-        with pytest.raises(BackupError, match="is not in the cluster's log"):
-            follow_once(SimulatedNodes(cluster), writer)
     assert {path: path.read_bytes() for path in writer.directory.iterdir()} == before
 
 

@@ -42,7 +42,7 @@ def found_in(backups, key=None, shown="GET n"):
     findings = replay_findings(backups[0].load(), backups[0], key)
     return [
         (command, effect, state_at(backups, Moment(revision)).store.execute(command_of(shown)))
-        for _, revision, command, effect in findings
+        for _, revision, command, effect, _ in findings
     ]
 
 

@@ -15,7 +15,7 @@ from raftkv.deploy.cluster_files import local_members
 from raftkv.replica.offline.new_cluster import new_token
 from raftkv.replica.offline.replay import Moment
 from raftkv.storage.encryption_keys import NO_KEYS
-from tests.support.backups import START_MS, command_of, sample, write_sample_archive
+from tests.support.backups import START_MS, command_of, flip_bit, sample, write_sample_archive
 
 RANGES = (
     "These can be restored:\n"
@@ -91,6 +91,39 @@ def test_a_replay_that_gives_another_state_than_the_cluster_had_is_refused(tmp_p
     writer.close()
     with pytest.raises(BackupError, match=r"backup-0+3\S*: the state hash after entry 4 is"):
         state_at(open_backups(str(tmp_path), NO_KEYS))
+
+
+def archive_with_hashes(directory, *hashes):
+    """Archive revisions 6 and up, two per block; True stands for the right state hash."""
+    logged, writer = sample(), ArchiveWriter(directory, NO_KEYS)
+    logged.start_span(writer)
+    for given in hashes:
+        logged.write("INCR n", "INCR n")
+        block = Block(logged.entries[-1:], logged.store.state_hash if given is True else given)
+        writer.append(block, until_ms=logged.time_ms, revision=logged.store.revision)
+    writer.close()
+    return open_backups(str(directory), NO_KEYS)
+
+
+@pytest.mark.parametrize("moment", [Moment(8), Moment(10), Moment(time_ms=START_MS + 5500)])
+def test_a_moment_is_refused_if_the_next_state_hash_differs(tmp_path, moment):
+    backups = archive_with_hashes(tmp_path, True, b"", bytes(16))
+    with pytest.raises(BackupError, match=r"(?s)hash after entry 6 .*revisions 5 to 7,"):
+        state_at(backups, moment)
+    state = state_at(backups, Moment(7))
+    assert (read(state.store, "GET n"), state.unverified_from) == (b"2", None)
+
+
+def test_a_moment_without_a_later_state_hash_is_restored_as_unverified(tmp_path):
+    backups = archive_with_hashes(tmp_path / "none", True, b"")
+    found = [state_at(backups, Moment(at)).unverified_from for at in (6, 7, 8, None)]
+    assert found == [None, None, 8, 8]
+    backups = archive_with_hashes(tmp_path / "damaged", True, b"", True)
+    assert state_at(backups, Moment(8)).unverified_from is None
+    flip_bit(next(tmp_path.glob("damaged/log-*")))
+    state = state_at(backups, Moment(8))
+    assert read(state.store, "GET n") == b"3"
+    assert "unverified from revision 8 on" in state.warnings[0]
 
 
 def restored(backups, wall_ms, *, keeps_ttls=False):

@@ -38,6 +38,11 @@ class SimNodes(Nodes):
         super().__init__([node.name for node in cluster.data_nodes()])
         self._cluster = cluster
 
+    @property
+    def connection(self) -> object:
+        node = self._cluster.nodes[self.addresses[0]]
+        return node.replica if node.alive else None
+
     def learn_members(self) -> None:
         """Do nothing: the members stay the same while backups are taken."""
 
@@ -116,10 +121,13 @@ class Operator:
         invariants = self._cluster.invariants
         committed = invariants.commit_index
         with contextlib.closing(ArchiveWriter(self.archive, NO_KEYS)) as writer:
-            step = follow.follow_once(SimNodes(cluster) if cluster else self._nodes, writer)
+            nodes = SimNodes(cluster) if cluster else self._nodes
+            step = follow.Follower(nodes, writer, now_s=float, wall_ms=int).step()
             span = writer.span
         if isinstance(step, follow.BackedUp) and cluster is None:
             self._judge_header(step.header, committed)
+            if step.history is not None:
+                raise Violation("follow sees a divergence", invariant="follow_names_every_gap")
             if step.overtaken is not None:
                 self.gaps.append((step.overtaken.last_index, step.header.meta.index))
         if span is None or cluster is not None:

@@ -238,7 +238,12 @@ def _own_cluster_ids() -> AbstractContextManager[None]:
 
 _BACKUPS_INIT = Backups.__init__
 _READ_LOG = Backups._read_log
-_BACK_UP = follow._back_up
+_BACK_UP = follow.Follower._start_again
+
+
+def _hide_gap(follower: follow.Follower, **options: Any) -> Any:
+    outcome = _BACK_UP(follower, **options)
+    return outcome._replace(overtaken=None) if isinstance(outcome, follow.BackedUp) else outcome
 
 
 def _without_catching_up(backups: Backups, **parts: Any) -> None:
@@ -483,7 +488,7 @@ BUGS = {
     ),
     "follow hides a gap": Bug(
         "a `backup follow` that was overtaken says which span is missing",
-        _in(follow, _back_up=lambda *parts: _BACK_UP(*parts)._replace(overtaken=None)),
+        _in(follow.Follower, _start_again=_hide_gap),
         _RESTORE, 0, "follow_names_every_gap",
     ),
 }  # fmt: skip

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import gzip
 import json
+import os
 import shutil
 import socket
 
 import pytest
 
-from raftkv.storage.encryption_keys import add_data_key
-from tests.support.backups import KEY
+from raftkv.backup.archive_writer import ArchiveWriter
+from raftkv.kv.catalog.databases import prefix_of
+from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.storage.encryption_keys import NO_KEYS, add_data_key
+from tests.support.backups import KEY, LoggedStore, flip_bit, sample
 from tests.support.cli.runner import run_command
 from tests.support.repo import GOLDEN
 
@@ -101,3 +106,76 @@ def test_a_stalled_follow_reports_the_age_of_the_archive(tmp_path, dead_node):
     report = json.loads(result.stdout.splitlines()[0])
     assert report["event"] == "stalled"
     assert report["lag_s"] > 365 * 24 * 3600
+
+
+def test_only_a_strict_verify_fails_on_a_gap_or_a_deleted_backup(tmp_path):
+    archive = shutil.copytree(FILES / "plain", tmp_path / "archive")
+    result = backup("verify", archive, "--strict")
+    assert result.exit_code == 1
+    assert "gap after revision 9 and before revision 11" in result.stderr
+    oldest = min(archive.glob("backup-*"))
+    oldest.unlink()
+    assert backup("verify", archive).exit_code == 0
+    assert f"{oldest} is missing" in backup("verify", archive, "--strict").stderr
+
+
+@pytest.mark.parametrize("words", [["verify"], ["inspect"], ["inspect", "--header"]])
+def test_the_last_good_revision_is_named_also_without_the_manifest(tmp_path, words):
+    archive = shutil.copytree(FILES / "plain", tmp_path / "archive")
+    flip_bit(log := sorted(archive.glob("log-*"))[1])
+    for named in (log, archive / "archive.manifest"):
+        result = backup(*words, archive, "--json")
+        lines = map(json.loads, result.stdout.splitlines())
+        assert [one["revisions"] for one in lines if "revisions" in one] == [[5, 8], [11, 12]]
+        assert result.exit_code == 1
+        assert str(named) in result.stdout + result.stderr
+        (archive / "archive.manifest").unlink(missing_ok=True)
+
+
+def test_inspect_names_the_database_of_a_flush(tmp_path):
+    logged, writer = sample(), ArchiveWriter(tmp_path, NO_KEYS)
+    logged.start_span(writer)
+    logged.write((int(Opcode.SET), prefix_of(3) + b"k", b"v"), (int(Opcode.FLUSH), 3))
+    logged.append_to(writer)
+    writer.close()
+    assert "--at 6 (with --keys, add --db 3)" in backup("inspect", tmp_path).stdout
+
+
+@pytest.mark.parametrize("command", ["verify", "inspect"])
+def test_a_pipe_with_a_name_is_read_once(command):
+    data = (FILES / "plain.backup").read_bytes()
+    reading, writing = os.pipe()
+    with open(reading, "rb"), open(writing, "wb") as pipe:
+        pipe.write(data)
+        pipe.close()
+        assert backup(command, f"/dev/fd/{reading}").exit_code == 0
+    assert "zcat" in backup(command, "-", input=gzip.compress(data)).stderr
+
+
+@pytest.mark.parametrize("words", [["create"], ["follow", "--once"]])
+def test_a_url_does_not_become_a_local_directory(tmp_path, monkeypatch, dead_node, words):
+    monkeypatch.chdir(tmp_path)
+    result = backup(*words, "s3://bucket/a", "--nodes", dead_node, "--deadline", "0.01")
+    assert (result.exit_code, list(tmp_path.iterdir())) == (2, [])
+    assert "rclone" in result.stderr
+
+
+@pytest.mark.parametrize("period", ["", "14", "3m", "0d", "-1d"])
+def test_an_ambiguous_or_empty_period_is_refused(tmp_path, dead_node, period):
+    result = backup("follow", tmp_path, "--keep", period, "--nodes", dead_node)
+    assert "must be a period" in result.stderr
+
+
+def test_only_intact_backups_of_the_same_cluster_displace_older_ones(tmp_path):
+    paths = [tmp_path / f"raftkv-{number}Z.backup" for number in range(7)]
+    real, empty = sample(), LoggedStore("e" * 32)
+    for path, logged in zip(paths, [real] * 4 + [empty] * 3, strict=True):
+        logged.write()
+        path.write_bytes(logged.backup())
+    flip_bit(paths[3])
+    shutil.copy(paths[0], tmp_path / "by-hand.backup")
+    assert backup("prune", tmp_path, "--keep", 2, "--dry-run").stdout.count("would be") == 2
+    result = backup("prune", tmp_path, "--keep", 2)
+    assert (result.exit_code, result.stdout.count("deleted")) == (0, 2)
+    assert [path for path in paths if not path.exists()] == [paths[0], paths[4]]
+    assert all(text in result.stderr for text in (str(paths[3]), real.cluster_id, "e" * 32))

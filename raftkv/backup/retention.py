@@ -1,0 +1,99 @@
+"""Decides which files of an archive, and which single backups, are no longer needed.
+
+Invariants: a file is given up only for a newer backup of the same cluster that has just been
+verified; a file of another cluster, or whose key is missing, is never given up.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from raftkv.backup import archive
+from raftkv.backup.archive import LogHeader, Manifest
+from raftkv.backup.records import UNREADABLE, BackupError, FileKind, RecordReader
+from raftkv.backup.source import BackupFile, open_base
+from raftkv.errors import DamagedDataError, RaftKvError
+from raftkv.seams import DataKeys
+
+
+def oldest_needed_base(directory: Path, keys: DataKeys, manifest: Manifest, since_ms: int) -> int:
+    """Return the index of the newest intact base from before a time, or `manifest.kept_from`."""
+    earlier = []
+    for index in archive.indexes_of(directory, archive.BACKUP_PREFIX):
+        if index > manifest.kept_from and manifest.span_of(index):
+            with contextlib.suppress(*UNREADABLE):
+                base = open_base(directory, keys, manifest.cluster_id, index)
+                if base.header.time_ms > since_ms:
+                    break
+                earlier.append(base)
+    for base in reversed(earlier):
+        with contextlib.suppress(*UNREADABLE):
+            base.verify()
+            return base.header.meta.index
+    return manifest.kept_from
+
+
+def expired_files(directory: Path, keys: DataKeys, manifest: Manifest) -> Iterator[Path]:
+    """Yield the files before `manifest.kept_from`; bases first, so that none lacks its log."""
+    kept_from = manifest.kept_from
+    for index in archive.indexes_of(directory, archive.BACKUP_PREFIX):
+        path = directory / archive.file_name(archive.BACKUP_PREFIX, index)
+        if index < kept_from and _belongs(path, keys, manifest.cluster_id):
+            yield path
+    starts = archive.indexes_of(directory, archive.LOG_PREFIX)
+    for start, following in pairwise([*starts, manifest.spans[-1].last_index + 1]):
+        path = directory / archive.file_name(archive.LOG_PREFIX, start)
+        if start < following <= kept_from + 1 and _belongs(path, keys, manifest.cluster_id):
+            yield path
+
+
+def _belongs(path: Path, keys: DataKeys, cluster_id: str) -> bool:
+    try:
+        if path.name.startswith(archive.BACKUP_PREFIX):
+            return BackupFile(str(path), keys).header.cluster_id == cluster_id
+        with archive.open_file(path) as stream:
+            reader = RecordReader(stream, str(path), FileKind.LOG, keys)
+            return reader.read_as(LogHeader).cluster_id == cluster_id
+    except DamagedDataError:
+        return True
+    except BackupError:
+        return False
+
+
+class Surplus(NamedTuple):
+    """How a set of single backups exceeds a number.
+
+    Attributes:
+        files: The backups to delete.
+        kept: By cluster id, how many intact ones remain; the newest cluster is first.
+        problems: One for each file that cannot be read, which is neither counted nor deleted.
+    """
+
+    files: list[Path]
+    kept: Counter[str]
+    problems: list[RaftKvError]
+
+
+def surplus_backups(paths: Iterable[Path], keys: DataKeys, count: int) -> Surplus:
+    """Find the backups of which `count` newer intact ones of the same cluster exist."""
+    surplus, backups = Surplus([], Counter(), []), []
+    for path in paths:
+        try:
+            backups.append(BackupFile(str(path), keys))
+        except UNREADABLE as error:
+            surplus.problems.append(error)
+    for backup in sorted(backups, key=lambda one: (one.header.time_ms, one.name), reverse=True):
+        if surplus.kept[backup.header.cluster_id] >= count:
+            surplus.files.append(Path(backup.name))
+            continue
+        try:
+            backup.verify()
+            surplus.kept[backup.header.cluster_id] += 1
+        except UNREADABLE as error:
+            surplus.problems.append(error)
+    return surplus
