@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from raftkv.backup.archive import read_manifest
+from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
+from raftkv.backup.verification import verify_history
 from raftkv.replica.offline.replay import check_state, replay
 from tests.support.backups import CLUSTER_ID, KEY, START_MS, command_of, sample_keys
 from tests.support.repo import GOLDEN
@@ -38,3 +41,15 @@ def test_an_archive_replays_to_the_recorded_state_hashes(name):
         values = store.execute(command_of("MGET a b missed"))
         found.append((backup.header.meta.index, store.applied_index, values))
     assert found == [(3, 7, [None, b"2", None]), (9, 10, [None, None, b"2"])]
+
+
+def test_an_archive_with_retention_and_two_histories_opens():
+    directory, found = GOLDEN / "archive-0.4.0", []
+    manifest = read_manifest(directory, sample_keys())
+    assert (manifest.kept_from, manifest.spans[0].newest_base) == (4, 8)
+    for number in (1, 2):
+        history = open_backups(str(directory), sample_keys(), number)
+        verdict = verify_history(history, replays=True)
+        assert (verdict.problems, history.deleted) == ([], [])
+        found.append((verdict.runs[0].range[:2], state_at(history).store.find(b"n")[0]))
+    assert found == [((3, 8), b"11111111"), ((8, 9), b"1110111111")]
