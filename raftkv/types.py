@@ -285,6 +285,14 @@ def size_text(size_bytes: int) -> str:
     return f"{size_bytes} bytes"
 
 
+def duration_text(seconds: int) -> str:
+    """Return a duration in its two largest units, such as `1 d 2 h`."""
+    counts = (seconds // 86_400, seconds // 3600 % 24, seconds // 60 % 60, seconds % 60)
+    parts = [*zip(counts, ("d", "h", "min", "s"), strict=True)]
+    first = next((position for position, count in enumerate(counts) if count), 0)
+    return " ".join(f"{count} {unit}" for count, unit in parts[first : first + 2] if count) or "0 s"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotStats:
     """Snapshot statistics, shown in place of Redis' RDB save statistics.
@@ -336,6 +344,13 @@ class Status:
             older than this node.
         disk_missing_bytes: Space to free before the next WAL segment can be allocated; 0 unless an
             allocation failed.
+        backup_time_ms: Log time of the newest reported backup; 0 if there is none.
+        backup_age_ms: Time since then; -1 if there is none.
+        archive_time_ms: Log time up to which the archive was reported complete; 0 if never.
+        archive_lag_ms: Time since then; -1 if never.
+        backup_warning: Set if `backup.age_seconds_max` is exceeded.
+        archive_warning: Set if `backup.archive_lag_seconds_max` is exceeded.
+        settings_warning: Set if CONFIG SET overrides a value that has since changed in the config.
         saving: Snapshot statistics.
         ttl_ms_average: Estimated average TTL of the keys that have one.
         keyspace_hits: Reads on this node that found their key.
@@ -390,6 +405,13 @@ class Status:
     keyspace_hits: int = 0
     keyspace_misses: int = 0
     expired_keys: int = 0
+    backup_time_ms: int = 0
+    backup_age_ms: int = -1
+    archive_time_ms: int = 0
+    archive_lag_ms: int = -1
+    backup_warning: str = ""
+    archive_warning: str = ""
+    settings_warning: str = ""
 
     @property
     def leader(self) -> Member | None:
@@ -472,6 +494,9 @@ class Status:
             "clock": self.clock_warning,
             "certificate": self.certificate_warning,
             "password": self.password_warning,
+            "backup": self.backup_warning,
+            "archive": self.archive_warning,
+            "settings": self.settings_warning,
             "pin": self.pin_warning,
         }
 

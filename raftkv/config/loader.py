@@ -24,6 +24,7 @@ from raftkv.config.limit_relations import fit_limits
 from raftkv.config.schema import (
     MEMBERS_MAX,
     Address,
+    BackupConfig,
     Choice,
     Config,
     DurabilityConfig,
@@ -67,6 +68,7 @@ SECTIONS: Mapping[str, type] = {
     "security": SecurityConfig,
     "tls": TlsConfig,
     "notifications": NotificationsConfig,
+    "backup": BackupConfig,
     "log": LogConfig,
 }
 MEMBER_KEYS: Mapping[str, SettingKind] = {

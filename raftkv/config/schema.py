@@ -37,6 +37,7 @@ from raftkv.types import Member, NodeId
 __all__ = [
     "ARGUMENT_OVERHEAD_BYTES",
     "Address",
+    "BackupConfig",
     "Choice",
     "Config",
     "DurabilityConfig",
@@ -362,6 +363,31 @@ class NotificationsConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class BackupConfig:
+    """[backup]: when this node warns about the cluster's backups. It takes none itself."""
+
+    age_seconds_max: Annotated[
+        int,
+        Number(
+            0,
+            31_536_000,
+            "s",
+            "Warn if the newest backup is older, or there is none; 0 for no warning.",
+        ),
+    ] = 0
+    archive_lag_seconds_max: Annotated[
+        int,
+        Number(
+            0,
+            31_536_000,
+            "s",
+            "Warn if the archive is further behind, or there is none; 0 for no warning. "
+            "`backup follow` reports every 30 s, so allow a few minutes.",
+        ),
+    ] = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LogConfig:
     """[log]: logging to standard error."""
 
@@ -392,6 +418,7 @@ class Config:
     security: SecurityConfig = field(default_factory=SecurityConfig)
     tls: TlsConfig = field(default_factory=TlsConfig)
     notifications: NotificationsConfig = field(default_factory=NotificationsConfig)
+    backup: BackupConfig = field(default_factory=BackupConfig)
     log: LogConfig = field(default_factory=LogConfig)
 
     @property

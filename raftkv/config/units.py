@@ -15,7 +15,7 @@ _SIZES = {"b": 1} | {
     for power, prefix in enumerate("kmgt", 1)
     for ending, base in (("", 1000), ("b", 1024), ("i", 1024), ("ib", 1024))
 }
-_MILLISECONDS = {"ms": 1, "s": 1000, "m": 60_000, "min": 60_000, "h": 3_600_000}
+_MILLISECONDS = {"ms": 1, "s": 1000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 # For the unit of a setting: the suffixes that it accepts, and their values in that unit.
 _SUFFIXES: Mapping[str, Mapping[str, int | Fraction]] = {
     "bytes": _SIZES,

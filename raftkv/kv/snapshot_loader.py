@@ -22,9 +22,11 @@ from raftkv.kv.snapshot_history import HistoryLoader
 from raftkv.kv.snapshot_writer import (
     CONTINUED,
     FORMAT_VERSION,
+    FORMAT_WITH_BASELINES,
     FORMAT_WITH_CLUSTER_VERSION,
     FORMAT_WITH_OWNERS,
     FORMAT_WITHOUT_HISTORY,
+    PIECE_BACKUP_TIMES,
     PIECE_END,
     PIECE_HEADER,
     PIECE_HISTORY,
@@ -41,6 +43,7 @@ from raftkv.kv.snapshot_writer import (
     TYPE_STRING,
     StateHeader,
 )
+from raftkv.kv.state.backup_times import BackupTimes
 from raftkv.kv.state.buckets import BUCKET_COUNT, bucket_of
 from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.entries import Bucket
@@ -53,6 +56,7 @@ from raftkv.kv.state.settings import checked_setting, with_setting
 from raftkv.kv.store import KvStore
 
 _VERSION_4: Final = cluster_version.VERSION_4
+_VERSION_5: Final = cluster_version.VERSION_5
 _META: Final = msgspec.msgpack.Decoder(StateHeader)
 _SECTIONS: Final = msgspec.msgpack.Decoder(list[tuple[int, int, msgspec.Raw]])
 _STRINGS: Final = msgspec.msgpack.Decoder(dict[bytes, tuple[bytes, int, int, int, int]])
@@ -69,7 +73,9 @@ _OLD_SESSIONS: Final = msgspec.msgpack.Decoder(
 )
 _SCRIPTS: Final = msgspec.msgpack.Decoder(list[tuple[int, bytes]])
 _USERS: Final = msgspec.msgpack.Decoder(tuple[int, bool, list[bytes]])
-_SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None]])
+_BACKUP_TIMES: Final = msgspec.msgpack.Decoder(tuple[int, int])
+_SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None, bytes | None]])
+_OLD_SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None]])
 _PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]])
 _END: Final = msgspec.msgpack.Decoder(tuple[int])
 
@@ -189,7 +195,10 @@ class SnapshotLoader:
                 self._take_command_chunk(*_PART.decode(body))
             elif kind == PIECE_SETTINGS and self.meta is not None and self.meta.level >= _VERSION_4:
                 self._expect_whole()
-                self._take_settings(_SETTINGS.decode(body))
+                self._take_settings(body, self.meta.format)
+            elif kind == PIECE_BACKUP_TIMES and self.meta and self.meta.level >= _VERSION_5:
+                self._expect_whole()
+                self._take_backup_times(body, self.meta.log_time_ms)
             elif kind == PIECE_END:
                 (entry_count,) = _END.decode(body)
                 self._expect_whole()
@@ -352,10 +361,16 @@ class SnapshotLoader:
             users = users.with_user(*unpack_user(one))
         self._keyspace.system.users = users
 
-    def _take_settings(self, rows: list[tuple[bytes, bytes, bytes | None]]) -> None:
+    def _take_settings(self, body: memoryview, version: int) -> None:
         system = self._keyspace.system
-        for row in rows:
+        for row in (_SETTINGS if version >= FORMAT_WITH_BASELINES else _OLD_SETTINGS).decode(body):
             system.settings = with_setting(system.settings, row[0], checked_setting(*row))
+
+    def _take_backup_times(self, body: memoryview, log_time_ms: int) -> None:
+        times = BackupTimes(*_BACKUP_TIMES.decode(body))
+        if min(times) < 0 or max(times) > log_time_ms:
+            raise ProtocolError("corrupt snapshot: a backup's time is negative or in the future")
+        self._keyspace.system.backup_times = times
 
     def _take_command_chunk(self, ends_ms: int, part: tuple[Any, ...]) -> None:
         """Load the next chunk of an incomplete large command."""

@@ -16,7 +16,9 @@ The pieces are, in order:
   `[2, library]`.
 * Users, if they were ever changed: `[last number, whether the log changed the default user, [user,
   ...]]`.
-* Settings, if any: `[[name, value in the leader's file, value set at run time or nil], ...]`.
+* Settings, if any: `[[name, value in the leader's file, value set at run time or nil, baseline or
+  nil], ...]`.
+* Backup times, if one was reported: `[time of the backup, time of the archive]`.
 * One piece per chunk of an incomplete command: `[log time at which it is discarded, chunk]`.
 * End, once: `[number of keys, including expired ones]`.
 
@@ -51,10 +53,11 @@ from raftkv.kv.state.script_cache import ScriptCache, pack_library
 from raftkv.kv.state.sessions import OnceSession, SessionsView, pack_result
 from raftkv.kv.state.views import View
 
-FORMAT_VERSION: Final = 4
-# The first formats with a cluster version and with session owners.
+FORMAT_VERSION: Final = 5
+# The first formats with a cluster version, with session owners, and with baselines of settings.
 FORMAT_WITH_CLUSTER_VERSION: Final = 3
 FORMAT_WITH_OWNERS: Final = 4
+FORMAT_WITH_BASELINES: Final = 5
 # Has no history, leases, sessions or dataset size.
 FORMAT_WITHOUT_HISTORY: Final = 1
 # Meta fields that the older formats lack.
@@ -73,6 +76,7 @@ PIECE_SCRIPTS: Final = 7
 PIECE_USERS: Final = 8
 PIECE_PART: Final = 9
 PIECE_SETTINGS: Final = 10
+PIECE_BACKUP_TIMES: Final = 11
 # Marks a library in a scripts piece.
 SCRIPT_LIBRARY: Final = 2
 # Type code of the previous entry in a change that created its key.
@@ -235,7 +239,11 @@ class StateSnapshot:
             for packed in _grouped(_user_parts(users)):
                 yield from self._piece(PIECE_USERS, (users.last_number, users.is_decided, packed))
         if settings := sorted(self._view.settings.items()):
-            yield from self._piece(PIECE_SETTINGS, tuple((name, *one) for name, one in settings))
+            end = None if self.meta.format >= FORMAT_WITH_BASELINES else -1
+            values = tuple((name, *one[:end]) for name, one in settings)
+            yield from self._piece(PIECE_SETTINGS, values)
+        if any(self._view.backup_times):
+            yield from self._piece(PIECE_BACKUP_TIMES, self._view.backup_times)
         for ends_ms, parts, _ in self._view.command_chunks.values():
             for part in parts:
                 yield from self._piece(PIECE_PART, (ends_ms, part))

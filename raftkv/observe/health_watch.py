@@ -32,6 +32,15 @@ MEMORY_METRICS: Final[Mapping[str, str]] = {
     "used_bytes": "Memory of the process that counts against that limit",
 }
 
+# Kinds of warnings that the status words itself, and the events of their beginning and end.
+_EVENTS: Final = {
+    "backup": ("backup_overdue", "backup_current"),
+    "archive": ("archive_behind", "archive_current"),
+    "settings": ("settings_ignored", "settings_agree"),
+}
+# These wait, because a node that has just started or joined may not have applied the whole log.
+_REPLAY_CHECKS: Final = 3
+
 
 class _Condition:
     """Turns periodic observations into one beginning and one end.
@@ -84,6 +93,7 @@ class HealthWatch:
         self._at_maxmemory = _Condition()
         self._near_memory_limit = _Condition()
         self._no_majority = _Condition()
+        self._by_kind = {kind: _Condition() for kind in _EVENTS}
         self._peers: dict[str, _Condition] = {}
 
     def check(
@@ -101,6 +111,10 @@ class HealthWatch:
         self._check_majority(status)
         self._check_dataset(status)
         self._check_memory(*memory)
+        warnings = status.warnings_by_kind
+        for kind, condition in self._by_kind.items():
+            if condition.changes(bool(warnings[kind]), _REPLAY_CHECKS):
+                self._log(warnings[kind], *_EVENTS[kind])
 
     def _check_peers(self, status: Status, unlinked: Mapping[str, str]) -> None:
         members = [one for one in status.configuration.members if one.id != status.node_id]

@@ -11,6 +11,7 @@ gauges, except for the histograms. Released names never go away.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -54,6 +55,18 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
     "raftkv_apply_lag_entries": (
         "Entries committed and not yet applied",
         lambda status: status.lag_entries,
+    ),
+    "raftkv_archive_lag_seconds": (
+        "Time since the last moment that `backup follow` reported as archived; +Inf if none",
+        lambda status: status.archive_lag_ms / 1000 if status.archive_time_ms else math.inf,
+    ),
+    "raftkv_backup_age_seconds": (
+        "Age of the cluster's newest reported backup; +Inf if none",
+        lambda status: status.backup_age_ms / 1000 if status.backup_time_ms else math.inf,
+    ),
+    "raftkv_backup_time_seconds": (
+        "Unix time of the cluster's newest reported backup; 0 if none",
+        lambda status: status.backup_time_ms / 1000,
     ),
     "raftkv_clock_error_seconds": (
         "Offset of the wall clock from the cluster's time; positive when the wall clock is ahead",
@@ -152,7 +165,7 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_role": ("1 for this node's current role, 0 for the others", ("role",)),
     "raftkv_warning": (
         "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
-        "peer, clock, certificate or password",
+        "peer, clock, backup, archive, settings, pin, certificate or password",
         ("kind",),
     ),
 }

@@ -53,6 +53,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         draining: The node is shutting down.
         failure: The node's fatal error; empty while it is healthy.
         warnings: The node's current warnings by kind, as in `Status.warnings_by_kind`.
+        backup_age_s: Age of the newest backup; -1 if there is none, None from older versions.
+        archive_lag_s: The same for the end of the archive.
         election_timeout_ms: The node's minimum election timeout.
         disk_used_bytes: Size of the data directory; 0 while unknown.
         disk_free_bytes: Free space on its file system; 0 while unknown.
@@ -91,6 +93,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     draining: bool = False
     failure: str = ""
     warnings: dict[str, str] = {}
+    backup_age_s: int | None = None
+    archive_lag_s: int | None = None
     election_timeout_ms: int = 0
     peers: list[PeerReport] = []
     members: list[MemberReport] = []
@@ -165,6 +169,8 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         draining=extras.draining,
         failure=extras.failure,
         warnings={kind: text for kind, text in warnings.items() if text},
+        backup_age_s=status.backup_age_ms // 1000,
+        archive_lag_s=status.archive_lag_ms // 1000,
         election_timeout_ms=extras.election_timeout_ms,
         peers=peers,
         members=[

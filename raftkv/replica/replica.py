@@ -82,7 +82,7 @@ from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.replica.writes.proposals import Batch, Batches
 from raftkv.replica.writes.script_barrier import ScriptBarrier
-from raftkv.replica.writes.settings import SettingsProposal
+from raftkv.replica.writes.settings import BaselineProposal, SettingsProposal
 from raftkv.seams import (
     DISCARDED,
     NOT_LEADER,
@@ -316,6 +316,7 @@ class Replica(ReadLevels):
             HistoryCompaction(limits),
             MaxmemoryProposal(limits.maxmemory),
             SettingsProposal(config.notifications.keyspace_events),
+            BaselineProposal(config),
         )
         self._proposer = Proposer(
             core=core,

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
+from raftkv.replica.clock.backup_age import age_ms, archive_warning, backup_warning
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.types import Index, NodeId, SnapshotStats, Status
 
 
 def build_status(
     *,
-    node_id: NodeId,
+    config: Config,
+    present_ms: int,
     core: RaftCore,
     store: KvStore,
     snapshot_index: Index,
@@ -24,13 +27,15 @@ def build_status(
     password_warning: str = "",
     memory_warning: str = "",
     peer_warning: str = "",
+    settings_warning: str = "",
     pin_warning: str = "",
     waits_to_be_added: bool = False,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
-    log = core.log
+    log, times, version = core.log, store.backup_times, store.cluster_version
+    backup_age_ms, archive_lag_ms = (age_ms(time_ms, present_ms) for time_ms in times)
     return Status(
-        node_id=node_id,
+        node_id=config.node.id,
         role=core.role,
         term=core.term,
         leader_id=core.leader_id,
@@ -67,7 +72,14 @@ def build_status(
         peers=core.peer_statuses(),
         log_memory_bytes=log.memory_bytes,
         log_memory_entries=log.memory_count,
-        level=store.cluster_version,
+        backup_time_ms=times.backup_ms,
+        backup_age_ms=backup_age_ms,
+        archive_time_ms=times.archive_ms,
+        archive_lag_ms=archive_lag_ms,
+        backup_warning=backup_warning(backup_age_ms, config.backup, version),
+        archive_warning=archive_warning(archive_lag_ms, config.backup, version),
+        settings_warning=settings_warning,
+        level=version,
         upgrade_waits_for=upgrade_waits_for,
         clock_error_ms=clock_error_ms,
         address_warning=address_warning,

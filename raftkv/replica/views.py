@@ -27,6 +27,7 @@ from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.status import build_status
 from raftkv.replica.writes.logged_users import LoggedUsers, logged_users
 from raftkv.replica.writes.proposals import Batches
+from raftkv.replica.writes.settings import settings_warning
 from raftkv.seams import Clock
 from raftkv.types import Configuration, Member, NodeId, Status, Term
 
@@ -190,7 +191,9 @@ class ReplicaViews:
     def status(self) -> Status:
         """Return an immutable summary of this node's state."""
         return build_status(
-            node_id=self.node_id,
+            config=self._config,
+            # On a new disk, there is no estimate until the next write.
+            present_ms=self._time_keeper.present_ms() or self._clock.wall_ms(),
             core=self._core,
             store=self.store,
             snapshot_index=self._snapshots.snapshotter.snapshot_index,
@@ -204,6 +207,7 @@ class ReplicaViews:
             password_warning=self.password_warning,
             memory_warning=self.memory_warning,
             peer_warning=self.peer_warning,
+            settings_warning=settings_warning(self.store.settings, self._config),
             pin_warning=belonging.pin_warning(self._config, self.configuration),
             upgrade_waits_for=self._version_upgrade.held_back_by(
                 self.store.cluster_version, self.configuration

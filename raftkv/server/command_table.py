@@ -99,6 +99,7 @@ class CommandSpec:
         long_form: The variant used with optional arguments, if that is executed differently.
         once_form: The `KV ONCE` variant that wraps this command, so that it is counted here.
         audited_form: The variant for a transaction that contains an audited command.
+        internal_form: The write that a local command is when a node submits it itself.
         calls: Executions, for INFO commandstats.
         failed: Executions that ended with an error, for INFO commandstats.
         rejected: Requests rejected for their arity, permissions or context, likewise.
@@ -117,6 +118,7 @@ class CommandSpec:
         "grows",
         "handle",
         "high",
+        "internal_form",
         "is_audited",
         "key_count_at",
         "key_flags",
@@ -168,6 +170,7 @@ class CommandSpec:
         self.long_form: CommandSpec | None = None
         self.once_form: CommandSpec | None = None
         self.audited_form: CommandSpec | None = None
+        self.internal_form: CommandSpec | None = None
 
     @property
     def total_calls(self) -> int:
@@ -185,6 +188,12 @@ class CommandSpec:
         """Add a variant of the command that runs incrementally when given optional arguments."""
         self.long_form = copy(self)
         self.long_form.kind = int(Kind.SLICED)
+
+    def make_internal_form(self, parser: Parser) -> None:
+        """Add the variant of a local command that goes through the log."""
+        self.internal_form = copy(self)
+        self.internal_form.kind = int(Kind.WRITE)
+        self.internal_form.parse = parser
 
     def refuse_arity(self) -> CommandError:
         """Return Redis' error for a wrong number of arguments."""

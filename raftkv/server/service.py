@@ -230,6 +230,7 @@ class Service(Generic[C]):
             denials=self.denials,
         )
         requests = InternalRequests(self.config, self.open_pipeline, self.flush_queue.flush_soon)
+        self._internal_requests = requests
         self.resets = PasswordResets(network, self.denials, requests)
         self._shared_settings = SharedSettings(self.replica, requests)
         self._keyspace_events = KeyspaceEvents(self._context, self.subscriptions)
@@ -299,6 +300,7 @@ class Service(Generic[C]):
             remote_calls=self.remote_calls,
             activity=self.activity,
             shared_settings=self._shared_settings,
+            internal_requests=self._internal_requests,
         )
 
     def _command_context(self, client: ReplySink) -> CommandContext:

@@ -38,7 +38,7 @@ order of precedence:
 
 Sizes and times may have a unit, in quotes in a file: `maxmemory = "100mb"`. As in Redis, `kb`, `mb`
 and `gb` are powers of 1024, and `k`, `m` and `g` of 1000; `KiB` and `Mi` work too. Times take `ms`,
-`s`, `min` and `h`.
+`s`, `min`, `h` and `d`.
 
 In flags and variables, write a pair as `300,600`, and numbers and members as in TOML:
 `RAFTKV_MEMBERS='[{id = "n1", client = "host:7001", peer = "host:7101"}]'`. An unknown variable
@@ -80,6 +80,8 @@ RAFT CONFIG RESET maxmemory
   rules above apply as in the file, which is never rewritten.
 * A change for the cluster needs a leader, and works while the store is full. A limit of the cluster
   cannot change until all members run 0.3.0.
+* A later change in the file has no effect until the reset, and the node
+  [warns of it](../howto/monitor.md#warnings).
 * `RAFT SETTINGS` shows each `value`, its `scope`, its `source` (`run time`, `config` or `default`),
   and the `configured` value that it overrides.
 * `loglevel` also takes Redis' `verbose`, `notice` and `nothing`. It never hides audit lines that

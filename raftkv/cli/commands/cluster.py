@@ -18,6 +18,7 @@ from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Cell
 from raftkv.client.status import NodeStatus, lag_entries, shown_role, status_from_reply
 from raftkv.errors import DefiniteError, RequestError
+from raftkv.types import duration_text
 
 STATUS_COLUMNS = ("node", "role", "term", "commit", "applied", "lag", "address")
 # Last, so that the other columns stay where scripts expect them.
@@ -53,6 +54,22 @@ def _rows(found: Survey) -> list[list[Cell]]:
             row[1] = (node.failure.cause.role, "yellow")
         row.append(node.info.get("raftkv_version", "-"))
     return rows
+
+
+def _summary(found: Survey) -> list[tuple[str, str]]:
+    """Return the lines below the table with their colours; that on backups only if there is one."""
+    backup, archive = (_least_age(found, field) for field in ("backup_age_ms", "archive_lag_ms"))
+    text = (
+        f"last backup: {f'{backup} ago' if backup else 'none'}; "
+        f"archive: {f'{archive} behind' if archive else 'none'}"
+    )
+    return [findings.headline(found), *([(text, "")] if backup or archive else [])]
+
+
+def _least_age(found: Survey, field: str) -> str:
+    """Return the lowest age that a node reports, since others may lag; empty if there is none."""
+    ages_ms = [age for one in found.statuses if (age := int(one.fields.get(field, -1))) >= 0]
+    return duration_text(min(ages_ms) // 1000) if ages_ms else ""
 
 
 def _node_json(node: Report, found: Survey, target: Target) -> dict[str, Any]:
@@ -105,8 +122,8 @@ def _show_status(found: Survey, target: Target) -> None:
         terminal.echo_notes([*findings.conflicts(found), *findings.strays(found, target)], err=True)
         return
     terminal.echo_table(_COLUMNS, _rows(found))
-    text, colour = findings.headline(found)
-    click.secho(terminal.printable_text(text), fg=colour)
+    for text, colour in _summary(found):
+        click.secho(terminal.printable_text(text), fg=colour or None)
     terminal.echo_notes(findings.notes(found, target))
 
 
@@ -136,7 +153,7 @@ def status_panel(found: Survey, target: Target) -> Any:
     from rich.console import Group
     from rich.text import Text
 
-    lines = [findings.headline(found)]
+    lines = _summary(found)
     for note in findings.notes(found, target):
         lines += [(note.text, "yellow"), (f"  {note.remedy}", "")][: 2 if note.remedy else 1]
     texts = [Text(terminal.printable_text(text), style=style) for text, style in lines]

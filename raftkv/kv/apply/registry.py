@@ -12,6 +12,7 @@ from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands import (
     acl,
+    backup_times,
     bitmaps,
     counters,
     exec_reads,
@@ -63,7 +64,7 @@ _DATA: Final = (
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
     entries, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
 )  # fmt: skip
-_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings)
+_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings, backup_times)
 
 # Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {

@@ -80,6 +80,7 @@ _NEVER_INSIDE: Final = frozenset(
     (
         *(Opcode.EXEC, Opcode.TXN, Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET),
         *(Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
+        Opcode.BACKUP_DONE,
     )
 )
 

@@ -28,9 +28,11 @@ VERSION_2: Final = 2
 VERSION_3: Final = 3
 # Release 0.3.0, with snapshot format 4. docs/reference/store-formats.md lists the changes.
 VERSION_4: Final = 4
+# Adds BACKUP_DONE, the baselines of settings, and snapshot format 5.
+VERSION_5: Final = 5
 
 LAST_RELEASED: Final = VERSION_4
-NEWEST: Final = VERSION_4
+NEWEST: Final = VERSION_5
 
 # The opcodes that each released version introduced.
 _OPCODES_V1: Final = """
@@ -85,4 +87,4 @@ def batch_version(version: int) -> int:
 
 def snapshot_format(version: int) -> int:
     """Return the snapshot format that every node writes at this cluster version."""
-    return 2 if version == UNKNOWN else min(version, 4)
+    return 2 if version == UNKNOWN else min(version, 5)

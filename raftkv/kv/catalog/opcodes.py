@@ -41,11 +41,11 @@ OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 MACHINE_ERRORS: Final = (MemoryError, OSError, RecursionError, ProtocolError)
 
 
-# Proposed by the leader itself, not by a client.
+# Proposed by a node itself, not by a client.
 _LEADER_OPCODES: Final = frozenset(
     (
         *(Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
-        *(Opcode.PART, Opcode.WHOLE, Opcode.MARK),
+        *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.BACKUP_DONE),
     )
 )
 # Found only in old logs: no request is parsed into these any more.

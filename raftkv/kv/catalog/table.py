@@ -113,6 +113,7 @@ class Opcode(enum.IntEnum):
     LIMIT_DATASET = 107  # proposed by the leader: its `limits.maxmemory`
     SET_LEVEL = 108  # proposed by the leader: raise the cluster version
     CONFIGURE = 109  # change settings of the whole cluster
+    BACKUP_DONE = 110  # submitted by a node for RAFT BACKUP DONE
     EXEC_TIME = 115  # this and the next two: only inside EXEC and TXN
     EXEC_KEYS = 116
     EXEC_SCAN = 117
@@ -1437,8 +1438,8 @@ RAFT|TRACE NEXT|LAST
 RAFT|SNAPSHOT
     Write a snapshot of this node and return its index
     raft 0.1.0 O(N); admin loading stale; own audited
-RAFT|BACKUP (BEGIN [KEEPLOG] | READ index offset | LOG index)
-    Fetch this node's snapshot and committed log; used by `raftkv backup`
+RAFT|BACKUP (BEGIN [KEEPLOG] | READ index offset | LOG index | DONE BACKUP|ARCHIVE time-ms)
+    Fetch this node's snapshot and committed log, or record a backup; used by `raftkv backup`
     raft 0.3.0 O(N); admin noscript loading stale
 RAFT|CONFIG SET|RESET name [argument ...]
     Override settings of the whole cluster (name value ...), or return to the leader's config file

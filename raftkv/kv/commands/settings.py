@@ -10,6 +10,7 @@ from raftkv.config.event_flags import normalize_event_flags
 from raftkv.config.run_time import CLUSTER_WIDE, parse_limit
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
+from raftkv.kv.catalog.cluster_version import VERSION_5
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
@@ -30,6 +31,7 @@ class Source(enum.IntEnum):
 
     FILE = 0
     RUN_TIME = 1
+    BASELINE = 2  # from cluster version 5
 
 
 def configure(keyspace: Keyspace, command: Command) -> object:
@@ -40,17 +42,22 @@ def configure(keyspace: Keyspace, command: Command) -> object:
     source, names = Source(command[1]), command[2::2]
     if not names or (source is Source.FILE and names != (KEYSPACE_EVENTS,)):
         raise TypeError("no setting, or one whose file value is logged by another command")
+    if source is Source.BASELINE and keyspace.cluster_version < VERSION_5:
+        raise TypeError("a baseline before cluster version 5")
     values = [checked_value(*pair) for pair in zip(names, command[3::2], strict=True)]
     for name, value in zip(names, values, strict=True):
         before = keyspace.system.settings.get(name, UNSET)
         if source is Source.FILE:
             setting = before._replace(configured=value or b"")
+        elif source is Source.BASELINE:
+            # A reset may have overtaken this entry.
+            setting = before if before.override is None else before._replace(baseline=value)
         elif name == MAXMEMORY:
             configured = before.configured or b"%d" % keyspace.dataset_bytes_max
             keyspace.limit_dataset(int(configured if value is None else value))
             setting = UNSET if value is None else Setting(configured, value)
         else:
-            setting = before._replace(override=value)
+            setting = Setting(before.configured, value)
         keyspace.system.settings = with_setting(keyspace.system.settings, name, setting)
     return OK
 

@@ -26,6 +26,7 @@ class Savepoint:
         self._batch = batch.random_state, batch.usage
         self._local = local.at_checkpoint, local.ready
         self._system = system.chunks, system.scripts, system.settings, system.users
+        self._backup_times = system.backup_times
         self._sessions = system.sessions.save()
         self._revision = keyspace.revision
         self._intervals = keyspace.undo_intervals
@@ -63,6 +64,7 @@ class Savepoint:
         batch.random_state, batch.usage = self._batch
         local.at_checkpoint, local.ready = self._local
         system.chunks, system.scripts, system.settings, system.users = self._system
+        system.backup_times = self._backup_times
         system.sessions.restore(self._sessions)
 
 

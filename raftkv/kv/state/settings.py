@@ -29,10 +29,13 @@ class Setting(NamedTuple):
     Attributes:
         configured: The value in the leader's config file; empty for the history's limits.
         override: The value that was set at run time, if any.
+        baseline: The file value that `override` is meant to replace, once the leader has logged it;
+            from cluster version 5. A file with a third value is ignored, which earns a warning.
     """
 
     configured: bytes = b""
     override: bytes | None = None
+    baseline: bytes | None = None
 
 
 UNSET: Final = Setting()
@@ -58,13 +61,17 @@ def checked_value(name: object, value: object) -> bytes | None:
     return b"%d" % int(value)
 
 
-def checked_setting(name: bytes, configured: bytes, override: bytes | None) -> Setting:
+def checked_setting(
+    name: bytes, configured: bytes, override: bytes | None, baseline: bytes | None = None
+) -> Setting:
     """Return a setting that was read from a snapshot; raises like `checked_value`."""
     if name in _LIMITS and override is None:
         raise ValueError("a limit is stored without a run-time value")
     is_kept = name in (KEYSPACE_EVENTS, MAXMEMORY)
     return Setting(
-        checked_value(name, configured if is_kept else None) or b"", checked_value(name, override)
+        checked_value(name, configured if is_kept else None) or b"",
+        checked_value(name, override),
+        checked_value(name, baseline),
     )
 
 

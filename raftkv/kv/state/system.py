@@ -1,4 +1,4 @@
-"""Replicated state other than keys: ACL users, scripts, sessions, settings and command chunks."""
+"""Replicated state other than keys, such as ACL users, scripts, sessions and settings."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, TypeAlias
 
 from raftkv.kv.acl.users import Users
+from raftkv.kv.state.backup_times import BackupTimes
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.sessions import Sessions
 from raftkv.kv.state.settings import Settings
@@ -25,14 +26,16 @@ class SystemState:
         scripts: Cached scripts and function libraries; changed by `kv.scripts`.
         sessions: Exactly-once client sessions; changed by `apply.exactly_once`.
         settings: Settings of the whole cluster; changed by `commands.settings`.
+        backup_times: What backup tools have reported; changed by `commands.backup_times`.
         chunks: Large commands that are still incomplete; changed by `apply.chunked_commands`.
     """
 
-    __slots__ = ("chunks", "scripts", "sessions", "settings", "users")
+    __slots__ = ("backup_times", "chunks", "scripts", "sessions", "settings", "users")
 
     def __init__(self) -> None:
         self.users = Users()
         self.scripts = ScriptCache()
         self.sessions = Sessions()
         self.settings: Settings = {}
+        self.backup_times = BackupTimes()
         self.chunks: CommandChunks = {}

@@ -36,8 +36,8 @@ class View:
     """The store as it was when `Keyspace.view` was called, while writes continue.
 
     Read the buckets in order, each once, then close the view. The attributes `log_time_ms`,
-    `leases`, `sessions`, `scripts`, `users`, `settings` and `command_chunks` are frozen at the same
-    moment.
+    `leases`, `sessions`, `scripts`, `users`, `settings`, `backup_times` and `command_chunks` are
+    frozen at the same moment.
 
     Attributes:
         noted: Number of replaced entries retained for this view.
@@ -50,6 +50,7 @@ class View:
         "_next_bucket",
         "_on_close",
         "_replaced",
+        "backup_times",
         "command_chunks",
         "leases",
         "log_time_ms",
@@ -82,6 +83,7 @@ class View:
         self.scripts = system.scripts
         self.users = system.users
         self.settings = system.settings
+        self.backup_times = system.backup_times
         self.command_chunks = system.chunks
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:

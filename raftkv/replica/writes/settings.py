@@ -1,15 +1,24 @@
-"""Replicates the leader's `notifications.keyspace_events` to all nodes, from cluster version 4."""
+"""Compares the config file with the cluster-wide settings in the log.
+
+The leader replicates its `notifications.keyspace_events` from cluster version 4. From version 5, it
+also logs the file value that each CONFIG SET has replaced, so that a node can tell a deliberate
+override from a later change of its file that has no effect.
+"""
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from raftkv.config.event_flags import normalize_event_flags
+from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
+from raftkv.config.schema import Config
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.settings import Source
-from raftkv.kv.state.settings import KEYSPACE_EVENTS, UNSET
+from raftkv.kv.state.settings import KEYSPACE_EVENTS, UNSET, Settings
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.leader_proposals import LeaderProposal
-from raftkv.types import Configuration
+from raftkv.types import Configuration, MemberRole
 
 
 class SettingsProposal(LeaderProposal):
@@ -28,3 +37,50 @@ class SettingsProposal(LeaderProposal):
         ):
             return None
         return (int(Opcode.CONFIGURE), int(Source.FILE), KEYSPACE_EVENTS, self._value)
+
+
+class BaselineProposal(LeaderProposal):
+    """Proposes the leader's file value as the baseline of each overridden setting.
+
+    It does so after CONFIG SET, and again once the file has adopted the run-time value.
+    """
+
+    def __init__(self, config: Config) -> None:
+        super().__init__()
+        self._values = {name: _file_value(config, name) for name in map(str.encode, CLUSTER_WIDE)}
+
+    def _wanted(
+        self, store: KvStore, _configuration: Configuration, _now_ms: int
+    ) -> Command | None:
+        operands: list[bytes] = []
+        for name, (_, override, baseline) in store.settings.items():
+            value = self._values[name]
+            if override is not None and (baseline is None or baseline != value == override):
+                operands += (name, value)
+        if not operands or store.cluster_version < cluster_version.VERSION_5:
+            return None
+        return (int(Opcode.CONFIGURE), int(Source.BASELINE), *operands)
+
+
+def settings_warning(settings: Settings, config: Config) -> str:
+    """Return a warning about file values that CONFIG SET overrides, but was not meant to."""
+    texts = []
+    for name, (_, override, baseline) in sorted(settings.items()):
+        value, parameter = _file_value(config, name), name.decode()
+        if override is not None and baseline is not None and value not in (override, baseline):
+            ignored, in_force = (one.decode() or '""' for one in (value, override))
+            texts.append(
+                f"{CHANGEABLE[parameter].key} = {ignored} in the config is ignored, because "
+                f"CONFIG SET {parameter} {in_force} overrides it: run `raftkv exec RAFT CONFIG "
+                f"RESET {parameter}`, or put {in_force} in the config"
+            )
+    # Only the file of a node that can serve as the leader ever counts.
+    if texts and config.own_member.role in (MemberRole.OBSERVER, MemberRole.WITNESS):
+        return ""
+    return "; ".join(texts)
+
+
+def _file_value(config: Config, name: bytes) -> bytes:
+    """Return a cluster-wide setting of the config as the log would hold it."""
+    text = str(attrgetter(CHANGEABLE[name.decode()].key)(config))
+    return (normalize_event_flags(text) if name == KEYSPACE_EVENTS else text).encode()

@@ -21,7 +21,7 @@ NO_DATA: Final = ErrorReply("ERR this node is a witness, which holds no data")
 
 _KEPT: Final = frozenset(
     map(int, (*USER_OPCODES, Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.LIMIT_DATASET))
-)
+) | {int(Opcode.BACKUP_DONE)}
 _READS: Final = frozenset(
     map(int, (Opcode.ACL_GETUSER, Opcode.ACL_LIST, Opcode.ACL_USERS, Opcode.ACL_DRYRUN))
 )
@@ -45,6 +45,7 @@ class WitnessStore(KvStore):
         keyspace.limit_dataset(source.dataset_bytes_max)
         keyspace.system.users = source.system.users
         keyspace.system.settings = source.system.settings
+        keyspace.system.backup_times = source.system.backup_times
         for ends_ms, chunks, _ in source.system.chunks.values():
             for chunk in chunks:
                 witness._keep_chunk(chunk, ends_ms)

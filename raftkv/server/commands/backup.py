@@ -1,7 +1,8 @@
 """RAFT BACKUP, with which `raftkv backup` fetches this node's snapshot and log.
 
 They hold every key and password hash. So the user must be enabled, and also be allowed to read all
-keys and to list the users, both when a request arrives and when its reply is ready.
+keys and to list the users, both when a request arrives and when its reply is ready. DONE reveals
+nothing, and needs only an enabled user who may run the command.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from raftkv import __version__
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import KEY, Refusal
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR
+from raftkv.kv.catalog.cluster_version import VERSION_5
+from raftkv.kv.commands.backup_times import NOT_UPGRADED, parse_backup_done
 from raftkv.seams import Completion, Failure
 from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.command_table import printable
@@ -73,8 +76,22 @@ def _number(arg: bytes) -> int:
     return int(arg)
 
 
+def _handle_done(context: CommandContext, arguments: list[bytes]) -> object:
+    """Log a tool's report. The tools prefer followers, so the node submits it itself."""
+    node, user, origin = context.node, context.client.session.user, context.client.address
+    if not node.clients.user_is_enabled(user):
+        raise CommandError(DISABLED)
+    parse_backup_done(arguments, node.config.limits)
+    if node.replica.status().level < VERSION_5:
+        raise CommandError(NOT_UPGRADED)
+    submit = partial(node.internal_requests.submit, arguments, user, origin)
+    return DeferredResult(lambda run: submit(cast(Run, run).relay_reply))
+
+
 def handle_backup(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT BACKUP BEGIN [KEEPLOG] | READ index offset | LOG index"""
+    """RAFT BACKUP BEGIN [KEEPLOG] | READ index offset | LOG index | DONE BACKUP|ARCHIVE time_ms"""
+    if arguments[2].upper() == b"DONE":
+        return _handle_done(context, arguments)
     if error := _denial(context):
         raise error
     context.require_data()

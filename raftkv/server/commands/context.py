@@ -1,7 +1,7 @@
 """The context that a command handler receives instead of the connection and the service.
 
-It offers no socket, request pipeline, forwarder, peer link or timer, and no way to propose a
-write. To give a command something new, add an operation to `ClientHandle` or a field to
+It offers no socket, request pipeline, forwarder, peer link or timer, and cannot propose a write
+directly. To give a command something new, add an operation to `ClientHandle` or a field to
 `NodeContext`. See docs/internals/server.md.
 """
 
@@ -24,6 +24,7 @@ from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.remote_clients import RemoteClients
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.pipeline.acl_reset import PasswordResets
+from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.remote_calls import RemoteCalls
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import ReplicaControl
@@ -52,6 +53,7 @@ class NodeContext:
         denials: For ACL LOG.
         resets: For RAFT RESETUSER.
         shared_settings: For CONFIG SET of a cluster-wide parameter.
+        internal_requests: For RAFT BACKUP DONE.
     """
 
     config: Config
@@ -72,6 +74,7 @@ class NodeContext:
     denials: AclLog
     resets: PasswordResets
     shared_settings: SharedSettings
+    internal_requests: InternalRequests
 
 
 @dataclass(slots=True)

@@ -64,6 +64,8 @@ ON <id>|@leader|* <command> [<arg> ...]
     Run an administrative command, such as CLIENT LIST, on another member or on all.
 BACKUP BEGIN [KEEPLOG] | READ <index> <offset> | LOG <index>
     Fetch this node's snapshot and committed log. Used by `raftkv backup`.
+BACKUP DONE BACKUP|ARCHIVE <time in ms>
+    Record the cluster time up to which a backup or the archive is complete.
 RESETUSER [<username> <record> <proof>]
     Reset a user's password, authorized by the peer secret. Used by `raftkv acl reset`.
 HELP
@@ -129,6 +131,13 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
             MemberRole.WITNESS if context.is_witness else status.member_role
         ).value,
         "raft_witness_addrs": ",".join(filter(None, map(context.address_of, witnesses))),
+        "raft_backup_time_ms": status.backup_time_ms,
+        "raft_backup_age_ms": status.backup_age_ms,
+        "raft_backup_warning": status.backup_warning,
+        "raft_archive_time_ms": status.archive_time_ms,
+        "raft_archive_lag_ms": status.archive_lag_ms,
+        "raft_archive_warning": status.archive_warning,
+        "raft_settings_warning": status.settings_warning,
     }
 
 

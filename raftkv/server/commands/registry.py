@@ -12,6 +12,7 @@ from functools import wraps
 from raftkv.kv.apply import registry
 from raftkv.kv.apply.fast_path import RUN_PARSERS
 from raftkv.kv.catalog.arguments import Parser
+from raftkv.kv.commands.backup_times import parse_backup_done
 from raftkv.kv.commands.settings import parse_raft_config
 from raftkv.kv.guard import GUARD, guarded
 from raftkv.server.command_table import CommandTable, Handler
@@ -102,4 +103,5 @@ def standard_commands() -> CommandTable:
     kv_parser = kv.KvParser()
     table = CommandTable({**PARSERS, b"KV": kv_parser}, HANDLERS, RUN_PARSERS)
     kv_parser.table = table
+    table.by_command[b"raft"].subcommands[b"backup"].make_internal_form(parse_backup_done)
     return table

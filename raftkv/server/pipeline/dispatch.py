@@ -26,6 +26,7 @@ from raftkv.kv.commands.acl import UnpreparedError
 from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.dry_run import as_user, has_script
 from raftkv.resp.encoder import Push, Series, encode, encode_error
+from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
 from raftkv.server.blocking.requests import blocking_pop, with_last_ids
@@ -217,7 +218,9 @@ class RequestDispatcher:
                 "PING / QUIT / RESET are allowed in this context"
             )
         if spec.kind == _LOCAL:
-            return spec, ()
+            if spec.internal_form is None or session.user_number != OPERATOR:
+                return spec, ()
+            spec = spec.internal_form
         try:
             command = spec.parse(arguments, self._limits)
         except UnpreparedError:

@@ -10,8 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.processes import WAIT_S, Cluster
+from tests.support.cluster.processes import WAIT_S, Cluster, run_raftkv
 from tests.support.cluster.stalls import STEADY, set_all, wait_for_log
+from tests.support.cluster.tls import (
+    EncryptedWire,
+    address_of,
+    client_context,
+    encrypt,
+    make_certificates,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -77,3 +84,66 @@ def test_memory_is_told_before_writes_are_refused(tmp_path) -> None:
         for words in ("maxmemory_left", "maxmemory_cleared", " memory_cleared"):
             wait_for_log(node, words)
         assert json.loads(node.http("/readyz")[1])["warnings"] == []
+
+
+def test_a_changed_setting_that_config_set_overrides_is_told_until_it_is_reset(tmp_path) -> None:
+    with Cluster(tmp_path, size=1, overrides=["limits.maxmemory=1000000"]) as cluster:
+        node = cluster["n1"]
+        cluster.start()
+        cluster.wait_until_upgraded()
+        cluster.wait_until(lambda: node.info("memory")["maxmemory"] == "1000000", "the limit")
+        index = node.status(WAIT_S)["last_index"]
+        assert node.call("CONFIG", "SET", "maxmemory", "2000000") == b"OK"
+        cluster.wait_until(lambda: node.status(WAIT_S)["applied_index"] > index + 1, "a baseline")
+        assert json.loads(node.http("/readyz")[1])["warnings"] == []
+        node.kill()
+        cluster.overrides = ("limits.maxmemory=3000000",)
+        cluster.start()
+        expect_warning(node, "settings", "limits.maxmemory = 3000000 in the config is ignored")
+        wait_for_log(node, "WARNING settings_ignored")
+        assert node.call("RAFT", "CONFIG", "RESET", "maxmemory") == b"OK"
+        assert node.call("CONFIG", "GET", "maxmemory")[1] == b"3000000"
+        assert json.loads(node.http("/readyz")[1])["warnings"] == []
+
+
+def test_the_ages_of_backups_are_told_and_outlast_the_leader_and_its_disk(tmp_path) -> None:
+    limits = ("backup.age_seconds_max=1d", "backup.archive_lag_seconds_max=1h")
+    with Cluster(tmp_path, overrides=(*STEADY, *limits)) as cluster:
+        certificates = make_certificates(tmp_path / "certificates")
+        encrypt(cluster, certificates)
+        cluster.start()
+        cluster.wait_until_upgraded()
+        leader = cluster.wait_until_settled()
+        follower = cluster.others(leader)[0]
+        assert leader.call("ACL", "SETUSER", "job", "on", ">secret", "+raft|backup") == b"OK"
+        now_ms = cluster.wait_until_converged()["log_time_ms"]
+
+        def report(kind, hours_ago):
+            with EncryptedWire(address_of(follower), client_context(certificates)) as wire:
+                assert wire.call("AUTH", "job", "secret") == b"OK"
+                time_ms = now_ms - int(hours_ago * 3_600_000)
+                assert wire.call("RAFT", "BACKUP", "DONE", kind, time_ms) == b"OK"
+            cluster.wait_until_converged()
+
+        def run(*arguments):
+            return run_raftkv(*arguments, "--nodes", follower.client, directory=tmp_path)
+
+        expect_warning(follower, "backup", "no backup of this cluster is recorded")
+        assert "raftkv_archive_lag_seconds +Inf" in follower.http("/metrics")[1]
+        report("BACKUP", 50.5)
+        report("ARCHIVE", 2.5)
+        leader.kill()
+        leader.wipe()
+        cluster.wait_for_leader(other_than=leader)
+        leader.start()
+        expect_warning(leader, "backup", "older than 1 d")
+        expect_warning(leader, "archive", "more than 1 h behind")
+        wait_for_log(follower, "WARNING backup_overdue")
+        assert cluster.wait_until_converged()["revision"] == 0
+        assert "last backup: 2 d 2 h ago; archive: 2 h" in run("status").stdout
+        strict = run("health", "--strict")
+        assert strict.returncode == 1
+        assert "n1, n2, n3: the last backup is older" in strict.stdout + strict.stderr
+        report("BACKUP", 0)
+        report("ARCHIVE", 0)
+        cluster.wait_until(lambda: run("health", "--strict").returncode == 0, "no warning")

@@ -110,7 +110,7 @@ def run_image(data: bytes) -> None:
 
 def image_seeds() -> list[bytes]:
     names = ("image-1.bin", "image-2.bin", "image-2-leases.bin", "image-2-sessions.bin")
-    golden = [(GOLDEN_KV / name).read_bytes() for name in names]
+    golden = [(GOLDEN_KV / name).read_bytes() for name in (*names, "image-5-backups.bin")]
     store = KvStore()
     store.apply(1, encode_batch(9, 9, 9, [(Opcode.SET, b"key", b"17"), (Opcode.SET, b"k", b"")]))
     return [bytes((size,)) + content for size in (0, 5) for content in (*golden, _image(store)[0])]

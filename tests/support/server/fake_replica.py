@@ -317,7 +317,7 @@ class FakeReplica:
         store = self.shared.store
         index = Index(store.applied_index)
         return Status(
-            level=cluster_version.NEWEST,
+            level=self.store.cluster_version,
             node_id=self.node_id,
             role=Role.LEADER if self.is_leader else Role.FOLLOWER,
             term=Term(self.term),

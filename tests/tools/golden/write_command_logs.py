@@ -46,13 +46,13 @@ LIMITS = Limits()
 class Log:
     """A store, and the entries that it has applied."""
 
-    def __init__(self):
+    def __init__(self, version=cluster_version.NEWEST):
         self.store = KvStore()
         self.scripts = scripting()
         self.entries = []
         self.snapshot = None
         self.now_ms = 0
-        self.append([(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+        self.append([(int(Opcode.SET_LEVEL), version)])
 
     def parse(self, request, database=0):
         """Return the command for a request, or None if it is refused before the log."""
@@ -75,7 +75,7 @@ class Log:
         self.now_ms += 7
         stamp = (START_MS + self.now_ms, self.now_ms, len(self.entries))
         if any(map(has_script, commands)):
-            rehearsal = self.store.start_dry_run(self.scripts, stamp, cluster_version.NEWEST)
+            rehearsal = self.store.start_dry_run(self.scripts, stamp, self.store.cluster_version)
             commands = [rehearsal.perform(one, logs_reply=forwarded).command for one in commands]
             rehearsal.close()
         payload = encode_batch(*stamp, commands)
@@ -310,9 +310,20 @@ def new_in_version_4():
     return log
 
 
+def new_in_version_5():
+    """The commands that cluster version 5 added, before and after a snapshot."""
+    log = Log()
+    for kind in (0, 1):
+        log.append([(int(Opcode.BACKUP_DONE), kind, 1 << 50)])
+        log.append([(int(Opcode.CONFIGURE), source, b"maxmemory", b"9000") for source in (1, 2)])
+        if kind == 0:
+            log.take_snapshot()
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
-    new_in_version_4,
+    new_in_version_4, new_in_version_5,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -48,7 +48,7 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.CHECKPOINT, Opcode.REVISIONS, Opcode.ANSWER, Opcode.COMPACT, Opcode.CONFIGURE),
     *(Opcode.KV_GET_AT, Opcode.HISTORY, Opcode.STREAM_HELP, Opcode.DUMP, Opcode.RESTORE),
     *(Opcode.LEASE_GRANT, Opcode.LEASE_SET, Opcode.LEASE_ATTACH, Opcode.LEASED),
-    *(Opcode.EXEC_TIME, Opcode.EXEC_KEYS, Opcode.EXEC_SCAN),
+    *(Opcode.EXEC_TIME, Opcode.EXEC_KEYS, Opcode.EXEC_SCAN, Opcode.BACKUP_DONE),
     *(Opcode.SCRIPTED, Opcode.SCRIPT_LOAD, Opcode.SCRIPT_EXISTS, Opcode.SCRIPT_FLUSH),
     *(Opcode.EVAL_RO, Opcode.MOVE, Opcode.SWAPDB),
     *(Opcode.FUNCTION_LOAD, Opcode.FUNCTION_DELETE, Opcode.FUNCTION_FLUSH),

@@ -63,7 +63,7 @@ KEYSPACE_DERIVED = {
     *("_undo_room", "undo_intervals"),  # when `undo` is shortened, which is not observable
     "views",  # of this process
 }
-SYSTEM_IN_IMAGE = {"chunks", "scripts", "sessions", "settings", "users"}
+SYSTEM_IN_IMAGE = {"backup_times", "chunks", "scripts", "sessions", "settings", "users"}
 BATCH_DERIVED = {"copied_bytes", "random_state", "run_script", "usage"}
 LOCAL_DERIVED = {
     *("expired_count", "hits", "misses"),  # what happened on this node
@@ -441,7 +441,7 @@ def replaced(piece: bytes, old: bytes, new: bytes) -> bytes:
     ("number", "old", "new", "reason"),
     [
         (0, b"\xa6format\x02", b"\xa6format\x03", "unsupported cluster version 0"),
-        (0, b"\xa6format\x02", b"\xa6format\x05", "snapshot format 5 is not known"),
+        (0, b"\xa6format\x02", b"\xa6format\x06", "snapshot format 6 is not known"),
         (0, b"\xa9key_count\x03", b"\xa9key_count\x02", "3 live keys, expected 2"),
         (0, b"\xa9key_count\x03", b"\xa9key_cound\x03", "cannot decode"),
         (0, b"\xaastate_hash\xc4\x10", b"\xaastate_hash\xc4\x0f", "cannot decode"),

@@ -523,7 +523,7 @@ def test_a_snapshot_grows_by_the_edits_alone():
 
 def golden_log():
     """Write edits of every kind; must not change. Return the log and each revision's keys."""
-    log, states = Log(), {}
+    log, states = Log(cluster_version.VERSION_4), {}
     fields = " ".join(f"f{number} {number}" for number in range(8))
     lines = f"""
         HSET h {fields}; HSET h f1 x new y; HDEL h f2; HINCRBY h f3 1; HPEXPIRE h 20 FIELDS 2 f4 f5
@@ -620,7 +620,7 @@ def test_damaged_edits_are_refused(damage):
 def test_a_snapshot_of_version_3_may_hold_no_edits():
     image = moved_and_edited()
     for name in (b"\xa6format", b"\xa5level"):
-        image = image.replace(name + b"\x04", name + b"\x03")
+        image = image.replace(name + bytes([cluster_version.NEWEST]), name + b"\x03")
     with pytest.raises(ProtocolError, match="edits at cluster version 3"):
         loaded(image)
 

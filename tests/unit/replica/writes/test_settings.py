@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
+
 import pytest
 
 from raftkv.config.limits import Limits
+from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
+from raftkv.config.schema import Config, NodeConfig
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.state.settings import HISTORY_BYTES, HISTORY_REVISIONS, KEYSPACE_EVENTS, MAXMEMORY
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.maxmemory import MaxmemoryProposal
-from raftkv.replica.writes.settings import SettingsProposal
+from raftkv.replica.writes.settings import BaselineProposal, SettingsProposal, settings_warning
 from raftkv.replica.writes.witness_store import WitnessStore
-from raftkv.types import Configuration
+from raftkv.types import Configuration, Member, MemberRole
 from tests.support.kv.driver import apply, reload, snapshot_bytes
 from tests.support.repo import GOLDEN
 
@@ -68,7 +73,7 @@ def test_the_snapshot_is_that_of_the_golden_file():
     lead(store, "Ex")
     override(store, b"KEA")
     assert snapshot_bytes(store) == (GOLDEN / "kv" / "image-4-settings.bin").read_bytes()
-    assert reload(store).settings == {KEYSPACE_EVENTS: (b"xE", b"AKE")}
+    assert reload(store).settings == {KEYSPACE_EVENTS: (b"xE", b"AKE", None)}
 
 
 def propose(store, proposal):
@@ -147,3 +152,51 @@ def test_the_limit_in_a_snapshot_of_an_earlier_version_is_what_a_reset_returns_t
     assert store.dataset_bytes_max == 123_456_789
     set_limits(store, MAXMEMORY, None)
     assert store.dataset_bytes_max == before
+
+
+def config_with(name, value, role=MemberRole.VOTER):
+    section, field = CHANGEABLE[name].key.split(".")
+    config = Config(
+        node=NodeConfig(id="n1", data_dir="data"),
+        listen=None,
+        members=(Member(id="n1", client="a:1", peer="a:2", role=role),),
+    )
+    return replace(config, **{section: replace(getattr(config, section), **{field: value})})
+
+
+def warning_of_leader(store, name, value):
+    config = config_with(name, value)
+    propose(store, BaselineProposal(config))
+    assert propose(store, BaselineProposal(config)) is None
+    return settings_warning(reload(store).settings, config)
+
+
+@pytest.mark.parametrize("name", CLUSTER_WIDE)
+def test_a_file_that_changes_under_an_override_earns_a_warning(name):
+    store, is_limit = upgraded(5), name.encode() != KEYSPACE_EVENTS
+    first, in_force, later = (70_000, 80_000, 90_000) if is_limit else ("", "KEA", "Ex")
+    warning = partial(warning_of_leader, store, name)
+    config_set = partial(set_limits, store, name.encode(), str(in_force).encode())
+    config_set()
+    assert warning(first) == ""
+    assert f"RAFT CONFIG RESET {name}" in warning(later)
+    assert not settings_warning(store.settings, config_with(name, later, MemberRole.WITNESS))
+    config_set()
+    assert warning(later) == warning(in_force) == ""
+    assert warning(later).startswith(CHANGEABLE[name].key)
+    set_limits(store, name.encode(), None)
+    assert (warning(first), store.settings) == ("", {})
+
+
+def test_an_override_from_version_4_gets_its_baseline_at_the_switch():
+    store = loaded("image-4-limits.bin")
+    assert propose(store, BaselineProposal(config_with("maxmemory", 100))) is None
+    apply(store, [(int(Opcode.SET_LEVEL), 5)])
+    assert warning_of_leader(store, "maxmemory", 100) == ""
+    assert "limits.maxmemory = 0 " in warning_of_leader(store, "maxmemory", 0)
+
+
+def test_a_baseline_that_a_reset_overtakes_is_dropped():
+    store = upgraded(5)
+    assert apply(store, [(int(Opcode.CONFIGURE), 2, MAXMEMORY, b"1")]) == ["OK"]
+    assert not store.settings

@@ -1,0 +1,42 @@
+"""The warnings about a backup or an archive that is older than `[backup]` allows.
+
+Their texts name the limit and not the age, so that those of all nodes are equal and shown once.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.config.schema import BackupConfig
+from raftkv.kv.catalog.cluster_version import UNKNOWN, VERSION_5
+from raftkv.types import duration_text
+
+NEVER: Final = -1
+
+
+def age_ms(time_ms: int, present_ms: int) -> int:
+    """Return the time since a reported log time, or `NEVER` if that is 0."""
+    return max(0, present_ms - time_ms) if time_ms else NEVER
+
+
+def backup_warning(passed_ms: int, config: BackupConfig, version: int) -> str:
+    """Return the warning about the newest backup at this cluster version, or an empty string."""
+    late = "the last backup is older than {} (backup.age_seconds_max)"
+    return _warning(passed_ms, config.age_seconds_max, version, "backup", late, "create")
+
+
+def archive_warning(passed_ms: int, config: BackupConfig, version: int) -> str:
+    """Return the warning about the archive at this cluster version, or an empty string."""
+    late = "the archive is more than {} behind (backup.archive_lag_seconds_max)"
+    return _warning(passed_ms, config.archive_lag_seconds_max, version, "archive", late, "follow")
+
+
+def _warning(passed_ms: int, max_s: int, version: int, what: str, late: str, tool: str) -> str:
+    # A node that has applied nothing cannot tell.
+    if not max_s or version == UNKNOWN or 0 <= passed_ms <= max_s * 1000:
+        return ""
+    if version < VERSION_5:
+        return f"no {what} can be recorded until all members are upgraded: finish the upgrade"
+    never = f"no {what} of this cluster is recorded"
+    cause = never if passed_ms == NEVER else late.format(duration_text(max_s))
+    return f"{cause}: check the job that runs `raftkv backup {tool}`"

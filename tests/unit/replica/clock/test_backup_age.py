@@ -1,0 +1,26 @@
+"""When a node warns about the age of the backup and of the archive."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.config.schema import BackupConfig
+from raftkv.replica.clock.backup_age import NEVER, age_ms, archive_warning, backup_warning
+
+LIMITS = BackupConfig(age_seconds_max=26 * 3600, archive_lag_seconds_max=300)
+
+
+@pytest.mark.parametrize(
+    ("warning", "limit_ms", "words"),
+    [(backup_warning, 93_600_000, "than 1 d 2 h"), (archive_warning, 300_000, "5 min behind")],
+)
+def test_it_warns_past_the_limit_and_of_none_but_not_by_default(warning, limit_ms, words):
+    assert warning(0, LIMITS, 5) == warning(limit_ms, LIMITS, 5) == ""
+    assert words in warning(limit_ms + 1, LIMITS, 5)
+    assert "of this cluster is recorded" in warning(NEVER, LIMITS, 5)
+    assert "finish the upgrade" in warning(NEVER, LIMITS, 4)
+    assert warning(NEVER, LIMITS, 0) == warning(NEVER, BackupConfig(), 5) == ""
+
+
+def test_a_node_whose_estimate_of_the_time_is_behind_does_not_say_never():
+    assert (age_ms(1000, 999), age_ms(1000, 1500), age_ms(0, 1500)) == (0, 500, NEVER)

@@ -1,0 +1,58 @@
+"""RAFT BACKUP DONE: who may send it, to which node, and when."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.kv.catalog.opcodes import Opcode
+from tests.support.server.harness import Cluster, Node
+
+REPORT = "raft backup done archive 1"
+
+
+def ask(cluster, client, line):
+    client.send(line)
+    for _ in range(3):
+        cluster.turn()
+    (reply,) = client.replies()
+    return reply
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"])
+def test_any_node_records_it_without_a_redirect_even_at_maxmemory(name):
+    cluster = Cluster()
+    shared = cluster["n1"].shared
+    shared.apply([(int(Opcode.SET), b"k", b"v"), (int(Opcode.LIMIT_DATASET), 1)])
+    assert ask(cluster, cluster[name].client(), REPORT) == b"OK"
+    assert (shared.store.backup_times, shared.store.revision) == ((0, 1), 1)
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_allowed"),
+    [("-@all resetkeys +raft|backup", True), ("-raft|backup", False), ("off", False)],
+)
+def test_it_needs_an_enabled_user_with_the_permission_and_nothing_else(rules, is_allowed):
+    cluster = Cluster()
+    client = cluster["n1"].client()
+    client.ask(f"ACL SETUSER default {rules}")
+    assert (ask(cluster, client, REPORT) == b"OK") is is_allowed
+    assert any(cluster["n1"].shared.store.backup_times) is is_allowed
+
+
+@pytest.mark.parametrize(
+    "rest", ["", "BACKUP", "OTHER 1", "BACKUP -1", "BACKUP 1.5", "BACKUP 1 2", f"BACKUP {10**19}"]
+)
+def test_a_malformed_report_is_refused(rest):
+    node = Node()
+    assert node.client().ask(f"RAFT BACKUP DONE {rest}").startswith("ERR")
+    assert not node.replica.asked
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"])
+def test_nothing_is_proposed_or_forwarded_before_cluster_version_5(name):
+    cluster = Cluster()
+    leader = cluster["n1"]
+    leader.shared.store._keyspace.cluster_version = 4
+    assert "have been upgraded" in ask(cluster, cluster[name].client(), REPORT)
+    assert not leader.replica.asked
+    assert not leader.service.statistics.forwards_received
