@@ -196,3 +196,28 @@ groups:
             The clock of node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} is off by
             {{ $value | humanizeDuration }}.
           runbook: docs/howto/monitor.md#raftkvclockwrong
+
+      # These two need the ages in [backup]. A node without a leader may have missed a report.
+      - alert: RaftkvBackupOverdue
+        expr: |
+          max by (raftkv_cluster) (
+            raftkv_warning{kind="backup"} == 1 and ignoring (kind) raftkv_has_leader == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The last backup of {{ $labels.raftkv_cluster }} is too old, or there is none.
+          runbook: docs/howto/monitor.md#raftkvbackupoverdue
+
+      - alert: RaftkvArchiveBehind
+        expr: |
+          max by (raftkv_cluster) (
+            raftkv_warning{kind="archive"} == 1 and ignoring (kind) raftkv_has_leader == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The archive of {{ $labels.raftkv_cluster }} is too far behind, or there is none.
+          runbook: docs/howto/monitor.md#raftkvarchivebehind

@@ -41,6 +41,7 @@ pytestmark = [
 MAXMEMORY = 1_000_000
 CLIENTS_MAX = 30
 JOBS = ("timing.script_timeout_ms=150", "writes.on_follower=proxy")
+BACKUP_AGES = ("backup.age_seconds_max=1h", "backup.archive_lag_seconds_max=1h")
 # A stall of the machine is a real fault of these kinds, so they may fire at any time.
 CAUSED_BY_STALLS = {
     "NoLeader", "NodeDown", "PeerUnreachable", "FrequentElections", "FollowerBehind", "SlowSync",
@@ -56,7 +57,7 @@ class Site:
         limits = (f"limits.maxmemory={MAXMEMORY}", f"limits.clients_max={CLIENTS_MAX}")
         small_disk = (*SMALL_SEGMENTS, "limits.disk_reserve_bytes_max=0")
         self.shop = stack.enter_context(
-            Cluster(directory / "shop", overrides=(*PATIENT, *limits, *small_disk))
+            Cluster(directory / "shop", overrides=(*PATIENT, *limits, *small_disk, *BACKUP_AGES))
         )
         self.jobs = stack.enter_context(
             Cluster(
@@ -69,12 +70,16 @@ class Site:
         self.expected = set()
         self._prepare_faults()
         targets = {name: [n.admin for n in one.nodes] for name, one in self.clusters.items()}
-        self.prometheus = stack.enter_context(running_prometheus(directory / "server", targets))
         for node in (*self.shop.nodes, *self.jobs.nodes):
             node.spawn()
         for cluster in self.clusters.values():
             cluster.start()
             cluster.wait_until_converged()
+        self.shop.wait_until_upgraded()
+        ago_ms = self.shop.wait_until_converged()["log_time_ms"] - 120_000
+        for kind in ("BACKUP", "ARCHIVE"):
+            ask_leader(self.shop, [("RAFT", "BACKUP", "DONE", kind, ago_ms)])
+        self.prometheus = stack.enter_context(running_prometheus(directory / "server", targets))
         self.shop.wait_until(self.prometheus.is_ready, "Prometheus answers")
 
     def _prepare_faults(self):
@@ -176,8 +181,10 @@ def check_health(site):
 def check_panels(site):
     for cluster, panel in itertools.product(site.clusters, dashboard_panels()):
         for query in (target["expr"] for target in panel.get("targets", ())):
-            # `jobs` has neither TLS nor maxmemory.
-            if cluster == "shop" or not re.search("raftkv_tls_|dataset_bytes_max", query):
+            # `jobs` has no TLS, maxmemory or backups.
+            if cluster == "shop" or not re.search(
+                "raftkv_tls_|dataset_bytes_max|backup|archive", query
+            ):
                 site.wait(lambda: site.values(query, cluster), query, site.work)  # noqa: B023
     for cluster in site.clusters:
         site.shows("Cluster", cluster, [1])
@@ -185,6 +192,16 @@ def check_panels(site):
         site.shows("Voters to spare", cluster, [1])
         site.shows("Keys", cluster, [1])
         site.shows("Roles", cluster, [2, 2, 3])
+
+
+def check_backups(site):
+    """With stricter ages, the backup of `shop` is too old, and `jobs` lacks an archive."""
+    nodes = site.shop.followers()[0], site.jobs["n3"]
+    for node, setting in zip(nodes, BACKUP_AGES, strict=True):
+        node.kill()
+        node.spawn(setting.replace("1h", "1min"))
+    site.fires("BackupOverdue", "shop")
+    site.fires("ArchiveBehind", "jobs")
 
 
 def check_faults_of_single_nodes(site):
@@ -282,6 +299,7 @@ def check_outages(site):
 def test_panels_have_data_and_each_alert_fires_on_its_fault_only(site) -> None:
     check_health(site)
     check_panels(site)
+    check_backups(site)
     check_faults_of_single_nodes(site)
     check_exhaustion(site)
     check_outages(site)
