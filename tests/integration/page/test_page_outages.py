@@ -19,18 +19,23 @@ def go_to(page, view):
 
 
 def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page):
-    with Cluster(tmp_path, overrides=(*PATIENT, "limits.maxmemory=100000")) as cluster:
+    limits = ("limits.maxmemory=100000", "backup.age_seconds_max=1d")
+    with Cluster(tmp_path, overrides=(*PATIENT, *limits)) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         leader = cluster.wait_for_leader()
         node = cluster.others(leader)[0]
         with Wire(leader.client) as admin:
             assert admin.call("SET", "large", "v" * 100_000) == b"OK"
+            old_ms = cluster.wait_until_converged()["log_time_ms"] - 50 * 3_600_000 - 600_000
+            assert admin.call("RAFT", "BACKUP", "DONE", "BACKUP", old_ms) == b"OK"
             assert admin.call("ACL", "SETUSER", "default", ">secret") == b"OK"
         cluster.wait_until(lambda: "NOAUTH" in str(node.call("PING")), "a login is needed")
         page.goto(f"http://{node.admin}/")
         log_in(page, "", "secret")
         page.get_by_text("The dataset has reached maxmemory").wait_for()
+        for text in ("A backup is overdue", "2 days 2 h ago", "no archive recorded"):
+            page.get_by_text(text).wait_for()
         page.goto("about:blank")
 
         # A node that restarts alone has no leader from its first moment.

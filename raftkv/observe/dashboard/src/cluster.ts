@@ -57,6 +57,9 @@ export interface Node {
   failure: string;
   /** The node's own warnings by kind; missing in older versions. */
   warnings?: Record<string, string>;
+  /** Seconds since the newest backup, and since the end of the archive: -1 for none, null in older versions. */
+  backup_age_s?: number | null;
+  archive_lag_s?: number | null;
   election_timeout_ms: number;
   peers: PeerReport[];
   members: MemberReport[];
@@ -317,4 +320,11 @@ export function lostAt(cluster: Cluster, node: Node): number {
 export function lagOf(cluster: Cluster, node: Node): number {
   const committed = Math.max(0, ...cluster.nodes.filter(isAlive).map((one) => one.commit_index));
   return Math.max(0, committed - node.applied_index);
+}
+
+/** The lowest age in seconds that a responding node reports, since others may lag; -1 for none, null if unknown. */
+export function leastAge(cluster: Cluster, field: "backup_age_s" | "archive_lag_s"): number | null {
+  const reported = cluster.nodes.filter(isAlive).flatMap((node) => node[field] ?? []);
+  const ages = reported.filter((age) => age >= 0);
+  return ages.length > 0 ? Math.min(...ages) : (reported[0] ?? null);
 }

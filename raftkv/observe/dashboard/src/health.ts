@@ -296,6 +296,9 @@ const WARNING_TITLES: Record<string, string> = {
   memory: "Memory is running out on",
   clock: "The clock is wrong on",
   certificate: "A certificate needs attention on",
+  backup: "A backup is overdue, according to",
+  archive: "The archive is behind, according to",
+  settings: "A configured setting is ignored on",
   password: "No password protects",
   address: "The configured address is not the cluster's on",
 };

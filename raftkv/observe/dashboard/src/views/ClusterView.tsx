@@ -12,6 +12,7 @@ import {
   leaderNameOf,
   leaderOf,
   leadsSince,
+  leastAge,
   lostAt,
   memberRoleOf,
   membersOf,
@@ -45,7 +46,19 @@ function Facts({ cluster }: { cluster: Cluster }) {
         {holder && `in ${plural(holder.keys, "key")}`}
       </Fact>
       <Match cluster={cluster} />
+      <Backups cluster={cluster} />
     </dl>
+  );
+}
+
+function Backups({ cluster }: { cluster: Cluster }) {
+  const backup = leastAge(cluster, "backup_age_s");
+  const archive = leastAge(cluster, "archive_lag_s");
+  if (backup === null || archive === null) return null;
+  return (
+    <Fact name="Last backup" value={backup < 0 ? "none recorded" : `${duration(backup * 1000)} ago`}>
+      {archive < 0 ? "no archive recorded" : `archive ${duration(archive * 1000)} behind`}
+    </Fact>
   );
 }
 
