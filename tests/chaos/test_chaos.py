@@ -20,6 +20,7 @@ from tests.chaos import (
     upgrade,
     watch_marathon,
     wrong_clocks,
+    year,
 )
 from tests.support.programs import require_commit
 
@@ -48,6 +49,11 @@ def test_kill_storm_of_five_nodes_that_take_snapshots(
 
 def test_lost_majority(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = lost_majority.main(f"--dir {tmp_path} --rounds 2".split())
+    assert_ok(code, capsys.readouterr().out)
+
+
+def test_year(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    code = year.main(f"--dir {tmp_path} --steps {len(year.STEPS)} --seed 1".split())
     assert_ok(code, capsys.readouterr().out)
 
 
