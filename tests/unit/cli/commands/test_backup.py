@@ -11,6 +11,8 @@ import socket
 import pytest
 
 from raftkv.backup.archive_writer import ArchiveWriter
+from raftkv.cli import profile
+from raftkv.deploy.processes import ProcessRecord, identity_of, save_record
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.storage.encryption_keys import NO_KEYS, add_data_key
@@ -179,3 +181,18 @@ def test_only_intact_backups_of_the_same_cluster_displace_older_ones(tmp_path):
     assert (result.exit_code, result.stdout.count("deleted")) == (0, 2)
     assert [path for path in paths if not path.exists()] == [paths[0], paths[4]]
     assert all(text in result.stderr for text in (str(paths[3]), real.cluster_id, "e" * 32))
+
+
+def test_no_backup_is_taken_while_a_rehearsal_displaces_the_profile(
+    tmp_path, monkeypatch, dead_node
+):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.delenv("RAFTKV_PROFILE", raising=False)
+    (tmp_path / "raftkv").mkdir()
+    (tmp_path / "raftkv" / "profile.toml").write_text(f'nodes = ["{dead_node}"]\n')
+    profile.prefer_local_cluster(tmp_path)
+    save_record(tmp_path / "n1.pid", ProcessRecord(os.getpid(), identity_of(os.getpid())))
+    result = backup("create", tmp_path / "b")
+    assert result.exit_code == 1
+    assert "two clusters could be meant" in result.stderr
