@@ -1,8 +1,8 @@
 """Writes the directories of a restored cluster.
 
 Invariants: nothing that exists is overwritten. A restore that fails removes what it wrote, and one
-that is killed leaves nothing that starts: a local cluster has a marker until it is complete, and
-gets its config files last.
+that is killed leaves nothing that starts: a directory has a marker until it is complete, and a
+local cluster gets its config files last.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -19,13 +19,13 @@ from raftkv.backup.records import BackupError
 from raftkv.config.schema import Config
 from raftkv.config.writer import quoted
 from raftkv.deploy.cluster_files import DATA_DIRECTORY, RoleCounts, write_cluster
-from raftkv.deploy.restore_marker import RESTORE_MARKER, unfinished_restore
+from raftkv.deploy.restore_marker import unfinished_restore
 from raftkv.file_writing import create_file, sync_directory
 from raftkv.replica.offline.new_cluster import NewCluster, write_node
 from raftkv.seams import DataKeys
 from raftkv.storage.apply_marker import MARKER_NAME
 from raftkv.storage.disk import LOCK_NAME, RealDisk
-from raftkv.storage.identity import IDENTITY_NAME
+from raftkv.storage.replacement import RESTORE_MARKER
 from raftkv.types import MemberRole
 
 # What a new file system and a node that failed to start leave in a directory.
@@ -69,7 +69,7 @@ def write_local_cluster(
     except BaseException:
         marker.unlink()
         raise
-    with _emptied_on_failure(directory, last=RESTORE_MARKER):
+    with _emptied_on_failure(directory):
         sync_directory(directory)
         sync_directory(directory.absolute().parent)
         for member in members:
@@ -100,32 +100,46 @@ def _finish_config(path: Path, key_file: str) -> None:
         sync_file(file)
 
 
-def write_member(config: Config, cluster: NewCluster, keys: DataKeys) -> None:
-    """Write the data directory of the node with this config; durable on return.
+@contextlib.contextmanager
+def writing_member(config: Config, keys: DataKeys) -> Iterator[Callable[[NewCluster], None]]:
+    """Claim the data directory of the node with this config; yield a function that writes it.
+
+    The node cannot start until the block has ended, so read the backup within it. The marker of an
+    earlier attempt stays if this one fails too.
 
     Raises:
         OSError, RaftKvError: The directory is in use, is not empty or cannot be written.
     """
     directory = Path(config.node.data_dir)
+    marker = directory / RESTORE_MARKER
+    check_empty(directory, own=RESTORE_MARKER)
     disk = RealDisk(config.node.data_dir)
     disk.keys = keys
     disk.lock()
     try:
-        check_empty(directory)
-        with _emptied_on_failure(directory, last=IDENTITY_NAME):
-            write_node(disk, cluster, config.node.id, limits=config.limits)
+        check_empty(directory, own=RESTORE_MARKER)
+        was_marked = marker.exists()
+        with _emptied_on_failure(directory, keeps_marker=was_marked):
+            if not was_marked:
+                create_file(marker).close()
+            sync_directory(directory)
+            yield lambda cluster: write_node(disk, cluster, config.node.id, limits=config.limits)
+        marker.unlink()
+        sync_directory(directory)
     finally:
         disk.unlock()
 
 
 @contextlib.contextmanager
-def _emptied_on_failure(directory: Path, *, last: str) -> Iterator[None]:
-    """Remove what a failed block wrote into an empty directory; `last` keeps it from starting."""
+def _emptied_on_failure(directory: Path, *, keeps_marker: bool = False) -> Iterator[None]:
+    """Remove what a failed block wrote into an empty directory, and the marker last."""
     try:
         yield
     except BaseException:
         with contextlib.suppress(OSError):
-            for name in sorted({*os.listdir(directory)} - _HARMLESS, key=last.__eq__):
+            for name in {*os.listdir(directory)} - _HARMLESS - {RESTORE_MARKER}:
                 path = directory / name
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
+            if not keeps_marker:
+                (directory / RESTORE_MARKER).unlink()
         raise

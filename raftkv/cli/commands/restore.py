@@ -7,6 +7,7 @@ import os
 import random
 import shlex
 import time
+import tomllib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -19,11 +20,13 @@ from raftkv.cli.commands.backup_reading import key_file_option
 from raftkv.cli.commands.node import OBSERVERS, OVERRIDES, WITNESSES, load_file
 from raftkv.cli.options import Target, offline_if
 from raftkv.config.schema import MEMBERS_MAX, split_address
-from raftkv.errors import CommandError, ConfigError, IndefiniteError, RaftKvError
+from raftkv.errors import CommandError, ConfigError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 
 if TYPE_CHECKING:
     from raftkv.backup.restore import Changes, PastState
+    from raftkv.cli.migrate.backup_keys import Selection
+    from raftkv.config.schema import Config
     from raftkv.replica.offline.new_cluster import NewCluster, Token
     from raftkv.seams import DataKeys
     from raftkv.types import Member
@@ -39,7 +42,7 @@ _OPTIONS_OF: Final = {
         "--new-password",
     ),
     "--config": ("--token", "--set", "--new-password"),
-    "--keys": ("--replace", "--db", "--nodes", "--host", "--port"),
+    "--keys": ("--replace", "--db", "--into", "--prefix", "--nodes", "--host", "--port"),
 }
 _USERS_SHOWN: Final = 10
 _FIRST_START_ONLY: Final = (
@@ -52,9 +55,12 @@ _FIRST_START_ONLY: Final = (
 @click.argument("source", type=click.Path(exists=True, allow_dash=True))
 @click.option("--at", metavar="TIME|REVISION",
               help="A revision, or an ISO 8601 time. [default: the newest state]")  # fmt: skip
+@click.option("--history", type=click.IntRange(1), metavar="N",
+              help="Which history, if the archive has several.")  # fmt: skip
+@click.option("--dry-run", is_flag=True, help="Show what would be restored; write nothing.")
 @click.option("--keep-ttl", is_flag=True,
               help="Give keys the time that they had left, not their deadlines.")  # fmt: skip
-@key_file_option("Key file, if the backup is encrypted.")
+@key_file_option("Key file, if SOURCE is encrypted.")
 @click.option("--dir", "directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path),
               help="Write a new cluster for `raftkv up --dir DIR`.")  # fmt: skip
 @click.option("--size", type=click.IntRange(1, MEMBERS_MAX), metavar="N",
@@ -75,6 +81,9 @@ _FIRST_START_ONLY: Final = (
               help="Copy the keys that match into a running cluster; may be repeated.")  # fmt: skip
 @click.option("--db", "database", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
               help="With --keys: only this database. [default: all]")  # fmt: skip
+@click.option("--into", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
+              help="With --db: copy into this database.")  # fmt: skip
+@click.option("--prefix", default="", help="With --keys: put this before each name.")
 @click.option("--replace", is_flag=True, help="With --keys: overwrite keys that exist.")
 @offline_if("directory", "config_path")
 def restore(
@@ -82,9 +91,10 @@ def restore(
     size: int | None, base_port: int | None, data_key_file: str, config_path: str | None,
     overrides: tuple[str, ...], token: str | None, new_passwords: tuple[str, ...],
     patterns: tuple[str, ...], database: int | None, replace: bool, observers: int | None,
-    witnesses: int | None, target: Target,
+    witnesses: int | None, history: int | None, dry_run: bool, into: int | None, prefix: str,
+    target: Target,
 ) -> None:  # fmt: skip
-    """Restore SOURCE: a backup, a directory of `backup follow`, or - for a pipe.
+    """Restore SOURCE: a backup, an archive, a stopped node's data directory, or - for a pipe.
 
     With --dir or --config, the result is a new cluster, whose revisions are above all of the old
     one's; the directory must be empty. With --keys, some keys are copied into a running cluster.
@@ -93,21 +103,24 @@ def restore(
     from raftkv.backup.restore import Changes
 
     _check_options()
-    if patterns:
+    if patterns and not dry_run:
         target.announce_writes()
-    load = _loader(source, at, keys)
+    load = _loader(source, at, keys, history)
     if patterns:
-        _copy_keys(load, patterns, database, target, keeps_ttls=keep_ttl, replaces=replace)
+        selection = _selection(patterns, database, into, prefix)
+        _copy_keys(load, selection, target, keeps_ttls=keep_ttl, replaces=replace, dry_run=dry_run)
         return
     changes = Changes(keep_ttl, dict(map(_password_of, new_passwords)))
     with _nothing_restored():
         if directory is not None:
             members = _local_members(size, observers, witnesses, base_port)
-            restored = _restore_cluster(load, changes, directory, members, data_key_file)
+            restored = _restore_cluster(
+                load, changes, directory, members, data_key_file, dry_run=dry_run
+            )
         else:
             assert config_path is not None
-            restored = _restore_node(load, changes, config_path, overrides, token)
-    _report(*restored, target)
+            restored = _restore_node(load, changes, config_path, overrides, token, dry_run=dry_run)
+    _report(restored.facts | {"dry_run": dry_run}, restored.place, restored.steps, target)
 
 
 def _check_options() -> None:
@@ -158,9 +171,12 @@ def _password_of(argument: str) -> tuple[bytes, bytes]:
     return os.fsencode(user), password
 
 
-def _loader(source: str, at: str | None, keys: DataKeys) -> Callable[[], PastState]:
+def _loader(
+    source: str, at: str | None, keys: DataKeys, history: int | None
+) -> Callable[[], PastState]:
     """Check the moment now, and return a function that reads the state, which may take long."""
-    from raftkv.backup.moment_parser import parse_moment
+    from raftkv.backup.moment_parser import other_meaning, parse_moment
+    from raftkv.backup.records import BackupError
     from raftkv.backup.restore import state_at
     from raftkv.backup.source import open_backups
     from raftkv.replica.offline.replay import NEWEST
@@ -172,12 +188,19 @@ def _loader(source: str, at: str | None, keys: DataKeys) -> Callable[[], PastSta
         raise click.BadParameter(str(error), param_hint="--at") from None
 
     def load() -> PastState:
-        state = state_at(open_backups(source, keys), moment)
+        backups, hint = open_backups(source, keys, history=history), other_meaning(moment)
+        try:
+            state = state_at(backups, moment)
+        except BackupError as error:
+            raise BackupError(f"{error}\n{hint}".rstrip()) from error
+        warnings = [*filter(None, [hint]), *state.warnings]
         if state.header.key_id == PLAIN and keys is not NO_KEYS:
-            terminal.echo_warning(
+            warnings.append(
                 f"{source} is not encrypted, so --key-file does not show that it is authentic"
             )
-        return state
+        for warning in warnings:
+            terminal.echo_warning(warning)
+        return state._replace(warnings=tuple(warnings))
 
     return load
 
@@ -225,7 +248,7 @@ def _local_members(
 
 def _restore_cluster(
     load: Callable[[], PastState], changes: Changes, directory: Path, members: Sequence[Member],
-    key_file: str,
+    key_file: str, *, dry_run: bool,
 ) -> _Restored:  # fmt: skip
     from raftkv.backup.restored_files import check_empty, write_local_cluster
 
@@ -233,6 +256,8 @@ def _restore_cluster(
     check_empty(directory)
     state = load()
     cluster, _, facts = _begin(state, members, changes, None)
+    if dry_run:
+        return _Restored(facts, str(directory), [])
     base_port = split_address(members[0].client)[1]
     write_local_cluster(directory, cluster, base_port=base_port, keys=keys, key_file=key_file)
     _warn_if_plain(state, keys, "--data-key-file")
@@ -242,24 +267,31 @@ def _restore_cluster(
 
 def _restore_node(
     load: Callable[[], PastState], changes: Changes, path: str, overrides: tuple[str, ...],
-    given_token: str | None,
+    given_token: str | None, *, dry_run: bool,
 ) -> _Restored:  # fmt: skip
-    from raftkv.backup.restored_files import check_empty, write_member
+    from raftkv.backup.restored_files import writing_member
 
     config = load_file(path, overrides).config
     if all(member.id != config.node.id for member in config.members):
         raise click.UsageError(f"{path} must list {config.node.id} among the [[members]].")
     keys = _keys_of("security.data_key_file", config.security.data_key_file)
-    check_empty(Path(config.node.data_dir))
-    state = load()
-    has_password = state.store.users.is_decided
-    cluster, token, facts = _begin(state, config.members, changes, given_token)
-    write_member(config, cluster, keys)
+    with contextlib.nullcontext() if dry_run else writing_member(config, keys) as write:
+        state = load()
+        has_password = state.store.users.is_decided
+        cluster, token, facts = _begin(state, config.members, changes, given_token)
+        if write:
+            write(cluster)
     _warn_if_plain(state, keys, "security.data_key_file")
     if config.security.password_file and has_password and b"default" not in changes.passwords:
         terminal.echo_warning(
             "security.password_file has no effect: `default` has the passwords of the backup"
         )
+    facts["token"] = str(token)
+    if dry_run:
+        step = f"To try the other nodes, and to restore each node, add:\n  --token {token}"
+        return _Restored(facts, config.node.data_dir, [step])
+    if config.node.cluster_id and not _update_pin(path, overrides, config, facts["cluster_id"]):
+        overrides += (f"node.cluster_id={facts['cluster_id']}",)
     words = ["--config", path, *(word for one in overrides for word in ("--set", one))]
     steps = [f"Start it with: raftkv start {shlex.join(words)}"]
     if given_token is None and len(config.members) > 1:
@@ -270,7 +302,32 @@ def _restore_node(
         ]
     if given_token is not None:
         steps.insert(0, _FIRST_START_ONLY)
-    return _Restored(facts | {"token": str(token)}, config.node.data_dir, steps)
+    return _Restored(facts, config.node.data_dir, steps)
+
+
+def _update_pin(path: str, overrides: tuple[str, ...], config: Config, cluster_id: str) -> bool:
+    """Replace the pin in a node's config file; warn and return False if the old one stays."""
+    from raftkv.config.loader import load_config
+    from raftkv.deploy.pins import write_pin
+    from raftkv.storage.identity import IDENTITY_NAME
+
+    try:
+        written = tomllib.loads(Path(path).read_text("utf-8-sig")).get("node", {})
+        usual = Path(written.get("data_dir", config.node.data_dir))
+        if (usual / IDENTITY_NAME).exists() and not usual.samefile(config.node.data_dir):
+            # A rehearsal must not lock the real node out of its directory.
+            why = f"{path} also serves {usual}"
+        else:
+            if "cluster_id" in written:
+                write_pin(Path(path), cluster_id)
+            loaded = load_config(path, environment=os.environ, overrides=overrides)
+            if loaded.config.node.cluster_id == cluster_id:
+                return True
+            why = "a variable or --set gives it"
+    except (OSError, ValueError, RaftKvError) as error:
+        why = str(error)
+    terminal.echo_warning(f"node.cluster_id still names the old cluster: {why}")
+    return False
 
 
 def _begin(
@@ -317,10 +374,11 @@ def _report(facts: dict[str, Any], place: str, steps: list[str], target: Target)
         terminal.echo_json(facts)
         return
     lines = [
-        f"Restored {terminal.count_of(facts['keys'], 'key')} of revision {facts['revision']} "
+        f"{'Would restore' if facts['dry_run'] else 'Restored'} "
+        f"{terminal.count_of(facts['keys'], 'key')} of revision {facts['revision']} "
         f"({facts['time']}) into {place}.",
-        f"This is the new cluster {facts['cluster_id']}; its revisions continue after "
-        f"{facts['first_revision']}.",
+        f"This {'would be' if facts['dry_run'] else 'is'} the new cluster {facts['cluster_id']}; "
+        f"its revisions continue after {facts['first_revision']}.",
     ]
     if facts["expired"]:
         lines.append(f"Expired since then: {facts['expired']} (see --keep-ttl).")
@@ -334,80 +392,69 @@ def _report(facts: dict[str, Any], place: str, steps: list[str], target: Target)
             shown = ", ".join(map(terminal.printable, facts[names][:_USERS_SHOWN]))
             lines.append(f"  {title}: {shown}{', ...' if len(facts[names]) > _USERS_SHOWN else ''}")
     lines.append("  To set one, restore with --new-password USER=FILE, or use ACL SETUSER later.")
-    lines.append("Stop the old cluster before clients use this one.")
+    if not facts["dry_run"]:
+        lines += [
+            "Stop the old cluster before clients use this one.",
+            "Update other configs and profiles that pin the old one:",
+            f"  raftkv pin FILE... --replace --cluster-id {facts['cluster_id']}",
+        ]
     click.echo("\n".join([*lines, *steps]))
 
 
 def _moment_of(state: PastState) -> dict[str, Any]:
     from raftkv.backup.moments import format_time
 
-    return {"revision": state.revision, "time": format_time(state.time_ms)}
+    return {
+        "revision": state.revision,
+        "time": format_time(state.time_ms),
+        "warnings": list(state.warnings),
+        "unverified_from": state.unverified_from,
+    }
 
 
 # ------------------------------------------------------------ keys into a running cluster
 
 
-def _copy_keys(
-    load: Callable[[], PastState], patterns: Sequence[str], database: int | None, target: Target,
-    *, keeps_ttls: bool, replaces: bool,
-) -> None:  # fmt: skip
-    from raftkv.cli.migrate.backup_keys import BackupKeys
-    from raftkv.cli.migrate.databases import open_clients
-    from raftkv.cli.migrate.progress import shown_progress
-    from raftkv.cli.migrate.redis_importer import RedisImporter
+def _selection(
+    patterns: Sequence[str], database: int | None, into: int | None, prefix: str
+) -> Selection:
+    from raftkv.cli.migrate.backup_keys import Selection
     from raftkv.kv.algorithms.glob_match import compile_pattern
 
+    if into is not None and database is None:
+        raise click.UsageError("--into needs --db, or keys of several databases could collide.")
     try:
         matchers = [compile_pattern(os.fsencode(pattern)) for pattern in patterns]
     except CommandError as error:
         raise click.BadParameter(str(error).removeprefix("ERR "), param_hint="--keys") from None
+    return Selection(matchers, database, into, os.fsencode(prefix))
+
+
+def _copy_keys(
+    load: Callable[[], PastState], selection: Selection, target: Target,
+    *, keeps_ttls: bool, replaces: bool, dry_run: bool,
+) -> None:  # fmt: skip
+    from raftkv.cli.commands.restore_keys import copy, preview, report
+    from raftkv.cli.migrate.backup_keys import BackupKeys
+    from raftkv.cli.migrate.databases import open_clients
+
     with contextlib.ExitStack() as stack:
         with _nothing_restored():
-            clients = open_clients(target, stack, exactly_once=True)
+            clients = open_clients(target, stack, exactly_once=not dry_run)
             ask_time = partial(clients(0).execute, "TIME")
             # Fail before the backup is read if the cluster cannot be used.
             ask_time()
             state = load()
             seconds, microseconds = ask_time()
             now_ms = int(seconds) * 1000 + int(microseconds) // 1000
-            keys = BackupKeys(state, matchers, database, now_ms=now_ms, keeps_ttls=keeps_ttls)
-        facts = _moment_of(state)
-        moment = f"revision {facts['revision']} ({facts['time']})"
-        if not keys.total + keys.expired + keys.leased:
-            raise RaftKvError(f"no key of {moment} matches {' or '.join(patterns)}")
-        show = stack.enter_context(shown_progress("restore", keys.total, as_bytes=False))
-        importer = RedisImporter(
-            clients, keys, keep_existing=not replaces, progress=lambda _offset, done: show(done)
-        )
-        try:
-            importer.run()
-        except (RaftKvError, KeyboardInterrupt) as error:
-            is_unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
-            done = f"keys known to be copied: {importer.counts.keys}"
-            raise (IndefiniteError if is_unknown else RaftKvError)(
-                f"{str(error) or 'interrupted'}\n{done}; the command can be repeated"
-            ) from None
-    counts = importer.counts
-    facts |= {
-        "copied": counts.keys, "kept": counts.kept, "expired": counts.expired + keys.expired,
-        "leased": keys.leased, "left_out": dict(keys.left_out.keys),
-    }  # fmt: skip
-    _report_copied(facts, moment, target)
-    for line in keys.left_out.lines():
-        click.echo(f"{click.style('left out:', fg='yellow')} {line}", err=True)
+            keys = BackupKeys(state, selection, now_ms=now_ms, keeps_ttls=keeps_ttls)
+        facts = _moment_of(state) | {"dry_run": dry_run}
+        if not keys.total and not any(keys.outcomes.values()):
+            where = "" if selection.database is None else f" in database {selection.database}"
+            raise RaftKvError(
+                f"no key of revision {facts['revision']} ({facts['time']}) matches --keys{where}"
+            )
+        (preview if dry_run else copy)(clients, keys, replaces=replaces)
+    report(keys, facts, as_json=target.json)
     if keys.left_out.is_incomplete:
         raise SystemExit(terminal.EXIT_FAILED)
-
-
-def _report_copied(facts: dict[str, Any], moment: str, target: Target) -> None:
-    if target.json:
-        terminal.echo_json(facts)
-        return
-    click.echo(f"Copied {terminal.count_of(facts['copied'], 'key')} of {moment}.")
-    for name, text in (
-        ("kept", "Not copied because they exist: {} (see --replace)."),
-        ("expired", "Expired since then: {} (see --keep-ttl)."),
-        ("leased", "Not copied because they belong to leases: {}."),
-    ):
-        if facts[name]:
-            click.echo(text.format(facts[name]))

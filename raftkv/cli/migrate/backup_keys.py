@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from raftkv.backup.restore import PastState, settle_deadlines
 from raftkv.cli.migrate.redis_records import BATCH_BYTES, BATCH_KEYS, LeftOut, Record
@@ -12,60 +14,81 @@ from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.entries import VALUE, Entry, own_deadline
 
 
-class BackupKeys:
-    """The keys of a past state that match a pattern; implements `redis_records.Source`.
+class Name(NamedTuple):
+    """A key of the receiving cluster."""
+
+    db: int
+    key: bytes
+
+
+class Selection(NamedTuple):
+    """Which keys to copy, and where to.
 
     Attributes:
-        total: Number of keys to copy.
-        expired: Matching keys that are left out because they have expired.
-        leased: Matching keys that are left out because no lease would ever remove a copy.
+        matchers: A key is selected if any of them accepts its name.
+        database: The only database to copy from, or None for all.
+        into: The database to copy to, or None for the key's own.
+        prefix: Is put before each name.
+    """
+
+    matchers: Sequence[Matcher]
+    database: int | None
+    into: int | None
+    prefix: bytes
+
+    def target_of(self, stored_key: bytes) -> Name | None:
+        """Return where a key goes; None if it is not selected."""
+        database, name = database_of(prefix_in(stored_key)), client_name(stored_key)
+        if self.database in (None, database) and any(matches(name) for matches in self.matchers):
+            return Name(database if self.into is None else self.into, self.prefix + name)
+        return None
+
+
+class BackupKeys:
+    """The selected keys of a past state; implements `redis_records.Source`.
+
+    Attributes:
+        by_database: The keys to copy, by their new database and with their new names.
+        total: Their number.
+        outcomes: The keys by what became of them. At first these are only the `expired`, and the
+            `leased`, which are left out because no lease would ever remove a copy.
     """
 
     def __init__(
-        self,
-        state: PastState,
-        matchers: Sequence[Matcher],
-        database: int | None,
-        *,
-        now_ms: int,
-        keeps_ttls: bool,
+        self, state: PastState, selection: Selection, *, now_ms: int, keeps_ttls: bool
     ) -> None:
         """Select the keys; this changes the state.
 
         Args:
             state: The state to copy from.
-            matchers: A key is selected if any of them accepts its name.
-            database: The only database to copy from, or None for all.
+            selection: The keys and their new names.
             now_ms: The time of the receiving cluster.
             keeps_ttls: See `backup.restore.Changes`.
         """
         self.left_out = LeftOut()
         self.libraries: list[bytes] = []
-        wanted = {
-            key
-            for key, _, _ in state.store.entries()
-            if database in (None, database_of(prefix_in(key)))
-            and any(matches(client_name(key)) for matches in matchers)
-        }
+        self.outcomes: defaultdict[str, list[Name]] = defaultdict(list)
+        self.by_database: dict[int, list[tuple[bytes, Entry]]] = {}
+        store = state.store
+        wanted = {key: name for key, _, _ in store.entries() if (name := selection.target_of(key))}
         settle_deadlines(state, now_ms, keeps_ttls=keeps_ttls)
-        self._by_database: dict[int, list[tuple[bytes, Entry]]] = {}
-        self.total = self.leased = 0
-        for key, entry, lease_id in state.store.entries():
-            if key in wanted and lease_id:
-                self.leased += 1
-            elif key in wanted:
-                self.total += 1
-                self._by_database.setdefault(database_of(prefix_in(key)), []).append((key, entry))
-        self.expired = len(wanted) - self.total - self.leased
+        for key, entry, lease_id in store.entries():
+            name = wanted.pop(key, None)
+            if name and lease_id:
+                self.outcomes["leased"].append(name)
+            elif name:
+                self.by_database.setdefault(name.db, []).append((name.key, entry))
+        self.outcomes["expired"] += wanted.values()
+        self.total = sum(map(len, self.by_database.values()))
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         """Yield batches of records. There is no offset: an interrupted copy is simply repeated."""
-        for database, entries in sorted(self._by_database.items()):
+        for database, entries in sorted(self.by_database.items()):
             records: list[Record] = []
             size = 0
             for key, entry in entries:
                 value = write_value(entry[VALUE])
-                records.append(Record(client_name(key), value, own_deadline(entry), database))
+                records.append(Record(key, value, own_deadline(entry), database))
                 size += len(key) + len(value)
                 if len(records) >= BATCH_KEYS or size >= BATCH_BYTES:
                     yield 0, records

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import random
 import re
 import shutil
@@ -435,3 +436,107 @@ def test_edited_values_are_restored_from_a_backup_and_the_log_after_it(tmp_path)
             restore_node(node, *source)
             cluster.start()
             assert contents(cluster.addresses) == states[step][1]
+
+
+def test_keys_are_previewed_named_and_copied_to_another_database_or_prefix(tmp_path):
+    file = tmp_path / "backup"
+    with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+
+        def copy(*options, code=0):
+            return run("restore", file, "--keys", "*", nodes_of(cluster), *options, code=code)
+
+        cluster.start()
+        cluster.wait_until_upgraded()
+        with client_of(cluster.addresses) as client, client_of(cluster.addresses, 3) as other:
+            client.rpush("queue", "job")
+            other.mset({"lost": "1", "again": "old"})
+            with other.lock("lock", ttl_s=WAIT_S):
+                run("backup", "create", file, nodes_of(cluster))
+            client.lpop("queue")
+            other.execute("FLUSHDB")
+            other.set("again", "new")
+            before = contents(cluster.addresses)
+            preview = copy("--dry-run")
+            assert re.search(r"Would copy 2 keys.*\n  db 0  queue\n  db 3  lost\n", preview)
+            assert re.search(r"overwritten.*\n  db 3  again\n", copy("--dry-run", "--replace"))
+            assert "--db" in copy("--into", 5, code=2)
+            assert contents(cluster.addresses) == before
+            assert re.search(r"exist.*\n  db 3  again\n.*leases.*\n  db 3  lock", copy("--db", 3))
+            assert (client.dbsize(), other.mget("lost", "again")) == (0, [b"1", b"new"])
+            aside = ("--db", 3, "--into", 0, "--prefix", "old:")
+            copy(*aside)
+            assert client.mget("old:lost", "old:again") == [b"1", b"old"]
+            kept = json.loads(copy(*aside, "--json"))["names"]["kept"]
+            assert kept == [{"db": 0, "key": "old:again"}, {"db": 0, "key": "old:lost"}]
+
+
+def test_a_user_who_may_write_only_its_own_keys_restores_and_imports_a_large_one(tmp_path):
+    file, export, password = (tmp_path / name for name in ("backup", "export", "password"))
+    password.write_text("secret\n")
+    with Cluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        with client_of(cluster.addresses) as client:
+            client.rpush("app:big", *(random.randbytes(1000) for _ in range(1000)))
+            before = contents(cluster.addresses)
+            run("backup", "create", file, nodes_of(cluster))
+            run("export", export, nodes_of(cluster))
+            restore = ("restore", file, "--keys", "app:*")
+            for keys, command in (
+                ("~app:*", restore), ("~app:big", restore), ("~app:*", ("import", export)),
+            ):  # fmt: skip
+                client.flushall()
+                client.execute(
+                    "ACL", "SETUSER", "app", "reset", "on", ">secret", keys, "+@all", "-@admin"
+                )
+                run(*command, nodes_of(cluster), "--user", "app", "--password-file", password)
+                assert contents(cluster.addresses) == before
+
+
+def test_a_node_does_not_start_after_a_restore_that_was_killed_while_it_read(tmp_path):
+    file = tmp_path / "backup"
+    os.mkfifo(file)
+    with Cluster(tmp_path, size=1) as cluster:
+        (node,) = cluster.nodes
+        place = f"--set=node.data_dir={node.data_dir}"
+        command = ("restore", file, "--config", node.config, place)
+
+        def open_pipe():
+            with contextlib.suppress(OSError):
+                return os.open(file, os.O_WRONLY | os.O_NONBLOCK)
+
+        with running(*command):
+            pipe = cluster.wait_until(open_pipe, "the restore reads")
+        os.close(pipe)
+        file.unlink()
+        file.touch()
+        run(*command, code=1)
+        node.spawn()
+        cluster.wait_until(
+            lambda: node.process.poll() or (node.data_dir / "identity").exists(), "the node decides"
+        )
+        assert node.process.poll() == 3
+        file.write_bytes(sample().backup())
+        run(*command)
+        cluster.start()
+        assert node.call("GET", "greeting") == b"hello"
+
+
+def test_a_flushall_is_undone_from_a_followers_directory_with_a_damaged_identity(tmp_path):
+    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        leader = cluster.wait_for_leader()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        for request in (("SET", "a", "1"), ("SET", "b", "2"), ("FLUSHALL",)):
+            before = contents(cluster.addresses)
+            leader.call(*request)
+            cluster.wait_until_caught_up(follower)
+            if "b" not in request:
+                assert follower.call("SAVE") == b"OK"
+        follower.kill()
+        (follower.data_dir / "identity").write_bytes(b"damaged")
+        found = run_command(["backup", "inspect", str(follower.data_dir)])
+        (at,) = re.findall(r"FLUSHALL +--at (\d+)", found.stdout)
+        run("restore", follower.data_dir, "--at", at, "--keys", "*", nodes_of(cluster))
+        assert contents(cluster.addresses) == before

@@ -11,6 +11,7 @@ from raftkv.backup import restored_files
 from raftkv.cli import terminal
 from raftkv.config.loader import load_config
 from raftkv.deploy.cluster_files import write_cluster
+from raftkv.deploy.pins import write_pin
 from raftkv.errors import ConfigError, DiskFullError
 from raftkv.kv.acl.passwords import derive, redis_hash
 from raftkv.kv.acl.setuser import find_password
@@ -90,7 +91,7 @@ def test_nodes_with_one_token_get_the_same_state_with_the_new_password(tmp_path)
     )
     shutil.rmtree("data/n3")
     assert "no 'eve'" in run("file --config node3.toml --new-password eve=secret", 1)
-    assert not os.path.exists("data/n3")
+    assert os.listdir("data/n3") == ["lock"]
 
 
 def test_the_printed_command_starts_the_directory_that_was_restored():
@@ -189,3 +190,45 @@ def test_an_unfinished_restore_does_not_start_and_a_failed_one_is_removed(
 def test_wrong_options_are_explained(options, problem):
     assert problem in run(f"file {options}", 2)
     assert os.listdir() == ["file"]
+
+
+def test_a_number_that_looks_like_a_date_is_a_revision_and_the_user_is_told(tmp_path):
+    assert "write 2026-12-27T00:00:00" in run("file --dir new --at 20261227", 1)
+    assert "write 2023-11-14T22:13:23.000Z" in run("file --dir new --at 1700000003", 1)
+    logged = sample()
+    logged.store.begin_again(20261227, 3)
+    (tmp_path / "file").write_bytes(logged.backup())
+    facts = json.loads(run("file --dir new --at 20261227 --dry-run --json"))
+    assert facts["revision"] == 20261227
+    assert "was read as a revision" in facts["warnings"][0]
+
+
+def test_a_token_names_what_differs_from_the_first_node(tmp_path):
+    write_cluster(".")
+    token = json.loads(run("file --config node1.toml --json"))["token"]
+    line = f"file --token {token} --config"
+    assert "other --keep-ttl" in run(f"{line} node2.toml --keep-ttl", 1)
+    config = tmp_path / "node3.toml"
+    config.write_text(config.read_text().replace(":7101", ":7109"))
+    problem = run(f"{line} node3.toml", 1)
+    assert "other [[members]]" in problem
+    assert ":7109" in problem
+    logged = sample()
+    logged.write("SET later 1")
+    (tmp_path / "file").write_bytes(logged.backup())
+    assert "another backup or --at" in run(f"{line} node2.toml", 1)
+
+
+def test_a_pin_is_replaced_unless_it_still_guards_another_directory(tmp_path):
+    def pin():
+        return load_config("node1.toml", environment={}).config.node.cluster_id
+
+    write_cluster(".")
+    write_pin(tmp_path / "node1.toml", "a" * 32)
+    cluster_id = json.loads(run("file --config node1.toml --json"))["cluster_id"]
+    assert pin() == cluster_id
+    before = files(tmp_path)
+    assert "--token" in run("file --config node1.toml --dry-run")
+    assert files(tmp_path) == before
+    assert "--set node.cluster_id=" in run("file --config node1.toml --set node.data_dir=other")
+    assert pin() == cluster_id

@@ -1,0 +1,90 @@
+"""`raftkv restore --keys`: copies keys of a past state into a running cluster, or previews that."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any, Final
+
+import click
+
+from raftkv.cli import terminal
+from raftkv.cli.migrate.backup_keys import BackupKeys, Name
+from raftkv.cli.migrate.databases import Clients
+from raftkv.cli.migrate.progress import shown_progress
+from raftkv.cli.migrate.redis_importer import RedisImporter
+from raftkv.cli.migrate.redis_records import BATCH_KEYS
+from raftkv.errors import IndefiniteError, RaftKvError
+
+_NAMES_SHOWN: Final = 20
+_OUTCOMES: Final = {
+    "replaced": "Of these, existing keys that would be overwritten: {}.",
+    "kept": "Not copied because they exist: {} (see --replace).",
+    "expired": "Expired since then: {} (see --keep-ttl).",
+    "leased": "Not copied because they belong to leases: {}.",
+    "refused": "Refused by the cluster: {}.",
+}
+
+
+def copy(clients: Clients, keys: BackupKeys, *, replaces: bool) -> None:
+    """Write the keys, and record the outcome of each in `keys.outcomes`."""
+    with shown_progress("restore", keys.total, as_bytes=False) as show:
+        importer = RedisImporter(
+            clients,
+            keys,
+            keep_existing=not replaces,
+            progress=lambda _offset, done: show(done),
+            on_key=lambda one, outcome: keys.outcomes[outcome].append(Name(one.database, one.key)),
+        )
+        try:
+            importer.run()
+        except (RaftKvError, KeyboardInterrupt) as error:
+            is_unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
+            done = f"keys known to be copied: {importer.counts.keys}"
+            raise (IndefiniteError if is_unknown else RaftKvError)(
+                f"{str(error) or 'interrupted'}\n{done}; the command can be repeated"
+            ) from None
+
+
+def preview(clients: Clients, keys: BackupKeys, *, replaces: bool) -> None:
+    """Record in `keys.outcomes` what `copy` would do now."""
+    if_it_exists = ("copied", "replaced") if replaces else ("kept",)
+    for database, entries in keys.by_database.items():
+        for start in range(0, len(entries), BATCH_KEYS):
+            names = [name for name, _ in entries[start : start + BATCH_KEYS]]
+            pipeline = clients(database).pipeline()
+            for name in names:
+                pipeline.command(b"EXISTS", name)
+            for name, exists in zip(names, pipeline.execute(), strict=True):
+                for outcome in if_it_exists if exists else ("copied",):
+                    keys.outcomes[outcome].append(Name(database, name))
+
+
+def report(keys: BackupKeys, facts: dict[str, Any], *, as_json: bool) -> None:
+    """Print the outcomes, with the names of skipped keys; in a dry run, with all names."""
+    outcomes, is_dry = keys.outcomes, facts["dry_run"]
+    named = {one: sorted(outcomes[one]) for one in (["copied"] * is_dry + [*_OUTCOMES])}
+    if as_json:
+        counts = {one: len(outcomes[one]) for one in ("copied", "kept", "expired", "leased")}
+        names = {one: [name._asdict() for name in some] for one, some in named.items() if some}
+        terminal.echo_json(facts | counts | {"left_out": dict(keys.left_out.keys), "names": names})
+    else:
+        databases = sorted(Counter(name.db for name in outcomes["copied"]).items())
+        places = ", ".join(f"{count} into database {number}" for number, count in databases)
+        click.echo(
+            f"{'Would copy' if is_dry else 'Copied'} "
+            f"{terminal.count_of(len(outcomes['copied']), 'key')} of revision {facts['revision']} "
+            f"({facts['time']}){places and ': '}{places}."
+        )
+        for outcome, some in named.items():
+            if some and outcome in _OUTCOMES:
+                click.echo(_OUTCOMES[outcome].format(len(some)))
+            _list(some, len(some) if is_dry else _NAMES_SHOWN)
+    for line in keys.left_out.lines():
+        click.echo(f"{click.style('left out:', fg='yellow')} {line}", err=True)
+
+
+def _list(names: list[Name], most: int) -> None:
+    for database, key in names[:most]:
+        click.echo(f"  db {database}  {terminal.printable(key)}")
+    if len(names) > most:
+        click.echo(f"  and {len(names) - most} more; --json and --dry-run list all")
