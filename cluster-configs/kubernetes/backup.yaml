@@ -50,9 +50,9 @@ spec:
                   raftkv backup verify unverified --replay --key-file $keys
                   mv unverified "raftkv-`date -u +%Y%m%dT%H%M%SZ`.backup"
                   sync .
-                  ls raftkv-*Z.backup | head -n "-$KEEP" | xargs -r rm -v
+                  raftkv backup prune . --keep "$KEEP" --key-file $keys
               env:
-                # How many backups to keep.
+                # How many backups to keep of each cluster.
                 - {name: KEEP, value: "14"}
                 - {name: RAFTKV_NODES, value: "raftkv:7001"}
                 - {name: RAFTKV_PASSWORD_FILE, value: /etc/raftkv/secrets/password}

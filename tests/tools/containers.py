@@ -238,7 +238,9 @@ class StatefulSetLife:
         job = kubernetes.resources["CronJob", "raftkv-backup"]["spec"]["jobTemplate"]["spec"]
         old = [f"raftkv-200101{day:02}T030000Z.backup" for day in range(1, 15)]
         with kubernetes.other_pod("backup", job["template"]) as pod:
-            pod.sandbox.output(["touch", *old, ".raftkv-0123.partial"])
+            pod.sandbox.output(["raftkv", "backup", "create", old[0]])
+            for name in (*old[1:], ".raftkv-0123.partial"):
+                pod.sandbox.output(["cp", old[0], name])
             pod.sandbox.output(pod.command)
             pod.sandbox.environment["RAFTKV_PASSWORD_FILE"] = "/etc/hosts"
             script = pod.command[-1].replace("--deadline 60", "--deadline 1")
