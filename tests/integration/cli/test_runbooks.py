@@ -4,16 +4,18 @@ Each test unpacks all code blocks of its section, so a new block cannot go untes
 """
 
 import contextlib
-import re
 import shutil
 
 import pytest
 
 from raftkv import Client
+from raftkv.deploy.pins import write_pin
+from raftkv.storage.disk import RealDisk
+from raftkv.storage.identity import read_identity
 from tests.support.cli.runner import run_command
 from tests.support.cluster.machines import Machines
 from tests.support.cluster.processes import WAIT_S
-from tests.support.guides import blocks
+from tests.support.guides import blocks, printed
 
 pytestmark = pytest.mark.slow
 
@@ -23,28 +25,32 @@ DATA = {f"user:{number}": f"name {number}" for number in range(20)}
 
 @pytest.fixture
 def machines(tmp_path):
-    """A deployed cluster that holds `DATA`, and spare machines."""
-    (init_and_copy,) = blocks("Without TLS", page="deploy.md")
+    """A deployed and pinned cluster with TLS that holds `DATA`, and spare machines."""
+    (init_and_copy,) = blocks("2. Write the files", page="deploy.md")
     (start,) = blocks("3. Start", page="deploy.md")
     with contextlib.closing(Machines(tmp_path)) as machines:
-        init = init_and_copy.splitlines()[0]
-        machines["r1"].type(init, {"init": f"init --base-port {machines.port}"})
-        written = machines["r1"].root / "new-cluster"
+        machines["r1"].type(
+            init_and_copy.splitlines()[0], {"init": f"init --base-port {machines.port}"}
+        )
         for name in FOUNDERS:
-            shutil.copy(written / f"node{name[1]}.toml", machines[name].etc / "node.toml")
-            for shared in ("peer.secret", "password", "profile.toml"):
-                shutil.copy(written / shared, machines[name].etc)
+            written = machines["r1"].root / "new-cluster" / f"n{name[1]}"
+            shutil.copytree(written, machines[name].etc, dirs_exist_ok=True)
             machines[name].type(start)
         wait_until_ready(machines, *FOUNDERS)
         with connect(machines, *FOUNDERS) as client:
             client.mset(DATA)
+        cluster_id = read_identity(RealDisk(str(machines["r1"].data))).cluster_id
+        for name in FOUNDERS:
+            for file in ("node.toml", "profile.toml"):
+                write_pin(machines[name].etc / file, cluster_id)
         yield machines
 
 
-def connect(machines, *names):
+def connect(machines, *names, database=0):
     password = (machines["r1"].root / "new-cluster" / "password").read_text().strip()
-    nodes = ",".join(machines[name].client for name in names)
-    return Client(nodes, password=password, decode=True, deadline_s=WAIT_S)
+    nodes = ",".join(f"rediss://{machines[name].client}/{database}" for name in names)
+    cacert = str(machines["r1"].etc / "ca.pem")
+    return Client(nodes, cacert=cacert, password=password, decode=True, deadline_s=WAIT_S)
 
 
 def wait_until_ready(machines, *names):
@@ -69,13 +75,11 @@ def voters(machines, *names):
         return sorted(one["id"] for one in client.members() if one["voter"])
 
 
-def printed(option, output):
-    return re.findall(rf"{option} ([\w.-]+)$", output, re.MULTILINE)[-1]
-
-
 def back_up(machines):
-    prepare, by_hand, _timer, archive = blocks("Back up")
-    machines["vault"].type(prepare + by_hand + archive)
+    # Installing the services needs root; tests/integration/deploy/test_systemd_units.py types that.
+    make_user, prepare, _install = blocks("Back up")
+    machines["r1"].type(make_user)
+    machines["vault"].type(prepare + "systemctl enable --now raftkv-archive\n")
     wait_for_archive(machines)
 
 
@@ -88,40 +92,52 @@ def wait_for_archive(machines):
 
 def add_node(machines, name):
     secrets, join = blocks("Add a node")
-    machines[name].type(secrets + join, {"n4": f"n{name[1]}", "r4.": f"{name}."})
+    names = {"n4": f"n{name[1]}", "r4.": f"{name}."}
+    if name not in FOUNDERS:
+        machines["r1"].type(blocks("Make certificates", page="tls.md")[0], names)
+    machines[name].type(secrets + join, names)
     wait_until_ready(machines, name)
 
 
-def test_back_up_and_restore_to_the_moment_before_a_flushall(machines):
-    find, copy_keys, stop, first, others, start, new_archive = blocks("Restore to a moment")
+def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
+    find, fetch, keys, first, others, stop, restore, new_archive = blocks("Restore to a moment")
     vault = machines["vault"]
     back_up(machines)
-    before = DATA | {"last": "only in the archived log"}
-    with connect(machines, *FOUNDERS) as client:
-        client.set("last", before["last"])
-        client.execute("FLUSHALL")
-        client.set("user:1", "written afterwards")
+    with connect(machines, *FOUNDERS) as client, connect(machines, *FOUNDERS, database=3) as third:
+        client.set("job", "waiting")
+        third.mset({"lost": "old", "rewritten": "old"})
+        third.execute("FLUSHDB")
+        third.set("rewritten", "new")
+        client.delete("job")
 
-    moment = {"48211": printed("--at", vault.type(find))}
-    vault.type(copy_keys, moment)
-    wait_until_held(machines, before | {"user:1": "written afterwards"}, *FOUNDERS)
+        found = vault.type(find)
+        assert printed("--db", found) == "3"
+        moment = {"48211": printed("--at", found)}
+        for name in FOUNDERS:
+            machines[name].type(fetch)
+        assert "Would copy 1 key" in machines["r2"].type(keys, moment)
+        machines["r2"].type(keys, moment | {" --dry-run": ""})
 
-    # The page takes either the keys or the whole store, so the archive would not be running.
-    vault.type("systemctl stop raftkv-archive\n")
+        tried = machines["r1"].type(first, moment)
+        moment["TOKEN"] = printed("--token", tried)
+        pin = {"CLUSTER_ID": printed("new cluster", tried)}
+        for name in FOUNDERS[1:]:
+            machines[name].type(others, moment)
+        assert (client.get("job"), third.mget("lost", "rewritten")) == (None, ["old", "new"])
+
     for name in FOUNDERS:
         machines[name].type(stop)
-    token = printed("--token", machines["r1"].type(first, moment))
-    for name in FOUNDERS[1:]:
-        machines[name].type(others, moment | {"TOKEN": token})
     for name in FOUNDERS:
-        machines[name].type(start)
-    wait_until_held(machines, before, *FOUNDERS)
-    vault.type(new_archive)
+        machines[name].type(restore, moment | pin)
+    wait_until_held(machines, DATA | {"job": "waiting"}, *FOUNDERS)
+    with connect(machines, *FOUNDERS, database=3) as third:
+        assert third.mget("lost", "rewritten") == ["old", "old"]
+    vault.type(new_archive, pin)
     wait_for_archive(machines)
 
 
 def test_recover_from_a_lost_majority(machines):
-    look, recover = blocks("Recover from a lost majority")
+    look, recover, start = blocks("Recover from a lost majority")
     wait_until_held(machines, DATA, "r3")
     for name in ("r1", "r2"):
         machines[name].power_off()
@@ -129,7 +145,8 @@ def test_recover_from_a_lost_majority(machines):
         (machines[name].etc / "node.toml").unlink()
 
     token = printed("--token", machines["r3"].type(look))
-    machines["r3"].type(recover, {"TOKEN": token})
+    cluster_id = printed("--cluster-id", machines["r3"].type(recover, {"TOKEN": token}))
+    machines["r3"].type(start, {"CLUSTER_ID": cluster_id})
     wait_until_held(machines, DATA, "r3")
     for name in ("r1", "r2"):
         add_node(machines, name)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 
@@ -14,7 +15,7 @@ from raftkv.replica.runtime.stalls import APPLY_MS_MAX
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
 from tests.support.deploy.hosts import Hosts
 from tests.support.deploy.systemd import UNITS, NotifySocket, commands, values
-from tests.support.guides import blocks
+from tests.support.guides import blocks, printed
 from tests.support.programs import require_tool
 
 pytestmark = [
@@ -55,7 +56,7 @@ def test_systemd_accepts_the_units_without_a_warning(tmp_path):
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
-@pytest.mark.parametrize("unit", ["raftkv.service", "raftkv-backup.service"])
+@pytest.mark.parametrize("unit", sorted(one.name for one in UNITS.glob("*.service")))
 def test_systemd_rates_the_exposure_below_two_of_ten(unit):
     done = analyze("security", "--offline=true", "--threshold=20", UNITS / unit)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -107,15 +108,14 @@ def test_a_slow_recovery_extends_the_start_timeout(tmp_path):
             manager.wait_for("READY", "1")
 
 
-def test_the_backup_service_keeps_the_newest_good_backups(tmp_path):
+def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_path):
     unit = "raftkv-backup.service"
     etc, backups = tmp_path / "etc", tmp_path / "backups"
     etc.mkdir()
     backups.mkdir()
     old = [f"raftkv-200101{day:02}T030000Z.backup" for day in range(1, 16)]
     left_by_a_kill = backups / f".raftkv-0123{PARTIAL_SUFFIX}"
-    for name in (*old, "before-upgrade.backup", left_by_a_kill):
-        (backups / name).touch()
+    left_by_a_kill.touch()
 
     def local(text):
         return text.replace("/etc/raftkv", str(etc)).replace(PROGRAM, INSTALLED)
@@ -137,6 +137,12 @@ def test_the_backup_service_keeps_the_newest_good_backups(tmp_path):
 
     with Cluster(tmp_path, size=1) as cluster:
         cluster.start()
+        first = backups / "before-upgrade.backup"
+        run_raftkv(
+            "backup", "create", str(first), "--nodes", cluster.addresses[0], directory=tmp_path
+        )
+        for name in old:
+            shutil.copy(first, backups / name)
         cluster.wait_for_leader().call("ACL", "SETUSER", "default", "resetpass", ">a-password")
         (etc / "password").write_text("a-password\n")
         profile = f'nodes = {json.dumps(cluster.addresses)}\npassword_file = "password"\n'
@@ -150,21 +156,49 @@ def test_the_backup_service_keeps_the_newest_good_backups(tmp_path):
         assert kept == ["before-upgrade.backup", *old[2:]]
         assert not run_service(KEEP="0")
         assert {*kept, new} <= set(names())
+
+        (node,) = cluster.nodes
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        cluster.start()
+        cluster.wait_for_leader().call("ACL", "SETUSER", "default", "resetpass", ">a-password")
+        real = names()
+        run_service(KEEP=str(len(real) - 1))
+        assert set(real) <= set(names())
     assert (backups / new).stat().st_size
 
 
-def test_the_runbook_lets_the_user_of_the_backup_service_reach_a_cluster_with_tls():
+def test_the_runbooks_work_for_root_with_unprivileged_services_and_a_mount_point():
     install, _, start, *_ = blocks("", page="deploy.md")
-    prepare, _, timer, _ = blocks("Back up")
+    make_user, prepare, services = blocks("Back up")
+    find, fetch, _, first, _, stop, restore, new_archive = blocks("Restore to a moment")
+    (skip,) = blocks("Skip an entry that stops every node")
     with Hosts(nodes=1) as hosts:
         vault, (node,) = hosts.admin, hosts.nodes
+
+        def wait_for_archive():
+            check = "systemctl start raftkv-verify"
+            hosts.wait_until(lambda: not vault.run(check).returncode, "an archive without gaps")
+
         for host in (vault, node):
             host.type(install)
         vault.type(f"raftkv init --hosts {node.name} --tls --dir new")
         vault.type(f"scp new/n1/* {node.name}:/etc/raftkv/")
-        node.type(start)
-        vault.type(f"scp -p {node.name}:/etc/raftkv/ca.pem /etc/raftkv/\n{prepare}{timer}")
-        (backup,) = vault.file("/var/backups/raftkv").iterdir()
-        assert backup.match("raftkv-*Z.backup")
+        node.type(f"mkdir /var/lib/raftkv; mount -t tmpfs none /var/lib/raftkv\n{start}{make_user}")
+        vault.type(prepare + services)
+        (backup,) = vault.file("/var/backups/raftkv").glob("raftkv-*Z.backup")
         assert backup.stat().st_uid == int(vault.type("id -u raftkv"))
         assert backup.stat().st_mode & 0o777 == 0o600
+        wait_for_archive()
+
+        node.type("raftkv set greeting hello; raftkv exec FLUSHALL")
+        at = printed("--at", vault.type(find))
+        tried = node.type(fetch.replace("vault.", "admin.") + first.replace("48211", at))
+        token, cluster_id = printed("--token", tried), printed("new cluster", tried)
+        restore = restore.replace("48211", at).replace("TOKEN", token)
+        node.type(stop + restore.replace("CLUSTER_ID", cluster_id))
+        vault.type(new_archive.replace("CLUSTER_ID", cluster_id))
+        wait_for_archive()
+
+        node.type(f"systemctl stop raftkv; echo y | {skip}systemctl start raftkv")
+        assert node.type("raftkv get greeting") == "hello\n"

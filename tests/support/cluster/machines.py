@@ -1,4 +1,4 @@
-"""Stand-ins for the machines of docs/howto/operate.md, on which tests type its commands.
+"""Stand-ins for a deployment with TLS, on which tests type the commands of docs/howto/operate.md.
 
 A machine is a loopback address and a directory that stands for its root. Commands run in bash, with
 the page's host names, ports and paths replaced. `systemctl` runs the unit files, `scp`
@@ -13,10 +13,11 @@ import re
 import shlex
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import time
-from http.client import HTTPConnection
+from http.client import HTTPSConnection
 
 import pytest
 
@@ -25,7 +26,6 @@ from tests.support.cluster.fork_server import fork_server_of
 from tests.support.cluster.processes import LOG_TAIL_LINES, WAIT_S, node_environment
 from tests.support.deploy.systemd import UNITS
 from tests.support.free_ports import free_base_port
-from tests.support.guides import blocks
 
 NAMES = ("r1", "r2", "r3", "r4", "r5", "r6", "vault")
 
@@ -96,7 +96,10 @@ class Machine:
             "RAFTKV_NODE_DATA_DIR": str(self.data),
             "RAFTKV_SECURITY_PEER_SECRET_FILE": str(self.etc / "peer.secret"),
             "RAFTKV_SECURITY_PASSWORD_FILE": str(self.etc / "password"),
-            "RAFTKV_LISTEN_CLIENT": self.client,
+            "RAFTKV_TLS_CA_FILE": str(self.etc / "ca.pem"),
+            "RAFTKV_TLS_CERT_FILE": str(self.etc / "node.pem"),
+            "RAFTKV_TLS_KEY_FILE": str(self.etc / "node-key.pem"),
+            "RAFTKV_LISTEN_CLIENT_TLS": self.client,
             "RAFTKV_LISTEN_PEER": peer,
             "RAFTKV_LISTEN_ADMIN": self.admin,
             # A typed command is not retried, so a busy machine must not cause elections.
@@ -117,7 +120,9 @@ class Machine:
         return output
 
     def is_ready(self):
-        with contextlib.closing(HTTPConnection(self.admin, timeout=WAIT_S)) as connection:
+        context = ssl.create_default_context(cafile=self.etc / "ca.pem")
+        connection = HTTPSConnection(self.admin, timeout=WAIT_S, context=context)
+        with contextlib.closing(connection):
             connection.request("GET", "/readyz?allow_witness")
             with connection.getresponse() as response:
                 return response.status == 200
@@ -156,10 +161,7 @@ class Machine:
             return
         assert action in ("start", "enable --now"), action
         assert unit not in self.services
-        if unit == "raftkv":
-            text = self._local((UNITS / "raftkv.service").read_text())
-        else:
-            text = self._local(*blocks("Back up", "ini"))
+        text = self._local((UNITS / f"{unit}.service").read_text())
         (command,) = re.findall(r"^ExecStart=/opt/raftkv/bin/raftkv (.*)", text, re.M)
         variables = dict(re.findall(r"^Environment=(\w+)=(.*)", text, re.M))
         self.services[unit] = fork_server_of(1).start(

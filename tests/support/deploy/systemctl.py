@@ -38,7 +38,7 @@ class Service:
         python = {name: value for name, value in os.environ.items() if name.startswith("PYTHON")}
         return dict(one.split("=", 1) for one in self._values("Environment")) | python
 
-    def run_once(self):
+    def _run_once(self):
         assert self._value("Type") == "oneshot"
         user = pwd.getpwnam(self._value("User"))
         for command in self._values("ExecStart"):
@@ -49,24 +49,37 @@ class Service:
                 umask=int(self._value("UMask"), 8), check=True, timeout=WAIT_S,
             )  # fmt: skip
 
-    def start(self):
+    def _spawn(self, variables):
         assert not self._pid_file.exists()
-        assert self._value("Type") == "notify"
         user = pwd.getpwnam(self._value("User"))
-        state = Path("/var/lib", self._value("StateDirectory"))
-        state.mkdir(int(self._value("StateDirectoryMode"), 8), exist_ok=True)
-        os.chown(state, user.pw_uid, user.pw_gid)
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify, self._log.open("a") as log:
-            notify.bind("\0notify")
-            notify.settimeout(0.1)
+        with self._log.open("a") as log:
             process = subprocess.Popen(
-                shlex.split(self._value("ExecStart")), cwd="/",
-                env=self._variables() | PATIENCE | {"NOTIFY_SOCKET": "@notify"},
+                shlex.split(self._value("ExecStart")), cwd="/", env=self._variables() | variables,
                 user=user.pw_uid, group=user.pw_gid, extra_groups=[],
                 umask=int(self._value("UMask"), 8),
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
             )  # fmt: skip
-            self._pid_file.write_text(str(process.pid))
+        self._pid_file.write_text(str(process.pid))
+        return process
+
+    def start(self):
+        match self._value("Type"):
+            case "notify":
+                self._start_and_wait()
+            case "exec":
+                self._spawn({})
+            case _:
+                self._run_once()
+
+    def _start_and_wait(self):
+        user = pwd.getpwnam(self._value("User"))
+        state = Path("/var/lib", self._value("StateDirectory"))
+        state.mkdir(int(self._value("StateDirectoryMode"), 8), exist_ok=True)
+        os.chown(state, user.pw_uid, user.pw_gid)
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+            notify.bind("\0notify")
+            notify.settimeout(0.1)
+            process = self._spawn(PATIENCE | {"NOTIFY_SOCKET": "@notify"})
             end_s = time.monotonic() + WAIT_S
             while process.poll() is None and time.monotonic() < end_s:
                 try:
@@ -76,7 +89,7 @@ class Service:
                     pass
         raise SystemExit(f"the service has not started; exit code: {process.returncode}")
 
-    def restart(self):
+    def stop(self):
         pid = int(self._pid_file.read_text())
         os.kill(pid, signal.SIGTERM)
         end_s = time.monotonic() + WAIT_S
@@ -86,7 +99,6 @@ class Service:
                 time.sleep(0.02)
         except ProcessLookupError:
             self._pid_file.unlink()
-        self.start()
 
     def reload(self):
         command = self._value("ExecReload").replace("$MAINPID", self._pid_file.read_text())
@@ -99,12 +111,13 @@ if __name__ == "__main__":
             pass
         case ["enable", "--now", name] if name.endswith(".timer"):
             assert Path("/etc/systemd/system", name).exists()
-        case ["start", name]:
-            Service(name).run_once()
-        case ["enable", "--now", name]:
+        case ["start", name] | ["enable", "--now", name]:
             Service(name).start()
         case ["restart", name]:
-            Service(name).restart()
+            Service(name).stop()
+            Service(name).start()
+        case ["stop", name]:
+            Service(name).stop()
         case ["reload", name]:
             Service(name).reload()
         case words:
