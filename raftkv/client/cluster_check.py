@@ -35,9 +35,10 @@ class ClusterCheck:
     """The check of one connection: while there is a `request`, send it and `receive` the reply."""
 
     def __init__(self, pin: str | None, login: Login | None) -> None:
-        self._steps = _steps(pin, login)
         self.request = b""
-        self.receive(None)
+        if pin is not None:
+            self._steps = _steps(pin, login)
+            self.receive(None)
 
     def receive(self, reply: object) -> None:
         """Take the reply to `request`.
@@ -52,9 +53,7 @@ class ClusterCheck:
             self.request = b""
 
 
-def _steps(pin: str | None, login: Login | None) -> Generator[tuple[bytes, ...], object, None]:
-    if pin is None:
-        return
+def _steps(pin: str, login: Login | None) -> Generator[tuple[bytes, ...], object, None]:
     reply = yield ASK_CLUSTER_ID
     found = cluster_in(reply)
     if found is None and "max number of clients" in str(reply):

@@ -70,6 +70,9 @@ def _ask(target: Target, files: list[PinFile]) -> str:
     if found.leader is None:
         problem = f"{findings.headline(found)[0]}. {_BY_HAND}"
         target.fail(RaftKvError(problem), findings.notes(found, target))
+    # The real cluster may be down, while a node that lost its disk answers.
+    if strays := findings.strays(found, target):
+        target.fail(RaftKvError(f"not all given nodes belong to this cluster. {_BY_HAND}"), strays)
     cluster_id = found.cluster_id
     if not cluster_id:
         raise RaftKvError(f"nodes up to 0.3.0 name their cluster only in /api/status. {_BY_HAND}")

@@ -130,12 +130,16 @@ def strays(survey: Survey, target: Target) -> list[Note]:
         for node in survey.nodes
         if node.failure and node.status.address not in target.addresses
     ]
+    # A node that waits for its pinned cluster knows only the members in its file.
+    is_known = not all(one.error or _awaits_pinned(one) for one in survey.statuses)
     notes = []
     for stray in survey.strays:
         status = stray.status
         advice = f"Remove it from {target.source}." if target.source else ""
         if stray.failure is None:
             text = f"the node there, {status.node_id}, is not a member of this cluster"
+        elif not is_known:
+            text, advice = stray.failure.text, remedy(stray.failure, target)
         else:
             text = f"not the address of a member; {stray.failure.text}"
             if stray.failure.cause.role == "down" and unclaimed:
@@ -148,6 +152,10 @@ def strays(survey: Survey, target: Target) -> list[Note]:
                 continue
         notes.append((status.address, Note(text, advice)))
     return _grouped(notes)
+
+
+def _awaits_pinned(status: NodeStatus) -> bool:
+    return bool(status.fields.get("pin_warning")) and not status.cluster_id
 
 
 def _host(address: str) -> str:
@@ -180,7 +188,7 @@ def leaderless(survey: Survey) -> list[Note]:
                 "`raftkv recover --help`.",
             )
         ]
-    if _lost_disks(up) or any(one.fields.get("pin_warning") and not one.last_index for one in up):
+    if _lost_disks(up) or any(map(_awaits_pinned, up)):
         return []
     return [
         Note(

@@ -59,6 +59,7 @@ def test_a_pinned_founder_with_an_empty_disk_waits_and_joins(grown):
     assert "CLUSTERDOWN" in str(n1.call("SET", "lost", "1"))
     code, body = n1.http("/readyz")
     assert (code, f"waiting to join cluster {real}" in body) == (503, True)
+    assert "Remove it" not in run(grown, "status").stdout
     grown.heal()
     grown.wait_until(lambda: run(grown, "health", "--strict").exit_code == 0, "all is well")
     assert (id_of(n1), n1.status()["cluster_id"]) == (real, real)
@@ -75,6 +76,7 @@ def test_an_unpinned_founder_stops_for_good_when_its_old_members_claim_it(grown)
     n1.start()
     grown.wait_until(lambda: n1.call("SET", "stray", "1") in ("OK", b"OK"), "a second cluster")
     stray = id_of(n1)
+    assert run(grown, "pin", n1.config).exit_code == 1
     grown["n2"].start()
     assert n1.wait_for_exit(15) == EXIT_REFUSED
     grown["n2"].kill()
