@@ -263,7 +263,7 @@ def _check_host(accepting: ssl.SSLContext, files: TlsConfig, host: str) -> None:
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     _trust_leaf(client, files.cert_file)
     try:
-        _handshake_in_memory(accepting, client, host)
+        _handshake_in_memory(accepting, client, host.rstrip("."))
     except ssl.SSLCertVerificationError as error:
         why = f"is not valid for {host}, the advertised client host: {error.verify_message}"
         raise _file_error("tls.cert_file", files.cert_file, why) from error

@@ -119,6 +119,7 @@ def test_a_certificate_for_another_host_is_refused(home: Path) -> None:
     ):
         read_certificates(config_of(home, host="c.example"))
     assert read_certificates(config_of(home, host="c.example", address="a.example:443")).clients
+    assert read_certificates(config_of(home, host="a.example.")).clients
 
 
 def test_where_clients_reach_the_node(home: Path) -> None:
