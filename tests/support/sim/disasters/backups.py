@@ -172,10 +172,10 @@ class Operator:
     def refuses(self, other: Cluster) -> None:
         """The archive must not continue with another cluster."""
         self._checks["follow_refuses_another_cluster"] += 1
-        before = {path: path.read_bytes() for path in self.archive.iterdir()}
+        before = {path: path.read_bytes() for path in self.archive.rglob("*.*")}
         with contextlib.suppress(BackupError):
             self.follow(other)
-        if before != {path: path.read_bytes() for path in self.archive.iterdir()}:
+        if before != {path: path.read_bytes() for path in self.archive.rglob("*.*")}:
             raise Violation("the archive has changed", invariant="follow_refuses_another_cluster")
 
     def judge(self) -> list[Backup]:
