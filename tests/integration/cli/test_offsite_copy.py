@@ -86,7 +86,7 @@ def test_a_copy_of_a_live_archive_outlasts_its_damaged_emptied_and_replaced_sour
         )
         vault.type("systemctl stop raftkv-archive\n")
         shutil.rmtree(archive)
-        with pytest.raises(AssertionError, match="error: .*archive"):
+        with pytest.raises(AssertionError, match=r"error: .*archive"):
             vault.type(script)
         vault.type("systemctl start raftkv-archive\n")
         wait_for_revision_after(archived)
