@@ -11,6 +11,7 @@ from typing import Final
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclChecker
+from raftkv.kv.acl.equivalents import with_implied_denials
 from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LegacyAclChecker
 from raftkv.kv.acl.selectors import Selector
 from raftkv.kv.catalog import cluster_version
@@ -116,6 +117,8 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     if len(args) != arity if arity > 0 else len(args) < -arity:
         known = name_of(args).lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
+    if keyspace.cluster_version >= cluster_version.VERSION_5:
+        user = with_implied_denials(user)
     checker = LegacyAclChecker(user) if is_legacy else AclChecker(user)
     refusal = checker.refusal(args)
     return "OK" if refusal is None else refusal.explanation

@@ -23,7 +23,9 @@ from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext
 from raftkv.types import Pairs
 
-NOT_ALLOWED: Final = "NOPERM a backup needs a user with @admin who may read all keys"
+NOT_ALLOWED: Final = (
+    "NOPERM a backup needs a user with +raft|backup and +acl|list who may read all keys"
+)
 DISABLED: Final = "NOPERM a backup needs a user that is enabled"
 _NEEDED: Final = ([b"RAFT", b"BACKUP", b"BEGIN"], [b"ACL", b"LIST"])
 

@@ -152,3 +152,13 @@ def test_a_dryrun_before_version_4_knows_exactly_the_commands_of_release_0_2_0()
         if getattr(result, "message", "").endswith("not found")
     }
     assert unknown == set(names) - set(released)
+
+
+@pytest.mark.parametrize(("level", "is_allowed"), [(4, True), (5, False)])
+def test_a_dryrun_knows_implied_denials_from_version_5(level, is_allowed):
+    *_, result = apply(KvStore(), [
+        (int(Opcode.SET_LEVEL), level),
+        (int(Opcode.ACL_SETUSER), b"ann", b"+@all", b"-config"),
+        (int(Opcode.ACL_DRYRUN), b"ann", b"RAFT", b"SETTINGS"),
+    ])  # fmt: skip
+    assert (result == "OK") is is_allowed
