@@ -14,6 +14,16 @@ groups:
             Cluster {{ $labels.raftkv_cluster }} has no leader and takes no writes.
           runbook: docs/howto/monitor.md#raftkvnoleader
 
+      - alert: RaftkvTwoClusters
+        expr: |
+          count by (raftkv_cluster) (count by (raftkv_cluster, cluster) (raftkv_info{cluster!=""})) > 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The nodes of {{ $labels.raftkv_cluster }} belong to {{ $value }} different clusters.
+          runbook: docs/howto/monitor.md#raftkvtwoclusters
+
       - alert: RaftkvNodeDown
         expr: up{job="raftkv"} == 0
         for: 1m

@@ -93,6 +93,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "peer_log_regressed": logging.ERROR,
     "peer_protocol_error": logging.WARNING,
     "peer_unreachable": logging.WARNING,
+    "pin_warning": logging.WARNING,
     "removed": logging.CRITICAL,
     "script_debug": logging.DEBUG,
     "script_warning": logging.WARNING,

@@ -26,6 +26,7 @@ from tests.support.chaos.retries import ask_leader
 from tests.support.cluster.processes import PATIENT, SMALL_SEGMENTS, Cluster
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.cluster.wire import Wire
+from tests.support.free_ports import free_port
 from tests.support.observe.prometheus import (
     alert_names,
     dashboard_panels,
@@ -296,6 +297,15 @@ def check_outages(site):
     site.shows("Roles", "jobs", [0, 0, 1])
 
 
+def check_second_cluster(site):
+    """A node returns with an empty disk, as the only member, where its peers do not find it."""
+    node, peer = site.jobs["n3"], f"127.0.0.1:{free_port()}"
+    node.wipe()
+    alone = f'members=[{{id="n3", client="{node.client}", peer="{peer}"}}]'
+    node.spawn(alone, f"listen.peer={peer}")
+    site.fires("TwoClusters", "jobs")
+
+
 def test_panels_have_data_and_each_alert_fires_on_its_fault_only(site) -> None:
     check_health(site)
     check_panels(site)
@@ -303,6 +313,7 @@ def test_panels_have_data_and_each_alert_fires_on_its_fault_only(site) -> None:
     check_faults_of_single_nodes(site)
     check_exhaustion(site)
     check_outages(site)
+    check_second_cluster(site)
     assert {f"Raftkv{alert}" for alert, *_ in site.expected} == set(alert_names())
     fired = {
         (one["alertname"].removeprefix("Raftkv"), one["raftkv_cluster"], one.get("instance"))

@@ -299,6 +299,7 @@ const WARNING_TITLES: Record<string, string> = {
   backup: "A backup is overdue, according to",
   archive: "The archive is behind, according to",
   settings: "A configured setting is ignored on",
+  pin: "Check node.cluster_id of",
   password: "No password protects",
   address: "The configured address is not the cluster's on",
 };
