@@ -70,9 +70,9 @@ def settings_warning(settings: Settings, config: Config) -> str:
         if override is not None and baseline is not None and value not in (override, baseline):
             ignored, in_force = (one.decode() or '""' for one in (value, override))
             texts.append(
-                f"{CHANGEABLE[parameter].key} = {ignored} in the config is ignored, because "
-                f"CONFIG SET {parameter} {in_force} overrides it: run `raftkv exec RAFT CONFIG "
-                f"RESET {parameter}`, or put {in_force} in the config"
+                f"the configured {CHANGEABLE[parameter].key} = {ignored} is ignored, because "
+                f"CONFIG SET {parameter} {in_force} overrides it: configure that value, or run "
+                f"`raftkv exec RAFT CONFIG RESET {parameter}` once all nodes have the new one"
             )
     # Only the file of a node that can serve as the leader ever counts.
     if texts and config.own_member.role in (MemberRole.OBSERVER, MemberRole.WITNESS):

@@ -99,7 +99,7 @@ def test_a_changed_setting_that_config_set_overrides_is_told_until_it_is_reset(t
         node.kill()
         cluster.overrides = ("limits.maxmemory=3000000",)
         cluster.start()
-        expect_warning(node, "settings", "limits.maxmemory = 3000000 in the config is ignored")
+        expect_warning(node, "settings", "limits.maxmemory = 3000000 is ignored")
         wait_for_log(node, "WARNING settings_ignored")
         assert node.call("RAFT", "CONFIG", "RESET", "maxmemory") == b"OK"
         assert node.call("CONFIG", "GET", "maxmemory")[1] == b"3000000"

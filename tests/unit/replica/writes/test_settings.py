@@ -183,7 +183,7 @@ def test_a_file_that_changes_under_an_override_earns_a_warning(name):
     assert not settings_warning(store.settings, config_with(name, later, MemberRole.WITNESS))
     config_set()
     assert warning(later) == warning(in_force) == ""
-    assert warning(later).startswith(CHANGEABLE[name].key)
+    assert CHANGEABLE[name].key in warning(later)
     set_limits(store, name.encode(), None)
     assert (warning(first), store.settings) == ("", {})
 
