@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import statistics
 from dataclasses import replace
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 
 from raftkv.transport.dialer import Backoff
-from raftkv.transport.handshake import RefusalReason
+from raftkv.transport.handshake import Refusal, RefusalReason
 from raftkv.transport.resolver import CachedResolver
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
@@ -209,13 +210,17 @@ def test_another_service_at_the_address_counts_as_a_refusal() -> None:
         server = await asyncio.start_server(accept, "127.0.0.1", 0)
         dialing = Node("n2", free_port())
         port = server.sockets[0].getsockname()[1]
-        async with Cluster(dialing, others=(member("n1", port),)):
+        async with (
+            Cluster(dialing, others=(member("n1", port),)),
+            contextlib.AsyncExitStack() as stack,
+        ):
+            # The loop cannot close while the server listens.
+            stack.callback(server.close)
             await until(lambda: len(dialing.refusals) >= 3)
-            assert dialing.refusals[0] == ("n1", (RefusalReason.MALFORMED, False, False))
+            assert dialing.refusals[0] == ("n1", Refusal(RefusalReason.MALFORMED, False, False))
             assert dialing.mesh.failure(NodeId("n1")) == "not a frame"
             refused = dialing.observer.named("peer_link_refused")[0]
             assert refused["address"] == f"127.0.0.1:{port}"
-        server.close()
         await server.wait_closed()
 
     run(scenario())

@@ -24,6 +24,7 @@ from raftkv.transport.handshake import (
     KIND_CHALLENGE,
     KIND_HELLO,
     HandshakeState,
+    Refusal,
     RefusalReason,
 )
 from raftkv.transport.link import KIND_PING, KIND_PONG
@@ -274,7 +275,7 @@ def test_a_dialer_that_changes_its_mind_is_heard_on_a_link_that_is_up() -> None:
             await until(lambda: "n3" in node.linked())
             raw.writer.write(handshake.refuse(RefusalReason.OTHER_CLUSTER))
             await until(lambda: node.downs == ["n3"])
-            assert node.refusals == [("n3", (RefusalReason.OTHER_CLUSTER, True, True))]
+            assert node.refusals == [("n3", Refusal(RefusalReason.OTHER_CLUSTER, True, True))]
             await raw.close()
 
     run(scenario())
@@ -428,7 +429,7 @@ def test_a_second_process_of_a_linked_id_is_turned_away() -> None:
             assert handshake.refusal is not None
             assert handshake.refusal.reason is RefusalReason.ALREADY_LINKED
             assert handshake.refusal.proven
-            assert node.refusals == [("n2", (RefusalReason.ALREADY_LINKED, False, True))]
+            assert node.refusals == [("n2", Refusal(RefusalReason.ALREADY_LINKED, False, True))]
             assert len(node.ups) == 1
 
     run(scenario())
