@@ -115,6 +115,10 @@ def _read_size(_context: click.Context, _parameter: click.Parameter, text: str) 
     return size
 
 
+def _wall_ms() -> int:
+    return int(datetime.now(UTC).timestamp() * 1000)
+
+
 def _interrupt_on_sigterm() -> None:
     """Make SIGTERM unwind like Ctrl-C, so that an unfinished file is removed."""
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -134,7 +138,7 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
     """
     from raftkv.backup.create import create_file, create_stream
 
-    is_piped = file == "-"
+    is_piped, started_ms = file == "-", _wall_ms()
     if is_piped and terminal.is_terminal():
         raise click.UsageError("A backup is binary: name a file, or redirect standard output.")
     _interrupt_on_sigterm()
@@ -146,7 +150,8 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
             else:
                 header = create_file(nodes, file, keys, replace=force, deadline_s=target.deadline_s)
             with contextlib.suppress(KeyboardInterrupt):
-                nodes.report("BACKUP", header.origin.taken_ms)
+                # A node with a new disk does not know the cluster's time until the next write.
+                nodes.report("BACKUP", header.origin.taken_ms or started_ms)
     except KeyboardInterrupt:
         raise RaftKvError("interrupted; no complete backup was written") from None
     with contextlib.redirect_stdout(sys.stderr if is_piped else sys.stdout):
@@ -199,7 +204,7 @@ def follow(
                 writer,
                 Policy(keep_ms, base_after),
                 now_s=time.monotonic,
-                wall_ms=lambda: int(datetime.now(UTC).timestamp() * 1000),
+                wall_ms=_wall_ms,
             )
             served_s = record_s = time.monotonic()
             while True:
@@ -211,7 +216,7 @@ def follow(
                     raise RaftKvError(f"no node can serve the log: {'; '.join(outcome.reasons)}")
                 if isinstance(outcome, Followed) and not outcome.lag_entries:
                     if served_s >= record_s:
-                        nodes.report("ARCHIVE", outcome.span.until_ms)
+                        nodes.report("ARCHIVE", outcome.span.until_ms or _wall_ms())
                         record_s = served_s + RECORD_S
                     if once:
                         return
