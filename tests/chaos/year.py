@@ -28,7 +28,6 @@ from tests.support.chaos.vault import Model, Vault, raftkv
 from tests.support.cluster.processes import WAIT_S, Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 
-KEEP = "12s"
 NUMBERS = range(1, 6)
 BACKUP_RULES = ("on", "%R~*", "+raft|backup", "+acl|list", "+raft|members")
 
@@ -38,7 +37,7 @@ class Year:
 
     def __init__(self, cluster: Cluster, dice: random.Random) -> None:
         self.cluster, self.dice = cluster, dice
-        self.vault = Vault(cluster.directory, random.Random(dice.random()), KEEP)
+        self.vault = Vault(cluster.directory, random.Random(dice.random()))
         self.cluster_id = ""
         addresses = [f"127.0.0.1:{cluster.base_port + number - 1}" for number in NUMBERS]
         self.vault.profile.write_text(

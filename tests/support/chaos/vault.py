@@ -53,8 +53,8 @@ class Vault:
         models: By archive, the model of each of its histories.
     """
 
-    def __init__(self, directory, random, keep):
-        self._directory, self._random, self._keep = directory, random, keep
+    def __init__(self, directory, random):
+        self._directory, self._random = directory, random
         self.profile, self.password = directory / "vault.toml", directory / "vault.password"
         self.key_option = ("--key-file", directory / "vault.keys")
         add_data_key(str(self.key_option[1]))
@@ -74,7 +74,8 @@ class Vault:
     def keep_running(self):
         """Start `follow` unless it runs, as its unit would."""
         if self._process is None or self._process.poll() is not None:
-            words = self._follow("--json", "--interval", "0.05", "--keep", self._keep)
+            keep = self._random.choice(("2s", "2s", "20s"))
+            words = self._follow("--json", "--interval", "0.05", "--keep", keep)
             with self._log.open("ab") as log:
                 command = [sys.executable, "-m", "raftkv", *map(str, words)]
                 self._process = subprocess.Popen(
