@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import re
+from typing import Final
+
+# After `restore` and `recover`, revisions continue at the Unix time in microseconds (ADR 58).
+RESTORED_REVISION_MIN: Final = 10**12
 
 
 def is_cluster_id(text: str) -> bool:

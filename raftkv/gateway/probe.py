@@ -13,7 +13,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
-from raftkv.client.cluster_check import ClusterCheck
+from raftkv.client.cluster_check import ASK_CLUSTER_ID, ClusterCheck, cluster_in
 from raftkv.client.protocol import (
     NOT_READY,
     Login,
@@ -131,11 +131,13 @@ class Probe:
         status = None if isinstance(reply, Exception) else status_from_reply(self._address, reply)
         if status is not None and status.error:
             raise ProtocolError(status.error)
+        named = None if status else cluster_in(*await self._exchange([ASK_CLUSTER_ID]))
         return Report(
             address=self._address,
             endpoint=self._endpoint,
             asked_s=asked_s,
             status=status,
+            named_cluster=named or "",
             refusal="" if refusal is None else self._login_error or _text(refusal),
             members=() if refusal else _client_addresses(members),
             redirects=routing == b"redirect",

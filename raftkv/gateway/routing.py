@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv.client.status import NodeStatus
+from raftkv.cluster_ids import RESTORED_REVISION_MIN
 
 # How long new connections wait for a leader before they are sent to another node.
 ELECTION_S: Final = 3.0
@@ -27,6 +28,7 @@ class Report:
         asked_s: When the probe was sent.
         status: None if the node rejected the query.
         refusal: The error that it replied with instead.
+        named_cluster: The cluster id that it gave all the same.
         members: Client addresses of all members.
         redirects: As a follower, the node replies MOVED instead of proxying.
         is_open: The node serves clients that have not logged in.
@@ -37,6 +39,7 @@ class Report:
     asked_s: float
     status: NodeStatus | None = None
     refusal: str = ""
+    named_cluster: str = ""
     members: tuple[str, ...] = ()
     redirects: bool = False
     is_open: bool = False
@@ -44,7 +47,11 @@ class Report:
     @property
     def cluster_id(self) -> str:
         """Empty if the node has not named its cluster."""
-        return self.status.cluster_id if self.status else ""
+        return self.status.cluster_id if self.status else self.named_cluster
+
+    @property
+    def revision(self) -> int:
+        return int(self.status.fields.get("revision", 0)) if self.status else 0
 
     @property
     def is_leaderless(self) -> bool:
@@ -57,13 +64,20 @@ class Report:
 def of_one_cluster(reports: Sequence[Report], served: str) -> list[Report]:
     """Return the reports of the cluster to use; none if that would be a guess.
 
-    Among several, the one that got the last connection (`served`) is kept while it has a leader.
-    Otherwise the only one with a leader is taken, so that clients follow a restored cluster.
+    Among several, the one that got the last connection (`served`) is kept, also during an
+    election. It yields only to a cluster that was restored since, and that alone has a leader.
     """
     if len({one.cluster_id for one in reports} - {""}) < 2:
         return list(reports)
     led = {one.cluster_id for one in reports if not one.is_leaderless} - {""}
     chosen = led.pop() if len(led) == 1 else served
+    revisions = {one.cluster_id: one.revision for one in reports}
+    if (
+        served
+        and served in revisions
+        and revisions[chosen] < max(RESTORED_REVISION_MIN, revisions[served])
+    ):
+        chosen = served
     return [one for one in reports if chosen and one.cluster_id == chosen]
 
 

@@ -26,7 +26,7 @@ class FakeNode:
     def __init__(self, cluster, node_id):
         self.cluster = cluster
         self.id = node_id
-        self.address = ""
+        self.address = self.cluster_id = ""
         self.requests = []
         self.logins = []
         self.is_cut_off = False
@@ -66,6 +66,8 @@ class FakeNode:
                 return b"-WRONGPASS invalid username-password pair\r\n"
             session.add("logged in")
             return b"+OK\r\n"
+        if request == [b"HELLO", b"CLUSTERID"]:
+            return _encode(self.cluster_id)
         if cluster.password and not session:
             return b"-NOAUTH Authentication required.\r\n"
         leader = "" if self.is_cut_off else cluster.leader

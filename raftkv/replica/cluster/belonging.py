@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
+from raftkv.cluster_ids import RESTORED_REVISION_MIN
 from raftkv.config.schema import Config
 from raftkv.errors import IdentityRefusedError, StorageError
 from raftkv.seams import Disk
@@ -16,8 +17,6 @@ from raftkv.types import Configuration, NodeId
 
 # An empty file, whose name ends with the id of the claiming cluster.
 _CLAIM: Final = "claimed-by-"
-# After `restore` and `recover`, revisions continue at the Unix time in microseconds (ADR 58).
-RESTORED_REVISION_MIN: Final = 10**12
 
 
 def check_directory(disk: Disk, pin: str, cluster_id: str, revision: int) -> None:

@@ -7,13 +7,20 @@ from raftkv.gateway.routing import Report, of_one_cluster
 
 
 def report(cluster, *, is_led):
-    status = NodeStatus(address=cluster, leader_id="n1" * is_led, fields={"cluster_id": cluster})
+    fields = {"cluster_id": cluster, "revision": {"a": 10**15, "b": 5, "c": 9}[cluster]}
+    status = NodeStatus(address=cluster, leader_id="n1" * is_led, fields=fields)
     return Report(address=cluster, endpoint=(cluster, 1), asked_s=0, status=status)
 
 
 @pytest.mark.parametrize(
     ("led", "served", "chosen"), [("ab", "b", "b"), ("ab", "", ""), ("a", "b", "a"), ("", "b", "b")]
 )
-def test_it_stays_with_its_cluster_unless_only_the_other_has_a_leader(led, served, chosen):
+def test_it_stays_with_its_cluster_unless_only_a_restored_one_has_a_leader(led, served, chosen):
     reports = [report(cluster, is_led=cluster in led) for cluster in "ab"]
     assert [one.cluster_id for one in of_one_cluster(reports, served)] == list(chosen)
+
+
+@pytest.mark.parametrize("served", "ab")
+def test_an_election_does_not_move_it_to_a_stranger(served):
+    reports = [report(served, is_led=False), report("c", is_led=True)]
+    assert of_one_cluster(reports, served) == reports[:1]

@@ -261,3 +261,13 @@ async def test_a_unix_socket_replaces_a_dead_one_but_not_a_live_one(runner, clus
 def test_an_invalid_listen_address_is_named(listen):
     with pytest.raises(ValueError, match=listen):
         Gateway("127.0.0.1:1", listen)
+
+
+@on_the_loop
+async def test_two_clusters_are_told_apart_without_a_login(runner, cluster, caplog):
+    cluster.password = b"secret"
+    for node, letter in zip(cluster.nodes, "aab", strict=True):
+        node.cluster_id = letter * 32
+    async with Gateway(cluster.addresses, hold_s=0.05) as gateway:
+        await until(lambda: "belong to 2 clusters" in caplog.text)
+        assert "belong to 2 clusters" in str(await who(cluster, gateway))
