@@ -17,7 +17,7 @@ from typing import BinaryIO, Final, NamedTuple
 import msgspec
 
 from raftkv.backup.backup_file import BackupHeader
-from raftkv.backup.records import BackupError, FileKind, RecordReader
+from raftkv.backup.records import BackupError, EarlyEndError, FileKind, RecordReader
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import KINDS, LogEntry
 from raftkv.errors import DamagedDataError
@@ -30,6 +30,8 @@ MANIFEST_NAME: Final = "archive.manifest"
 BACKUP_PREFIX: Final = "backup-"
 LOG_PREFIX: Final = "log-"
 HISTORY_PREFIX: Final = "history-"
+# An empty file beside a history's directory, which shows if that is lost.
+BEGUN_SUFFIX: Final = ".begun"
 _TERM_BYTES: Final = 8
 # Replaying an entry costs as much as this many further bytes of commands.
 _ENTRY_COST_BYTES: Final = 128
@@ -143,16 +145,17 @@ def last_named_index(directory: Path) -> int:
 
 def histories_of(directory: Path) -> dict[int, Path]:
     """Return the directories of an archive's histories by number, in order; 1 is its own."""
-    pattern = re.compile(HISTORY_PREFIX + r"([2-9]|[1-9][0-9]+)")
+    pattern = re.compile(HISTORY_PREFIX + rf"([2-9]|[1-9][0-9]+)({re.escape(BEGUN_SUFFIX)})?")
     matches = (pattern.fullmatch(path.name) for path in directory.iterdir())
-    return dict(
-        sorted({1: directory, **{int(m[1]): directory / m[0] for m in matches if m}}.items())
-    )
+    numbers = sorted(int(match[1]) for match in matches if match)
+    return {1: directory} | {one: directory / f"{HISTORY_PREFIX}{one}" for one in numbers}
 
 
 def has_files(directory: Path) -> bool:
     """Whether a directory has a manifest, a backup or a log file."""
-    return (directory / MANIFEST_NAME).exists() or last_named_index(directory) > 0
+    return directory.is_dir() and (
+        (directory / MANIFEST_NAME).exists() or last_named_index(directory) > 0
+    )
 
 
 def not_an_archive(directory: Path) -> BackupError:
@@ -197,7 +200,7 @@ def read_blocks(
     starts = log_starts(directory, first, last)
     if not starts or starts[0] > first:
         path = directory / file_name(LOG_PREFIX, first)
-        raise DamagedDataError(str(path), 0, f"the log file with entry {first} is missing")
+        raise EarlyEndError(str(path), 0, f"the log file with entry {first} is missing")
     for start, end in zip(starts, [*starts[1:], last + 1], strict=True):
         path = directory / file_name(LOG_PREFIX, start)
         header = LogHeader(cluster_id=cluster_id, first_index=start)
@@ -220,11 +223,12 @@ def read_log(reader: RecordReader, expected: LogHeader, end: int) -> Iterator[Bl
     while index < end:
         try:
             pieces = decode_chunk(reader.read(), number, reader.position)
+        except EarlyEndError as error:
+            other = f", or {file_name(LOG_PREFIX, index)} is missing" if reader.is_at_end else ""
+            detail = f"cannot read entry {index}: {error.detail}{other}"
+            raise EarlyEndError(error.file, error.position, detail, error.advice) from error
         except (SnapshotFormatError, DamagedDataError) as error:
-            detail = error.detail
-            if reader.is_at_end:
-                detail = f"the file is truncated, or {file_name(LOG_PREFIX, index)} is missing"
-            raise reader.damaged(f"cannot read entry {index}: {detail}") from error
+            raise reader.damaged(f"cannot read entry {index}: {error.detail}") from error
         entries = [
             (piece[_TERM_BYTES:], at, int.from_bytes(piece[:_TERM_BYTES], "little"))
             for at, piece in enumerate(pieces[1:], index)

@@ -83,6 +83,7 @@ class ArchiveWriter:
     def _open(self) -> None:
         self._enter(self._root)
         *earlier, directory = archive.histories_of(self._root).values()
+        directory.mkdir(0o700, exist_ok=True)
         self._enter(directory)
         partial = set(directory.glob(f".raftkv-*{PARTIAL_SUFFIX}"))
         if archive.has_files(directory):
@@ -93,7 +94,7 @@ class ArchiveWriter:
             path.unlink()
         if self.manifest is not None:
             self._cluster_id = self.manifest.cluster_id
-        for other in () if self._cluster_id else earlier:
+        for other in () if self._cluster_id else filter(archive.has_files, earlier):
             with contextlib.suppress(*UNREADABLE):
                 self._cluster_id = archive.read_manifest(other, self._keys).cluster_id
         if self.span is not None:
@@ -153,6 +154,7 @@ class ArchiveWriter:
         self.close_log()
         number = max(archive.histories_of(self._root)) + 1
         directory = self._root / f"{archive.HISTORY_PREFIX}{number}"
+        create_file(directory.with_suffix(archive.BEGUN_SUFFIX)).close()
         directory.mkdir(0o700)
         sync_directory(self._root)
         self._enter(directory)
@@ -232,16 +234,29 @@ class ArchiveWriter:
             return []
         spans = tuple(one for one in manifest.spans if one.last_index >= index)
         manifest = replace(manifest, spans=spans, kept_from=index)
-        self._save(manifest)
+        # Readers should learn of it first, but a full disk has room for that only afterwards.
+        with contextlib.suppress(OSError):
+            self._save(manifest)
         files = list(retention.expired_files(self.directory, self._keys, manifest))
         for path in files:
             path.unlink(missing_ok=True)
+        if self.manifest is not manifest:
+            self._save(manifest)
         return files
 
     # ------------------------------------------------------------ the log
 
     def append(self, block: Block, *, until_ms: int = 0, revision: int = 0) -> Span:
         """Durably add the next entries, if any, and advance the span's time and revision."""
+        try:
+            return self._append(block, until_ms, revision)
+        except OSError:
+            # The file may end with an interrupted write.
+            with contextlib.suppress(OSError):
+                self.close_log()
+            raise
+
+    def _append(self, block: Block, until_ms: int, revision: int) -> Span:
         span = self.span
         assert span is not None
         self._check_directory()
@@ -317,7 +332,9 @@ class ArchiveWriter:
 
 def _set_aside(path: Path) -> None:
     """Free a name. A file that has it is damaged or an interrupted write, and is never read."""
-    if os.path.lexists(path):
+    if path.is_file() and not path.stat().st_size:
+        path.unlink()
+    elif os.path.lexists(path):
         names = (f"{path}.{number}{_SET_ASIDE_SUFFIX}" for number in itertools.count(1))
         path.rename(next(name for name in names if not os.path.lexists(name)))
 

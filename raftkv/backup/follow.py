@@ -9,6 +9,7 @@ continues it. See docs/adr/0073-unattended-archives.md.
 from __future__ import annotations
 
 import contextlib
+import errno
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -33,6 +34,7 @@ SCRUB_S_MIN: Final = 10.0
 PRUNE_S_MAX: Final = 600.0
 # Time for which the log is fetched in turn with a base.
 _TURN_S: Final = 1.0
+_NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
 class Policy(NamedTuple):
@@ -87,7 +89,7 @@ class Stalled(NamedTuple):
 
 
 class Postponed(NamedTuple):
-    """No node could serve a base that the archive can do without for now."""
+    """A base could not be taken, and the archive can do without it for now."""
 
     reasons: list[str]
 
@@ -108,7 +110,11 @@ Outcome = BackedUp | Followed | Stalled | Postponed | Damaged | Pruned
 
 
 class Follower:
-    """Follows one cluster into one archive."""
+    """Follows one cluster into one archive.
+
+    Attributes:
+        on_progress: Told how the log advances during a step that takes a base, which may be long.
+    """
 
     def __init__(
         self,
@@ -119,6 +125,8 @@ class Follower:
         now_s: Callable[[], float],
         wall_ms: Callable[[], int],
     ) -> None:
+        self.on_progress: Callable[[Followed], None] = lambda _followed: None
+        self._cluster_ms = 0
         self._nodes = nodes
         self._writer = writer
         self._policy = policy
@@ -138,6 +146,14 @@ class Follower:
                 another cluster.
             OSError: The archive cannot be written.
         """
+        try:
+            return self._step()
+        except OSError as error:
+            if error.errno in _NO_SPACE and (pruned := self._prune()):
+                return pruned
+            raise
+
+    def _step(self) -> Outcome:
         if self._writer.span is None:
             return self._start_again(has_diverged=False)
         followed = self._extend()
@@ -154,26 +170,37 @@ class Follower:
             return Damaged(error)
 
     def _upkeep(self, followed: Followed) -> BackedUp | Postponed | Pruned | None:
-        writer, keep_ms, now_s = self._writer, self._policy.keep_ms, self._now_s()
+        writer, now_s = self._writer, self._now_s()
         if self._base is None or now_s >= self._scrub_due_s or writer.files.have_changed:
             self._base = writer.verify_newest()
             pause_s = max(SCRUB_S_MIN, writer.files.size / SCRUB_BYTES_PER_S)
             self._scrub_due_s = self._now_s() + pause_s
+        if now_s >= self._prune_due_s and (pruned := self._prune()):
+            return pruned
         if now_s >= self._base_due_s and self._policy.wants_base(followed.span, self._base):
-            added = self._add_base()
+            try:
+                added = self._add_base()
+            except OSError as error:
+                if error.errno not in _NO_SPACE:
+                    raise
+                added = Stalled([f"{writer.directory}: {error.strerror}"])
             if isinstance(added, Stalled):
                 self._base_due_s = self._now_s() + BASE_RETRY_S
                 return Postponed(added.reasons)
             # However fast the log grows, the cluster spends at most a fifth of its time on bases.
             self._base_due_s = now_s + 5 * (self._now_s() - now_s)
             return added
-        if keep_ms and now_s >= self._prune_due_s:
-            # One clock that jumps ahead must not empty the archive.
-            present_ms = min(followed.span.until_ms, self._wall_ms())
-            files = writer.prune(present_ms - keep_ms)
-            self._prune_due_s = self._now_s() + min(PRUNE_S_MAX, keep_ms / 20_000)
-            return Pruned(files) if files else None
         return None
+
+    def _prune(self) -> Pruned | None:
+        keep_ms, span = self._policy.keep_ms, self._writer.span
+        if not keep_ms or span is None:
+            return None
+        # One clock that jumps ahead must not empty the archive.
+        present_ms = min(self._cluster_ms or span.until_ms, self._wall_ms())
+        files = self._writer.prune(present_ms - keep_ms)
+        self._prune_due_s = self._now_s() + min(PRUNE_S_MAX, keep_ms / 20_000)
+        return Pruned(files) if files else None
 
     # ------------------------------------------------------------ the log
 
@@ -223,6 +250,7 @@ class Follower:
         assert span is not None
         reply = nodes.read_log(span.last_index + 1)
         writer.expect_cluster(reply.cluster_id.decode(errors="replace"))
+        self._cluster_ms = reply.time_ms
         found = continuity_of(span, reply)
         is_same_node = nodes.connection is self._proved_connection is not None
         if found is not Continuity.PROVED and not (found is Continuity.UNPROVED and is_same_node):
@@ -282,11 +310,18 @@ class Follower:
         self._take_turn()
         return Stalled(reasons)
 
+    @property
+    def _is_intact(self) -> bool:
+        writer = self._writer
+        return not (self._is_damaged or writer.files.have_changed) and writer.has_proved_base
+
     def _take_turn(self) -> None:
         if (start_s := self._now_s()) < self._turn_due_s:
             return
         while isinstance(found := self._ask_each(may_replay=False), Followed):
             if not found.lag_entries or self._now_s() > start_s + _TURN_S:
+                if self._is_intact:
+                    self.on_progress(found)
                 break
         self._turn_due_s = self._now_s() + _TURN_S
 

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from raftkv.backup import archive
 from raftkv.backup.archive import Block, LogHeader, Manifest, Span
 from raftkv.backup.backup_file import BackupHeader, BackupReader
-from raftkv.backup.records import BackupError, FileKind, RecordReader
+from raftkv.backup.records import BackupError, EarlyEndError, FileKind, RecordReader
 from raftkv.errors import DamagedDataError
+from raftkv.kv.store import KvStore
 from raftkv.replica.offline.replay import ReplayError, replay
 from raftkv.seams import DataKeys
 
@@ -65,30 +66,42 @@ def _ids_of_logs(directory: Path, keys: DataKeys) -> Iterator[str]:
             yield RecordReader(stream, str(path), FileKind.LOG, keys).read_as(LogHeader).cluster_id
 
 
-def _readable_blocks(directory: Path, keys: DataKeys, header: BackupHeader) -> Iterator[Block]:
+def _blocks_after(directory: Path, keys: DataKeys, header: BackupHeader) -> Iterator[Block]:
     first = header.meta.index + 1
-    with contextlib.suppress(DamagedDataError):
+    with contextlib.suppress(EarlyEndError):
         yield from archive.read_blocks(directory, keys, header.cluster_id, first, sys.maxsize)
 
 
 def _reaches(directory: Path, keys: DataKeys, header: BackupHeader, index: int) -> bool:
-    return any(one.entries[-1][1] >= index for one in _readable_blocks(directory, keys, header))
+    try:
+        return any(one.entries[-1][1] >= index for one in _blocks_after(directory, keys, header))
+    except DamagedDataError:
+        # The span includes the damage, so that it is reported.
+        return True
 
 
 def _replayed_span(directory: Path, keys: DataKeys, header: BackupHeader) -> Span:
     with _reader(directory, header.meta.index, keys) as reader:
         store = reader.load()
     span, is_good = Span.at(header), True
-    for entries, state_hash in _readable_blocks(directory, keys, header):
-        _, index, term = entries[-1]
-        span = replace(span, last_index=index, last_term=term, state_hash=state_hash)
-        if is_good:
-            try:
-                replay(store, entries)
-                is_good = state_hash in (b"", store.state_hash)
-            except ReplayError:
-                is_good = False
-        if is_good:
-            until_ms = max(span.until_ms, store.log_time_ms - 1)
-            span = replace(span, until_ms=until_ms, revision=store.revision)
+    try:
+        for block in _blocks_after(directory, keys, header):
+            _, index, term = block.entries[-1]
+            span = replace(span, last_index=index, last_term=term, state_hash=block.state_hash)
+            if is_good := is_good and _applies(store, block):
+                until_ms = max(span.until_ms, store.log_time_ms - 1)
+                span = replace(span, until_ms=until_ms, revision=store.revision)
+    except DamagedDataError:
+        # Unless it lies in a file that ended before this backup, it hides at least one entry.
+        first = header.meta.index + 1
+        if span.last_index >= first or first in archive.indexes_of(directory, archive.LOG_PREFIX):
+            return replace(span, last_index=span.last_index + 1, last_term=0, state_hash=b"")
     return span
+
+
+def _applies(store: KvStore, block: Block) -> bool:
+    try:
+        replay(store, block.entries)
+    except ReplayError:
+        return False
+    return block.state_hash in (b"", store.state_hash)

@@ -88,7 +88,7 @@ class Nodes:
 
     Requests raise:
         NodeFailedError: The node is unreachable, cut off, too old, or holds no data.
-        BackupError: The login or the permission was denied, or the node is of another cluster.
+        BackupError: The login or the permission was denied, or most nodes are of another cluster.
 
     Args:
         addresses: Some nodes of the cluster.
@@ -115,6 +115,7 @@ class Nodes:
         self._connection: Connection | None = None
         self._refused_login: set[str] = set()
         self._cluster_id = cluster_id
+        self._strangers: set[str] = set()
         self._reply_s = REPLY_S
         self._log_reply_s = LOG_REPLY_S_MIN
         self._meanwhile: Callable[[], None] = lambda: None
@@ -162,8 +163,13 @@ class Nodes:
         self.close()
         self.addresses.append(self.addresses.pop(0))
 
-    def require_one_cluster(self) -> None:
-        """Raise `BackupError` if the nodes that answer, or their members, are of several."""
+    def compare_clusters(self, *, is_urgent: bool = False) -> str:
+        """Ask the nodes and their members for their clusters; describe them if they differ.
+
+        Raises:
+            BackupError: They differ and there is no pin, or none is of the pinned cluster. Unless
+                `is_urgent`, also if a given node is of another.
+        """
         found: dict[str, str] = {}
         with contextlib.closing(self.twin()) as twin:
             twin._reply_s, twin._refused_login = CONNECT_S_MAX, set()
@@ -179,9 +185,16 @@ class Nodes:
                         # Version 0.3.0 tells a backup user its cluster only in this way.
                         reply = twin._decode(twin._ask("LOG", 0), LogReply)
                         found[address] = reply.cluster_id.decode(errors="replace")
-        if conflict := several_clusters(found):
+        conflict, pin = several_clusters(found), self._cluster_id
+        others = [address for address, named in found.items() if named not in ("", pin)]
+        is_decided = pin in found.values() and (is_urgent or self._given.isdisjoint(others))
+        if conflict and not is_decided:
             raise BackupError(conflict)
+        if pin and others and not is_decided:
+            raise BackupError(f"{others[0]} belongs to cluster {found[others[0]]}, not to {pin}")
+        self._strangers = set()
         self.addresses.sort(key=lambda address: address not in found)
+        return conflict
 
     def begin(self, *, keeps_log: bool = False) -> Offer:
         """Have the node take a snapshot."""
@@ -293,15 +306,24 @@ class Nodes:
             contextlib.closing(self._connect()) as connection,
         ):
             ping = encode_request([b"PING"])
-            return bool(connection.exchange(ping, 1, reply_s_max=self._reply_s).replies)
+            for _ in range(round(self._reply_s / _SLICE_S)):
+                result = connection.exchange(ping, 1, reply_s_max=_SLICE_S)
+                if result.fate is not ExchangeStatus.TIMED_OUT:
+                    return bool(result.replies)
+                ping = b""
+                self._meanwhile()
         return False
 
     def _check_cluster(self, found: bytes) -> None:
-        if self._cluster_id not in (None, name := found.decode(errors="replace")):
-            self.close()
-            raise BackupError(
-                f"{self.addresses[0]} belongs to cluster {name}, not to cluster {self._cluster_id}"
-            )
+        address, name = self.addresses[0], found.decode(errors="replace")
+        if self._cluster_id in (None, name):
+            self._strangers.discard(address)
+            return
+        self._strangers.add(address)
+        failure = self._failed(f"it belongs to cluster {name}, not to {self._cluster_id}")
+        if 2 * len(self._strangers.intersection(self.addresses)) > len(self.addresses):
+            raise BackupError(str(failure))
+        raise failure
 
     def _check(self, reply: object) -> object:
         if not isinstance(reply, RequestError):

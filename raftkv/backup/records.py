@@ -46,6 +46,10 @@ class NodeFailedError(BackupError):
     """A node cannot serve a backup now; another one may."""
 
 
+class EarlyEndError(DamagedDataError):
+    """The data ends too soon, as it also does after an interrupted write."""
+
+
 # What opening or reading a file raises.
 UNREADABLE: Final = (BackupError, DamagedDataError)
 
@@ -161,12 +165,16 @@ class RecordReader:
         """Return the error for damage in the frame that was read last."""
         return DamagedDataError(self.name, self.position, detail, _ADVICE)
 
+    def _truncated(self) -> EarlyEndError:
+        detail = f"the file is truncated after {self._end} bytes"
+        return EarlyEndError(self.name, self.position, detail, _ADVICE)
+
     def _frame(self, kind: int) -> bytes:
         self.position = self._end
         head = self._take(HEADER_SIZE)
         header = decode_frame_header(head)
         if len(head) < HEADER_SIZE and MAGIC.startswith(head[: len(MAGIC)]):
-            raise self.damaged(f"the file is truncated after {self._end} bytes")
+            raise self._truncated()
         if header is None or header.kind != kind:
             is_first = kind == KIND_START
             if is_first and head.startswith(_GZIP_MAGIC):
@@ -176,7 +184,7 @@ class RecordReader:
             )
         body = self._take(header.length)
         if len(body) < header.length:
-            raise self.damaged(f"the file is truncated after {self._end} bytes")
+            raise self._truncated()
         if not verify_frame(header, body):
             raise self.damaged("the frame is damaged")
         return body

@@ -146,9 +146,9 @@ def open_backups(path: str, keys: DataKeys, history: int | None = None) -> Histo
         if path != STANDARD_STREAM and directory.is_dir():
             return _node_history(path, keys)
         return History([BackupFile(path, keys)])
-    places = {
-        n: one for n, one in archive.histories_of(directory).items() if archive.has_files(one)
-    }
+    named = archive.histories_of(directory)
+    # An earlier history may have been deleted on purpose.
+    places = {n: one for n, one in named.items() if archive.has_files(one) or 1 < n == max(named)}
     if not places:
         raise archive.not_an_archive(directory)
     if history is not None:
@@ -194,6 +194,10 @@ def open_base(
 
 def _open_history(directory: Path, keys: DataKeys, number: int) -> History:
     history = History(number=number)
+    if not archive.has_files(directory):
+        history.lost_end = BackupError(f"{directory} is the newest history, but has no files")
+        history.problems.append(history.lost_end)
+        return history
     history.has_expired = partial(_has_expired, directory, keys)
     # Listed before the manifest is read, because a writer may be adding files.
     listed = archive.indexes_of(directory, archive.BACKUP_PREFIX)

@@ -7,7 +7,6 @@ import os
 import re
 import signal
 import sys
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -18,6 +17,7 @@ import click
 from raftkv.cli import profile as profiles
 from raftkv.cli import terminal
 from raftkv.cli.commands.backup_reading import (
+    KEY_FILE,
     LocalPath,
     header_fields,
     inspect,
@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from raftkv.client.protocol import Login
     from raftkv.seams import DataKeys
 
-# Time between two reports of the archive's progress to the cluster; each is a log entry.
-RECORD_S: Final = 30.0
 # There is no `m`: whoever means months must not get minutes.
 _SECONDS: Final = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -144,7 +142,8 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
     _interrupt_on_sigterm()
     try:
         with _nodes(target) as nodes:
-            nodes.require_one_cluster()
+            if conflict := nodes.compare_clusters():
+                terminal.echo_warning(conflict)
             if is_piped:
                 header = create_stream(nodes, sys.stdout.buffer, keys, deadline_s=target.deadline_s)
             else:
@@ -188,41 +187,16 @@ def follow(
     interruption, the same command resumes. It takes a new backup when the log has grown long, when
     files are damaged, and when the cluster's log no longer continues the archive.
     """
-    from raftkv.backup.archive_writer import ArchiveWriter
-    from raftkv.backup.follow import Followed, Follower, Policy, Stalled
-    from raftkv.cli.commands.backup_progress import Reporter
+    from raftkv.backup.follow import Policy
+    from raftkv.cli.commands.backup_following import Following
 
+    key_file = click.get_current_context().meta[KEY_FILE]
     _interrupt_on_sigterm()
     try:
-        with _nodes(target) as nodes, contextlib.closing(ArchiveWriter(directory, keys)) as writer:
-            reporter = Reporter(directory, writer.span, as_json=target.json)
-            if writer.lost_manifest:
-                reporter.damaged(writer.lost_manifest, "it was rebuilt")
-            nodes.require_one_cluster()
-            follower = Follower(
-                nodes,
-                writer,
-                Policy(keep_ms, base_after),
-                now_s=time.monotonic,
-                wall_ms=_wall_ms,
-            )
-            served_s = record_s = time.monotonic()
-            while True:
-                outcome = follower.step()
-                reporter.report(outcome)
-                if not isinstance(outcome, Stalled):
-                    served_s = time.monotonic()
-                elif once and time.monotonic() - served_s > target.deadline_s:
-                    raise RaftKvError(f"no node can serve the log: {'; '.join(outcome.reasons)}")
-                if isinstance(outcome, Followed) and not outcome.lag_entries:
-                    if served_s >= record_s:
-                        nodes.report("ARCHIVE", outcome.span.until_ms or _wall_ms())
-                        record_s = served_s + RECORD_S
-                    if once:
-                        return
-                    time.sleep(interval)
-                elif isinstance(outcome, Stalled):
-                    time.sleep(interval)
+        with _nodes(target) as nodes:
+            policy = Policy(keep_ms, base_after)
+            following = Following(nodes, directory, policy, target, key_file, wall_ms=_wall_ms)
+            following.run(keys, interval, once=once)
     except OSError as error:
         raise RaftKvError(f"cannot write to {directory}: {error.strerror or error}") from error
     except KeyboardInterrupt:

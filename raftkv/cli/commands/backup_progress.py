@@ -60,7 +60,7 @@ class Reporter:
             )
             self._say(text, "pruned", files=list(map(str, outcome.files)))
         elif isinstance(outcome, Postponed):
-            text = f"no node can serve a new backup now: {'; '.join(outcome.reasons)}"
+            text = f"cannot take a new backup now: {'; '.join(outcome.reasons)}"
             self._say(text, "postponed", reasons=outcome.reasons)
         elif self._is_due("stalled", now_s):
             lag_s = round(now_s - self._complete_s, 3)

@@ -46,18 +46,21 @@ _HISTORY = click.option(
     "--history", type=click.IntRange(min=1), metavar="N", help="Only this history of an archive."
 )
 _JSON = click.option("--json", "json_output", is_flag=True, help="Write JSON, one value per line.")
+# Context key under which `key_file_option` stores the path.
+KEY_FILE = "raftkv.key_file"
 _KEY_HELP = "Key file, if the backup is encrypted."
 
 
 def key_file_option(text: str) -> Callable[[Any], Any]:
     """Return the option `--key-file`, which passes a command the loaded `keys`."""
 
-    def load(_context: click.Context, _parameter: click.Parameter, path: str | None) -> DataKeys:
+    def load(context: click.Context, _parameter: click.Parameter, path: str | None) -> DataKeys:
         from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
         if path == "":
             # An unset shell variable must not turn encryption off.
             raise click.UsageError("--key-file must name a file, got ''.")
+        context.meta[KEY_FILE] = path
         try:
             return load_data_keys(path or "")
         except ConfigError as error:

@@ -298,7 +298,37 @@ def test_nothing_is_saved_from_two_clusters_or_from_one_that_is_not_pinned(clust
             ):
                 assert result.exit_code == 1
                 assert all(one in result.stderr for one in ids), result.stderr
-    assert not [*tmp_path.glob("b"), *tmp_path.glob("a/*")]
+        assert not [*tmp_path.glob("b"), *tmp_path.glob("a/*")]
+        # A pinned archive goes on beside a stranger, because the log does not wait.
+        result = backup("follow", tmp_path / "a", "--once", "--cluster-id", ids[0], nodes=both)
+        assert (result.exit_code, ids[1] in result.stderr) == (0, True)
+    assert open_backups(str(tmp_path / "a"), NO_KEYS)[0].header.cluster_id == ids[0]
+
+
+def test_follow_takes_up_a_new_key_and_stops_if_its_key_is_removed(cluster, client, tmp_path):
+    archive, key_file = tmp_path / "archive", tmp_path / "keys"
+
+    def wait_for_newest_key():
+        keys = load_data_keys(str(key_file))
+
+        def is_used():
+            client.incr("n")
+            bases = list(archive.glob("backup-*"))
+            return bases and open_backups(str(max(bases)), keys)[0].header.key_id == keys.newest_id
+
+        cluster.wait_until(is_used, "a base with the newest key")
+
+    add_data_key(str(key_file))
+    with following(
+        archive, cluster.addresses[0], "--key-file", key_file, "--keep", "1s"
+    ) as process:
+        wait_for_newest_key()
+        add_data_key(str(key_file))
+        wait_for_newest_key()
+        key_file.unlink()
+        add_data_key(str(key_file))
+        assert process.wait(WAIT_S) == 1
+    assert "is encrypted with key" in archive.with_suffix(".log").read_text()
 
 
 def test_files_of_0_3_0_are_continued_and_its_nodes_are_followed(tmp_path):

@@ -1,7 +1,9 @@
 """An archive that is left alone: divergences, damage, new bases and retention."""
 
+import contextlib
 import os
 import shutil
+import subprocess
 
 import pytest
 
@@ -22,6 +24,7 @@ from tests.support.backups import (
     sample_keys,
     write_sample_archive,
 )
+from tests.support.cluster.tmpfs import mount
 from tests.support.repo import GOLDEN
 
 
@@ -102,7 +105,7 @@ def test_two_histories_with_equal_terms_are_never_joined(
     archive.start(keep_ms=1000)
     for _ in range(2):
         archive.follow(3)
-    assert archive.files("*.*") == before
+    assert archive.files("*.*") == before | {archive.directory / "history-2.begun": b""}
     assert archive.value(7, history=1) == 7
 
 
@@ -114,6 +117,18 @@ def test_a_moment_of_two_histories_needs_a_choice(archive):
         archive.value(4)
     assert (archive.value(4, 1), archive.value(4, 2)) == (4, 103)
     assert "which the cluster has left" in state_at(archive.open(), Moment(6)).warnings[0]
+
+
+def test_an_earlier_history_does_not_stand_in_for_a_lost_one(archive):
+    archive.nodes.logged = archive.nodes.logged.replayed(4)
+    archive.follow()
+    shutil.rmtree(archive.directory / "history-2")
+    with pytest.raises(BackupError, match=r"(?s)history-2 .*--history 1: revisions 1 to 7"):
+        state_at(archive.open())
+    assert verify_history(archive.open()).problems
+    archive.start()
+    archive.follow()
+    assert archive.open().number == 2
 
 
 def test_continuity_is_proved_by_replay_if_the_node_lacks_the_hash(archive):
@@ -212,6 +227,36 @@ def test_a_rebuilt_manifest_does_not_hide_a_hole_before_the_newest_log(archive):
     assert archive.ranges() == [(1, 4), (10, 10)]
 
 
+def test_a_rebuilt_manifest_tells_damage_from_an_interrupted_write(archive):
+    (archive.directory / MANIFEST_NAME).unlink()
+    (log,) = archive.files("log-*")
+    flip_bit(log)
+    with pytest.raises(DamagedDataError, match=log.name):
+        state_at(archive.open())
+    os.truncate(log, log.stat().st_size - 1)
+    assert state_at(archive.open()).revision == 4
+
+
+def test_retention_frees_a_full_disk(tmp_path):
+    mount(tmp_path / "disk", 256 * 1024)
+    archive = Archive(tmp_path / "disk" / "archive")
+    try:
+        archive.start(base_after_bytes=0)
+        for _ in range(5):
+            archive.follow(15)
+        with contextlib.suppress(OSError):
+            (tmp_path / "disk" / "filler").write_bytes(bytes(256 * 1024))
+        with pytest.raises(OSError, match="No space"):
+            archive.follow(1)
+        archive.start(keep_ms=10_000)
+        archive.follow(1)
+        ((first, last),) = archive.ranges()
+        assert 15 < first <= last - 10 == 67
+    finally:
+        subprocess.run(["umount", "--lazy", tmp_path / "disk"], check=True)
+        archive.stop()
+
+
 def test_the_log_is_followed_while_a_base_is_taken(archive):
     lags = []
 
@@ -223,8 +268,9 @@ def test_the_log_is_followed_while_a_base_is_taken(archive):
     archive.follow(9)
     archive.start(base_after_bytes=0)
     archive.nodes.on_request = write_meanwhile
+    archive.follower.on_progress = (progress := []).append
     assert list(map(type, archive.follow())) == [BackedUp]
-    assert lags == [0, 0]
+    assert lags == [one.lag_entries for one in progress] == [0, 0]
     assert not verify_history(archive.open(), replays=True).problems
 
 
