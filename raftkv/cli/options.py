@@ -148,6 +148,8 @@ def _profile(named: str | None, addresses: tuple[str, ...], source: str) -> tupl
     if not foreign:
         return profile, ""
     if not _on_command_line("profile"):
+        if profile.cluster_id:
+            terminal.echo_warning(f"{path} does not list {foreign[0]}, so its pin does not apply")
         return Profile(), f"The profile {path} is not used, because it does not list {foreign[0]}."
     if source == "RAFTKV_NODES":
         raise click.UsageError(

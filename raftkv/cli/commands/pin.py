@@ -18,6 +18,7 @@ from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.profile import read_profile
 from raftkv.client.protocol import parse_addresses
+from raftkv.cluster_ids import RESTORED_REVISION_MIN
 from raftkv.deploy.pins import PinFile, read_pin_file, write_pin
 from raftkv.errors import ConfigError, RaftKvError
 from raftkv.storage.identity import read_identity
@@ -76,7 +77,17 @@ def _ask(target: Target, files: list[PinFile]) -> str:
     cluster_id = found.cluster_id
     if not cluster_id:
         raise RaftKvError(f"nodes up to 0.3.0 name their cluster only in /api/status. {_BY_HAND}")
+    if old := findings.nodes_without_pins(found):
+        raise RaftKvError(
+            f"{', '.join(old)} would refuse a pinned file: finish the upgrade first. {_BY_HAND}"
+        )
+    is_restored = found.leader.status.fields.get("revision", 0) >= RESTORED_REVISION_MIN
     for file in files:
+        if file.pin.strip().lower() not in ("", cluster_id) and not is_restored:
+            raise RaftKvError(
+                f"{file.path} is pinned to cluster {file.pin}, and {cluster_id} was neither "
+                f"restored nor recovered: a node that lost its disk may have founded it. {_BY_HAND}"
+            )
         if other := _other_data(file, cluster_id):
             raise RaftKvError(f"{other}, but the nodes belong to {cluster_id}. {_BY_HAND}")
         if not _describes(file, found, target):

@@ -150,6 +150,11 @@ def strays(survey: Survey, target: Target) -> list[Note]:
             elif not target.source:
                 # The default addresses are a guess, and a smaller cluster has fewer.
                 continue
+            elif len(survey.nodes) == 1:
+                advice = (
+                    "If it should be one, the node that answers has lost its disk and founded a "
+                    f"second cluster: stop it. Otherwise remove the address from {target.source}."
+                )
         notes.append((status.address, Note(text, advice)))
     return _grouped(notes)
 
@@ -262,6 +267,12 @@ def _unpromoted(survey: Survey) -> list[Note]:
     return [Note(text, f"Run `raftkv member promote {learners[0]}`.")]
 
 
+def nodes_without_pins(survey: Survey) -> list[str]:
+    """Return the nodes that run 0.3.0 or earlier, as their status shows to any user."""
+    answered = (node.status for node in survey.nodes if node.failure is None)
+    return [status.node_id for status in answered if "cluster_id" not in status.fields]
+
+
 def _unfinished_upgrade(survey: Survey) -> list[Note]:
     versions: dict[str, list[str]] = {}
     for node in survey.nodes:
@@ -270,6 +281,8 @@ def _unfinished_upgrade(survey: Survey) -> list[Note]:
     awaited = survey.leader and survey.leader.status.fields.get("upgrade_waits_for")
     if len(versions) > 1:
         state = "; ".join(f"{one} on {', '.join(nodes)}" for one, nodes in sorted(versions.items()))
+    elif (old := nodes_without_pins(survey)) and any(one.cluster_id for one in survey.statuses):
+        state = f"it waits for {', '.join(old)}"
     elif awaited and not any(node.failure for node in survey.nodes):
         state = f"it waits for {awaited.replace(',', ', ')}"
     else:

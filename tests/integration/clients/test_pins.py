@@ -82,7 +82,9 @@ def test_no_command_of_a_pinned_profile_reaches_another_cluster(nodes, tmp_path)
         assert a.cluster_id in result.output
         assert b.cluster_id in result.output
     assert b.status()["revision"] == before
-    assert run_command(["pin", "--replace", str(profile), "--profile", str(profile)]).exit_code == 0
+    repin = ["pin", "--replace", str(profile), "--profile", str(profile)]
+    assert "neither restored nor recovered" in run_command(repin).stderr
+    assert run_command([*repin, "--cluster-id", nodes["b"].cluster_id]).exit_code == 0
     assert run_command(["bench", "--duration", "0.1", "--profile", str(profile)]).exit_code == 0
 
 
@@ -123,3 +125,10 @@ def test_a_half_finished_upgrade_is_one_cluster_with_a_warning(tmp_path, release
         assert run_command(health).exit_code == 0
         result = run_command([*health, "--strict"])
         assert (result.exit_code, "0.3.0 on n2" in result.stdout) == (1, True)
+        result = run_command(["pin", str(cluster["n2"].config), *health[1:]])
+        assert (result.exit_code, "finish the upgrade" in result.stderr) == (1, True)
+        cluster["n1"].call("RAFT", "TRANSFER")
+        with Client(cluster.addresses, deadline_s=60) as client:
+            client.execute("ACL", "SETUSER", "default", "-info")
+        cluster.wait_until_converged()
+        assert "it waits for n2" in run_command([*health, "--strict"]).stdout

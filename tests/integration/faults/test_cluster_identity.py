@@ -77,6 +77,7 @@ def test_an_unpinned_founder_stops_for_good_when_its_old_members_claim_it(grown)
     grown.wait_until(lambda: n1.call("SET", "stray", "1") in ("OK", b"OK"), "a second cluster")
     stray = id_of(n1)
     assert run(grown, "pin", n1.config).exit_code == 1
+    assert "founded a second cluster" in run(grown, "health").stdout
     grown["n2"].start()
     assert n1.wait_for_exit(15) == EXIT_REFUSED
     grown["n2"].kill()

@@ -142,6 +142,12 @@ def test_a_pinned_profile_does_not_yield_to_the_cluster_of_up(saved: Path, tmp_p
     assert target_of("--profile", "none").cluster_id is None
 
 
+def test_a_pin_is_not_dropped_silently(saved, capsys):
+    saved.write_text(f'{TEXT}cluster_id = "{"ab" * 16}"\n')
+    assert target_of("-n", "other:1").cluster_id is None
+    assert "its pin does not apply" in capsys.readouterr().err
+
+
 def test_up_writes_nothing_without_a_profile(saved: Path, tmp_path: Path) -> None:
     saved.unlink()
     assert profile.prefer_local_cluster(tmp_path) is None
