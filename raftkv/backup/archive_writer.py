@@ -33,13 +33,16 @@ from raftkv.seams import DataKeys
 
 # A log file is closed once it has this size, and never changes again.
 LOG_FILE_BYTES: Final = 64 * 1024 * 1024
+# Below the speed of ordinary commands, so that time counts only for the expensive ones.
+_REPLAY_BYTES_PER_MS: Final = 2048
 _SET_ASIDE_SUFFIX: Final = ".unused"
 
 
 class ArchiveWriter:
     """Opens or creates an archive, and locks it until `close`.
 
-    Every method blocks, and raises `OSError` if the directory cannot be written.
+    Every method blocks, and raises `OSError` if the directory cannot be written. Those that
+    read whole files keep calling `meanwhile`, which may append.
 
     Attributes:
         directory: That of the newest history.
@@ -177,11 +180,11 @@ class ArchiveWriter:
         index = self._newest_base_index(self.span)
         return open_base(self.directory, self._keys, self._cluster_id, index, self.span)
 
-    def verify_newest(self) -> BackupHeader:
+    def verify_newest(self, meanwhile: Callable[[], None]) -> BackupHeader:
         """Verify the proved base and the log after it; return its header. Raises like `Backup`."""
         assert self.span is not None
         self._leave_touched_log()
-        return self.files.verify(self._cluster_id, self.span)
+        return self.files.verify(self._cluster_id, self.span, meanwhile)
 
     def add_backup(
         self,
@@ -225,11 +228,13 @@ class ArchiveWriter:
             self._with_span(replace(self.span, newest_base=header.meta.index, replay_bytes=0))
         )
 
-    def prune(self, since_ms: int) -> list[Path]:
+    def prune(self, since_ms: int, meanwhile: Callable[[], None]) -> list[Path]:
         """Delete and return the files that no restore to this time or a later one needs."""
+        assert self.manifest is not None
+        index = retention.oldest_needed_base(
+            self.directory, self._keys, self.manifest, since_ms, meanwhile
+        )
         manifest = self.manifest
-        assert manifest is not None
-        index = retention.oldest_needed_base(self.directory, self._keys, manifest, since_ms)
         if index == manifest.kept_from:
             return []
         spans = tuple(one for one in manifest.spans if one.last_index >= index)
@@ -246,17 +251,23 @@ class ArchiveWriter:
 
     # ------------------------------------------------------------ the log
 
-    def append(self, block: Block, *, until_ms: int = 0, revision: int = 0) -> Span:
-        """Durably add the next entries, if any, and advance the span's time and revision."""
+    def append(
+        self, block: Block, *, until_ms: int = 0, revision: int = 0, apply_ms: int = 0
+    ) -> Span:
+        """Durably add the next entries, if any, and advance the span's time and revision.
+
+        `apply_ms` is the processor time that a node needed for them, as far as it is known.
+        """
+        cost = max(block.replay_bytes, apply_ms * _REPLAY_BYTES_PER_MS)
         try:
-            return self._append(block, until_ms, revision)
+            return self._append(block, until_ms, revision, cost)
         except OSError:
             # The file may end with an interrupted write.
             with contextlib.suppress(OSError):
                 self.close_log()
             raise
 
-    def _append(self, block: Block, until_ms: int, revision: int) -> Span:
+    def _append(self, block: Block, until_ms: int, revision: int, cost: int) -> Span:
         span = self.span
         assert span is not None
         self._check_directory()
@@ -274,7 +285,7 @@ class ArchiveWriter:
             until_ms=max(span.until_ms, until_ms),
             revision=max(span.revision, revision),
             state_hash=block.state_hash or span.state_hash,
-            replay_bytes=span.replay_bytes + block.replay_bytes,
+            replay_bytes=span.replay_bytes + cost,
         )
         self._save(self._with_span(span))
         return span

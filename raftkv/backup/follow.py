@@ -32,7 +32,7 @@ BASE_RETRY_S: Final = 60.0
 SCRUB_BYTES_PER_S: Final = 256 * 1024
 SCRUB_S_MIN: Final = 10.0
 PRUNE_S_MAX: Final = 600.0
-# Time for which the log is fetched in turn with a base.
+# Time for which the log is fetched in turn with a base, or with the check of a file.
 _TURN_S: Final = 1.0
 _NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 
@@ -134,6 +134,7 @@ class Follower:
         self._wall_ms = wall_ms
         # A node cannot change its history without a restart, so a proof lasts as long as this.
         self._proved_connection: object = None
+        self._applied: tuple[object, int] = (None, 0)
         self._base: BackupHeader | None = None
         self._is_damaged = False
         self._base_due_s = self._scrub_due_s = self._prune_due_s = self._turn_due_s = now_s()
@@ -149,7 +150,7 @@ class Follower:
         try:
             return self._step()
         except OSError as error:
-            if error.errno in _NO_SPACE and (pruned := self._prune()):
+            if error.errno in _NO_SPACE and (pruned := self._prune(lambda: None)):
                 return pruned
             raise
 
@@ -161,6 +162,7 @@ class Follower:
             return self._start_again(has_diverged=followed is Continuity.DIVERGED)
         if isinstance(followed, Stalled):
             return followed
+        self._turn_due_s = self._now_s() + _TURN_S
         if self._is_damaged or not self._writer.has_proved_base:
             return self._add_base()
         try:
@@ -172,10 +174,10 @@ class Follower:
     def _upkeep(self, followed: Followed) -> BackedUp | Postponed | Pruned | None:
         writer, now_s = self._writer, self._now_s()
         if self._base is None or now_s >= self._scrub_due_s or writer.files.have_changed:
-            self._base = writer.verify_newest()
+            self._base = writer.verify_newest(self._take_turn)
             pause_s = max(SCRUB_S_MIN, writer.files.size / SCRUB_BYTES_PER_S)
             self._scrub_due_s = self._now_s() + pause_s
-        if now_s >= self._prune_due_s and (pruned := self._prune()):
+        if now_s >= self._prune_due_s and (pruned := self._prune(self._take_turn)):
             return pruned
         if now_s >= self._base_due_s and self._policy.wants_base(followed.span, self._base):
             try:
@@ -192,13 +194,13 @@ class Follower:
             return added
         return None
 
-    def _prune(self) -> Pruned | None:
+    def _prune(self, meanwhile: Callable[[], None]) -> Pruned | None:
         keep_ms, span = self._policy.keep_ms, self._writer.span
         if not keep_ms or span is None:
             return None
         # One clock that jumps ahead must not empty the archive.
         present_ms = min(self._cluster_ms or span.until_ms, self._wall_ms())
-        files = self._writer.prune(present_ms - keep_ms)
+        files = self._writer.prune(present_ms - keep_ms, meanwhile)
         self._prune_due_s = self._now_s() + min(PRUNE_S_MAX, keep_ms / 20_000)
         return Pruned(files) if files else None
 
@@ -256,12 +258,17 @@ class Follower:
         if found is not Continuity.PROVED and not (found is Continuity.UNPROVED and is_same_node):
             return found
         self._proved_connection = nodes.connection
+        connection, before_ms = self._applied
+        apply_ms = reply.apply_ms - before_ms if connection is nodes.connection else 0
+        self._applied = (nodes.connection, reply.apply_ms)
         block = reply.block(span.last_index + 1)
         lag_entries = reply.applied_index - span.last_index - len(block.entries)
         if lag_entries:
-            span = writer.append(block)
+            span = writer.append(block, apply_ms=apply_ms)
         else:
-            span = writer.append(block, until_ms=reply.time_ms, revision=reply.revision)
+            span = writer.append(
+                block, until_ms=reply.time_ms, revision=reply.revision, apply_ms=apply_ms
+            )
         return Followed(span, lag_entries, max(0, reply.time_ms - span.until_ms))
 
     # ------------------------------------------------------------ bases
@@ -291,7 +298,6 @@ class Follower:
         writer, reasons = self._writer, []
         # The base must not depend on a log file that may be damaged.
         writer.close_log()
-        self._turn_due_s = self._now_s() + _TURN_S
         with contextlib.closing(self._nodes.twin(meanwhile=self._take_turn)) as nodes:
             for _ in nodes.each():
                 try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 from raftkv.backup import archive
@@ -23,6 +24,7 @@ class NewestFiles:
         self._directory = directory
         self._keys = keys
         self._stamps: dict[Path, _Stamp | None] = {}
+        self._are_verified = False
 
     @property
     def size(self) -> int:
@@ -31,7 +33,9 @@ class NewestFiles:
     @property
     def have_changed(self) -> bool:
         """Whether they were never verified, or somebody else has touched them since."""
-        return not self._stamps or any(_stamp(path) != old for path, old in self._stamps.items())
+        return not self._are_verified or any(
+            _stamp(path) != old for path, old in self._stamps.items()
+        )
 
     def is_untouched(self, path: Path) -> bool:
         return path not in self._stamps or self._stamps[path] == _stamp(path)
@@ -41,26 +45,27 @@ class NewestFiles:
             self._stamps[path] = _stamp(descriptor)
 
     def forget(self) -> None:
-        self._stamps = {}
+        self._stamps, self._are_verified = {}, False
 
-    def verify(self, cluster_id: str, span: Span) -> BackupHeader:
+    def verify(self, cluster_id: str, span: Span, meanwhile: Callable[[], None]) -> BackupHeader:
         """Read them from the disk in bounded memory; return the base's header."""
         self.forget()
         directory, index = self._directory, span.newest_base
         base = directory / archive.file_name(archive.BACKUP_PREFIX, index)
         starts = archive.log_starts(directory, index + 1, span.last_index)
         paths = [base, *(directory / archive.file_name(archive.LOG_PREFIX, one) for one in starts)]
-        stamps = {path: _stamp(path) for path in paths}
+        self._stamps = {path: _stamp(path) for path in paths}
         for path in paths:
             _drop_from_cache(path)
         backup = open_base(directory, self._keys, cluster_id, index, span)
-        backup.verify()
+        backup.verify(meanwhile)
         state_hash = backup.header.meta.state_hash
         for block in backup.blocks():
             state_hash = block.state_hash
+            meanwhile()
         if state_hash and span.state_hash and state_hash != span.state_hash:
             raise DamagedDataError(str(paths[-1]), 0, "the file is of another history")
-        self._stamps = stamps
+        self._are_verified = True
         return backup.header
 
 

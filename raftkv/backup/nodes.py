@@ -72,9 +72,10 @@ class LogReply(msgspec.Struct, frozen=True, kw_only=True):
     time_ms: int
     terms: list[int]
     records: list[bytes]
-    # Version 0.3.0 sends neither.
+    # Version 0.3.0 sends none of these.
     previous_hash: bytes = b""
     last_hash: bytes = b""
+    apply_ms: int = 0
 
     def block(self, first: int) -> Block:
         """Return the entries, which were requested from index `first` on."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -21,7 +21,13 @@ from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.seams import DataKeys
 
 
-def oldest_needed_base(directory: Path, keys: DataKeys, manifest: Manifest, since_ms: int) -> int:
+def oldest_needed_base(
+    directory: Path,
+    keys: DataKeys,
+    manifest: Manifest,
+    since_ms: int,
+    meanwhile: Callable[[], None],
+) -> int:
     """Return the index of the newest intact base from before a time, or `manifest.kept_from`."""
     earlier = []
     for index in archive.indexes_of(directory, archive.BACKUP_PREFIX):
@@ -33,7 +39,7 @@ def oldest_needed_base(directory: Path, keys: DataKeys, manifest: Manifest, sinc
                 earlier.append(base)
     for base in reversed(earlier):
         with contextlib.suppress(*UNREADABLE):
-            base.verify()
+            base.verify(meanwhile)
             return base.header.meta.index
     return manifest.kept_from
 

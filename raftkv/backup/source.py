@@ -80,11 +80,11 @@ class BackupFile:
         with self._reader() as reader:
             return reader.load()
 
-    def verify(self) -> None:
-        """Verify the backup file in bounded memory."""
+    def verify(self, meanwhile: Callable[[], None] = lambda: None) -> None:
+        """Verify the file in bounded memory, and call `meanwhile` after each piece."""
         with self._reader() as reader:
             for _ in reader.pieces():
-                pass
+                meanwhile()
 
     def blocks(self) -> Iterator[Block]:
         first, cluster_id = self.header.meta.index + 1, self.header.cluster_id
@@ -175,7 +175,7 @@ def _node_history(path: str, keys: DataKeys) -> History:
 
 def open_base(
     directory: Path, keys: DataKeys, cluster_id: str, index: int, span: Span | None = None
-) -> Backup:
+) -> BackupFile:
     """Open a backup of an archive, and check that it is what its name says."""
     path = directory / archive.file_name(archive.BACKUP_PREFIX, index)
     if not path.is_file():

@@ -20,6 +20,7 @@ from raftkv.kv.guard import GUARD, CommandStopped
 from raftkv.replica import event_loop
 from raftkv.replica.runtime import stalls
 from raftkv.replica.runtime.command_meter import CommandMeter
+from raftkv.storage.apply_marker import APPLYING
 
 TICK_S: Final = 0.01
 
@@ -55,6 +56,8 @@ def ticking(
         # A second signal must not abandon this handler in the middle of a busy frame.
         may_stop, GUARD.may_stop = GUARD.may_stop, False
         try:
+            if APPLYING.entry[0]:
+                APPLYING.cpu_ms += round(TICK_S * 1000)
             if may_interrupt(frame):
                 if announcer.current is None:
                     loop.call_soon(loop_ran)

@@ -27,10 +27,12 @@ class ApplyMarker:
 
     Attributes:
         entry: The index and term; the applier assigns them. The index is 0 between entries.
+        cpu_ms: Processor time spent inside entries, as sampled by a timer.
     """
 
     def __init__(self) -> None:
         self.entry = memoryview(bytearray(_ENTRY.size)).cast("Q")
+        self.cpu_ms = 0
         self._found = b""
         self._path = ""
         self._unmapped: bytes | None = None

@@ -22,6 +22,7 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.delivery import deliver
 from raftkv.seams import NO_LEADER, NOT_LEADER, Completion, Failure, Observer, Worker
+from raftkv.storage.apply_marker import APPLYING
 from raftkv.storage.identity import Identity
 from raftkv.storage.snapshots import DIRECTORY, RawSnapshot, SnapshotStore
 from raftkv.storage.wal import Wal
@@ -259,6 +260,7 @@ class Backups:
             previous_term=int(log.term_at(first - 1) or 0) if is_held else 0,
             previous_hash=self._hash_at(first - 1),
             applied_index=int(last),
+            apply_ms=APPLYING.cpu_ms,
             revision=store.revision,
             state_hash=store.state_hash,
             time_ms=time_ms,

@@ -305,6 +305,18 @@ def test_nothing_is_saved_from_two_clusters_or_from_one_that_is_not_pinned(clust
     assert open_backups(str(tmp_path / "a"), NO_KEYS)[0].header.cluster_id == ids[0]
 
 
+def test_a_short_log_that_is_slow_to_replay_gets_a_new_base(cluster, client, tmp_path):
+    archive = tmp_path / "archive"
+    client.execute("ZADD", "scores", *(number // 2 for number in range(20_000)))
+    with following(archive, cluster.addresses[0], "--base-after", "1mb"):
+        wait_for_archive(cluster, archive)
+        for _ in range(300):
+            client.execute("ZUNIONSTORE", "sum", 2, "scores", "scores")
+            if len(list(archive.glob("backup-*"))) > 1:
+                break
+        cluster.wait_until(lambda: len(list(archive.glob("backup-*"))) > 1, "a second base")
+
+
 def test_follow_takes_up_a_new_key_and_stops_if_its_key_is_removed(cluster, client, tmp_path):
     archive, key_file = tmp_path / "archive", tmp_path / "keys"
 

@@ -10,6 +10,7 @@ import pytest
 from raftkv.backup import integrity
 from raftkv.backup.archive import BACKUP_PREFIX, MANIFEST_NAME, file_name
 from raftkv.backup.archive_writer import ArchiveWriter
+from raftkv.backup.backup_file import BackupReader
 from raftkv.backup.follow import BackedUp, Damaged, Followed, Follower, Policy, Postponed, Stalled
 from raftkv.backup.records import BackupError, NodeFailedError
 from raftkv.backup.restore import state_at
@@ -272,6 +273,24 @@ def test_the_log_is_followed_while_a_base_is_taken(archive):
     assert list(map(type, archive.follow())) == [BackedUp]
     assert lags == [one.lag_entries for one in progress] == [0, 0]
     assert not verify_history(archive.open(), replays=True).problems
+
+
+def test_the_log_is_followed_while_files_are_verified(archive, monkeypatch):
+    pieces, lags = BackupReader.pieces, []
+
+    def slowly(reader):
+        for piece in pieces(reader):
+            archive.nodes.logged.write("INCR n")
+            yield piece
+            lags.append(archive.nodes.logged.store.applied_index - archive.writer.span.last_index)
+
+    archive.start()
+    with monkeypatch.context() as patch:
+        patch.setattr(BackupReader, "pieces", slowly)
+        archive.follower.step()
+    assert set(lags) == {0}
+    assert not archive.writer.files.have_changed
+    assert archive.follow() == []
 
 
 def test_without_a_new_base_only_an_intact_archive_is_complete(archive):
