@@ -299,7 +299,7 @@ def _show_log(
     from raftkv.backup.verification import verify_history
 
     verdict, failures = verify_history(history), []
-    number = history.number if newest.others or newest.number > 1 else None
+    number = history.number if newest.number > 1 else None
     runs, is_replayed = verdict.runs, False
     while runs:
         backup, last_index, _, _ = runs.pop(0)
@@ -371,7 +371,7 @@ def _show_ranges(ranges: list[Range], history: History, newest: History, *, as_j
 
     for warning in (*history.warnings, *history.caveats(history[-1].last_index if history else 0)):
         terminal.echo_warning(warning)
-    named = {"history": history.number} if newest.others else {}
+    named = {"history": history.number} if newest.number > 1 else {}
     option = f", with --history {history.number}" if named else ""
     for number, one in enumerate(ranges):
         if as_json:
