@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -114,10 +115,11 @@ class Vault:
     @contextlib.contextmanager
     def paused(self):
         """Freeze `follow` at an arbitrary point, so that retention does not change the answer."""
-        if self._process is None:
+        if self._process is None or self._process.poll() is not None:
             yield
             return
-        self._process.send_signal(signal.SIGSTOP)
+        os.kill(self._process.pid, signal.SIGSTOP)
+        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         try:
             yield
         finally:
