@@ -5,6 +5,7 @@ directory, and waits for the start notification. It neither restarts nor confine
 Uses only the standard library.
 """
 
+import contextlib
 import os
 import pwd
 import re
@@ -91,7 +92,9 @@ class Service:
 
     def stop(self):
         pid = int(self._pid_file.read_text())
-        os.kill(pid, signal.SIGTERM)
+        # It may have exited by itself, as the archive does after a restore.
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
         end_s = time.monotonic() + WAIT_S
         try:
             while time.monotonic() < end_s:
