@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from raftkv.client.protocol import Login
     from raftkv.seams import DataKeys
 
-# There is no `m`: whoever means months must not get minutes.
+# The suffix `m` is not accepted, because it could mean minutes or months.
 _SECONDS: Final = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
