@@ -15,6 +15,7 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
@@ -75,7 +76,9 @@ class AdminAuthenticator(Protocol):
         """Return the `AdminAccess` of a user who has not logged in."""
         ...
 
-    async def log_in(self, name: str, password: str, *, client: str, path: str) -> AdminAccess:
+    async def log_in(
+        self, name: str, password: str, *, client: str, path: str, is_abandoned: Callable[[], bool]
+    ) -> AdminAccess:
         """Authenticate a user, and check that they may view the cluster.
 
         Args:
@@ -83,6 +86,7 @@ class AdminAuthenticator(Protocol):
             password: Password for `name`.
             client: The client's `host:port`.
             path: The requested path.
+            is_abandoned: Returns whether the client has left.
 
         Raises:
             CommandError: The login failed, or the user lacks permission.
@@ -114,7 +118,7 @@ async def check_request(request: web.Request, authenticator: AdminAuthenticator)
     if login is None:
         raise web.HTTPUnauthorized(reason=NO_LOGIN, headers={"WWW-Authenticate": _CHALLENGE})
     try:
-        await authenticator.log_in(*login, client=_client(request), path=request.path)
+        await _log_in(request, authenticator, *login)
     except CommandError as error:
         failure, reason = _rejection_for(error)
         headers = {"WWW-Authenticate": _CHALLENGE} if failure is web.HTTPUnauthorized else None
@@ -139,10 +143,7 @@ async def let_in(
             await _end(socket, NOT_UNDERSTOOD)
             return None
         try:
-            return await authenticator.log_in(
-                login.user or DEFAULT_USER, login.password,
-                client=_client(request), path=request.path,
-            )  # fmt: skip
+            return await _log_in(request, authenticator, login.user or DEFAULT_USER, login.password)
         except CommandError as error:
             rejection = _rejection_for(error)
             response: dict[str, object] = {"login": "refused", "reason": rejection.reason}
@@ -152,6 +153,15 @@ async def let_in(
             await socket.send_str(json.dumps(response))
     await _end(socket, TOO_OFTEN)
     return None
+
+
+async def _log_in(
+    request: web.Request, authenticator: AdminAuthenticator, name: str, password: str
+) -> AdminAccess:
+    return await authenticator.log_in(
+        name, password, client=_client(request), path=request.path,
+        is_abandoned=lambda: request.transport is None,
+    )  # fmt: skip
 
 
 async def _end(socket: web.WebSocketResponse, reason: str) -> None:

@@ -15,6 +15,7 @@ import asyncio
 import hashlib
 import secrets
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Any, Final
 
 from raftkv.errors import CommandError
@@ -90,7 +91,9 @@ class AdminLogins:
         """Return the `AdminLogin` for a request without credentials."""
         return AdminLogin(self._service.accounts, ClientSession(self._service.config))
 
-    async def log_in(self, name: str, password: str, *, client: str, path: str) -> AdminLogin:
+    async def log_in(
+        self, name: str, password: str, *, client: str, path: str, is_abandoned: Callable[[], bool]
+    ) -> AdminLogin:
         """Check a user's password and permission.
 
         Args:
@@ -98,6 +101,7 @@ class AdminLogins:
             password: Password for that user.
             client: The client's `host:port`.
             path: The requested URL path, for ACL LOG.
+            is_abandoned: Returns whether the client has left.
 
         Raises:
             CommandError: The password is wrong, or the permission is missing.
@@ -107,7 +111,7 @@ class AdminLogins:
         digest = self._digest(user, secret)
         access = self._cache.pop(digest, None)
         if access is None or now_ms - access.used_ms > _CACHE_MS or not access.may_see:
-            access = await self._authenticate(user, secret, client, path)
+            access = await self._authenticate(user, secret, client, path, is_abandoned)
         access.used_ms = now_ms
         self._cache[digest] = access
         if len(self._cache) > _CACHE_MAX:
@@ -119,7 +123,7 @@ class AdminLogins:
         return hashlib.blake2b(text, key=self._key, digest_size=32).digest()
 
     async def _authenticate(
-        self, user: bytes, password: bytes, client: str, path: str
+        self, user: bytes, password: bytes, client: str, path: str, is_abandoned: Callable[[], bool]
     ) -> AdminLogin:
         service = self._service
         checked: asyncio.Future[int | CommandError] = asyncio.get_running_loop().create_future()
@@ -131,7 +135,8 @@ class AdminLogins:
             if isinstance(outcome, CommandError) and outcome.message in _WRONG:
                 self._log_denial(Refusal(AUTH, user), user, client, path)
 
-        service.logins.begin(Login(client.rpartition(":")[0], user, password, on_checked))
+        address = client.rpartition(":")[0]
+        service.logins.begin(Login(address, user, password, on_checked, is_abandoned))
         outcome = await checked
         if isinstance(outcome, CommandError):
             raise outcome

@@ -208,6 +208,8 @@ class ClientHandle:
                 run.resolve([CommandError(NO_LEADER if login.is_provisional else NO_PASSWORD_SET)])
                 return
             if isinstance(outcome, int):
+                if is_abandoned():
+                    return  # Nothing would take it out of its user's quota again.
                 if login.is_provisional and self._receives_pushes:
                     run.resolve([CommandError(NO_LEADER)])
                     return
@@ -228,7 +230,10 @@ class ClientHandle:
                 )
             run.resolve([outcome])
 
-        login = Login(self.address.rpartition(":")[0], user, password, on_checked)
+        def is_abandoned() -> bool:
+            return connection.number not in services.clients.by_number
+
+        login = Login(self.address.rpartition(":")[0], user, password, on_checked, is_abandoned)
         services.logins.begin(login)
 
     @property

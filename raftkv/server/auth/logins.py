@@ -5,10 +5,11 @@ began is never accepted. Without a leader, the login waits for one like any requ
 the node uses its local state. If that is more than ten seconds stale, the login is only provisional
 (`auth.provisional`).
 
-A check deliberately takes tens of milliseconds. A verified password is therefore cached for as long
-as the user has it, so clients reconnect quickly after a failover. Wrong passwords delay only their
-source address, increasingly: addresses are served round-robin, no attempt is rejected unchecked,
-and the worker pauses after each failure.
+A check deliberately takes tens of milliseconds. All waiting logins with the same name and password
+therefore share one, and a verified password is cached for as long as the user has it: a pool that
+moves to a new leader costs one check. Wrong passwords delay only their source address,
+increasingly: addresses are served round-robin, no waiting client is rejected unchecked, and the
+worker pauses after each failure.
 
 Runs only on the event loop thread, except for the hashing on the worker thread.
 """
@@ -18,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -43,6 +44,7 @@ UNKNOWN_PASSWORD: Final = (
     "it has no leader"
 )
 NO_LEADER: Final = "CLUSTERDOWN no leader can confirm this login"
+_ABANDONED: Final = "ERR the client left before its password was checked"
 # Maximum staleness of the users for a login that is not provisional.
 _CUT_OFF_MS: Final = 10_000
 # Limits: cached valid passwords, and addresses with recent failures.
@@ -59,6 +61,15 @@ _REST_S: Final = 0.05
 _ANY_READ: Final = (int(Opcode.ACL_USERS),)
 
 T = TypeVar("T")
+_Credentials = tuple[bytes, bytes]
+
+
+def _never() -> bool:
+    return False
+
+
+def _ignore(_outcome: int | CommandError) -> None:
+    """Stand in for the callback of a login that has been answered."""
 
 
 @dataclass(slots=True)
@@ -70,6 +81,7 @@ class Login:
         name: The user name.
         password: The password as the client sent it; None if a certificate named the user.
         answer: Called with the user's number, or with the error.
+        is_abandoned: Returns whether the client has left.
         since_ms: Clock time at which the attempt started.
         needs_leader: Fail with `NO_LEADER` instead of waiting for one.
         is_provisional: Set before the answer, if the node's users were too stale to rely on.
@@ -79,6 +91,7 @@ class Login:
     name: bytes
     password: bytes | None = field(repr=False)
     answer: Callable[[int | CommandError], None]
+    is_abandoned: Callable[[], bool] = _never
     since_ms: int = 0
     needs_leader: bool = False
     is_provisional: bool = False
@@ -130,7 +143,8 @@ class Logins:
         self._key = secrets.token_bytes(32)
         # Verified credentials: a keyed per-process hash of user and password -> stored hash.
         self._verified: OrderedDict[bytes, bytes] = OrderedDict()
-        self._waiting: OrderedDict[str, deque[Login]] = OrderedDict()
+        # Address -> name and password -> the logins that wait for their check to end.
+        self._waiting: OrderedDict[str, dict[_Credentials, list[Login]]] = OrderedDict()
         self._is_checking = False
         # Address -> number of failures and time of the last one.
         self._failures: OrderedDict[str, tuple[int, int]] = OrderedDict()
@@ -229,7 +243,8 @@ class Logins:
             if user.needs_no_password or known in user.passwords:
                 self._answer(login, user.number)
                 return
-        self._waiting.setdefault(login.address, deque()).append(login)
+        queue = self._waiting.setdefault(login.address, {})
+        queue.setdefault((login.name, login.password), []).append(login)
         self._check_next()
 
     def record_of(self, name: bytes, password: bytes) -> bytes | None:
@@ -246,43 +261,67 @@ class Logins:
         """Check the next queued password, serving client addresses round-robin."""
         if self._is_checking or not self._waiting:
             return
-        address, logins = self._waiting.popitem(last=False)
-        login = logins.popleft()
-        if logins:
-            self._waiting[address] = logins
+        address, queue = next(iter(self._waiting.items()))
+        self._waiting.move_to_end(address)
+        name, password = credentials = next(iter(queue))
         self._is_checking = True
-        user = self._accounts.find(login.name)
-        assert login.password is not None
-        job = partial(_find, user, login.password)
-        self.worker.submit(job, partial(self._checked, login, user))
+        user = self._accounts.find(name)
+        job = partial(_find, user, password)
+        self.worker.submit(job, partial(self._checked, credentials, user))
 
     def _checked(
-        self, login: Login, checked: User | None, record: bytes | BaseException | None
+        self, credentials: _Credentials, checked: User | None, record: bytes | BaseException | None
     ) -> None:
+        """Answer every login with these credentials, including those that came during the check."""
         self._accounts.follow()
-        user = self._accounts.find(login.name)
+        name, password = credentials
+        user = self._accounts.find(name)
+        logins = [one for queue in self._waiting.values() for one in queue.pop(credentials, ())]
+        is_valid = False
         if user is not None and user.is_on and record in user.passwords:
             assert isinstance(record, bytes)
-            assert login.password is not None
-            self._verified[self._digest(user, login.password)] = record
+            is_valid = True
+            self._verified[self._digest(user, password)] = record
             if len(self._verified) > _VERIFIED_MAX:
                 self._verified.popitem(last=False)
-            self._end_check()
-            self._answer(login, user.number)
-            return
-        if isinstance(record, bytes) and user and checked and user.passwords != checked.passwords:
-            # The same password may have a new salt, as when the leader logs the initial one.
-            self._end_check()
-            self._look_up(login)
-            return
+        # The password may have been added meanwhile, or have a new salt, as when the leader logs
+        # the initial one.
+        is_outdated = user is not None and (checked is None or user.passwords != checked.passwords)
+        for login in logins:
+            if is_valid or is_outdated:
+                self._look_up(login)
+            else:
+                wrong = CommandError(UNKNOWN_PASSWORD if login.is_provisional else WRONG_PASSWORD)
+                self._later(self._pause_s(login.address), partial(self._answer, login, wrong))
         # Pause before the next check, to bound the CPU spent on wrong passwords.
-        self._later(_REST_S, self._end_check)
-        wrong = CommandError(UNKNOWN_PASSWORD if login.is_provisional else WRONG_PASSWORD)
-        self._later(self._pause_s(login.address), partial(self._answer, login, wrong))
+        self._later(0.0 if is_valid else _REST_S, self._end_check)
 
     def _end_check(self) -> None:
+        self._drop_abandoned()
         self._is_checking = False
         self._check_next()
+
+    def _drop_abandoned(self) -> None:
+        """Remove empty queues, and the logins of clients that have left, which nothing else bounds.
+
+        A client that missed a cached password has learned that from the delay, so it counts as
+        denied.
+        """
+        abandoned: list[Login] = []
+        for address, queue in [*self._waiting.items()]:
+            for credentials, logins in [*queue.items()]:
+                staying = queue[credentials] = []
+                for login in logins:
+                    (abandoned if login.is_abandoned() else staying).append(login)
+                if not staying:
+                    del queue[credentials]
+            if not queue:
+                del self._waiting[address]
+        cached = set(self._verified.values() if abandoned else ())
+        for login in abandoned:
+            user = self._accounts.find(login.name)
+            is_denied = user is None or not cached.isdisjoint(user.passwords)
+            self._answer(login, CommandError(WRONG_PASSWORD if is_denied else _ABANDONED))
 
     def _pause_s(self, address: str) -> float:
         """Count a failure, and return the delay for its reply in seconds."""
@@ -300,7 +339,9 @@ class Logins:
             action()
 
     def _answer(self, login: Login, outcome: int | CommandError) -> None:
-        login.answer(outcome)
+        # The callback may refer to the login, and a cycle would keep the connection (ADR 22).
+        answer, login.answer = login.answer, _ignore
+        answer(outcome)
         self._flush_queue.flush_soon()
 
 
