@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import Callable
 from typing import cast
+
+from raftkv.transport.keepalive import keep_alive
 
 
 class _End(asyncio.Protocol):
@@ -25,7 +26,7 @@ class _End(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         with contextlib.suppress(OSError):
-            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            keep_alive(transport.get_extra_info("socket"))
 
     def data_received(self, data: bytes) -> None:
         other = self._other

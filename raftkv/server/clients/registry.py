@@ -18,9 +18,8 @@ from raftkv.server.clients.client_eviction import BufferedClient, ClientMemory
 from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.clients.throttle import Throttle, ThrottledClient
 from raftkv.server.statistics import Statistics
+from raftkv.transport.keepalive import KEEPALIVE_SECONDS
 
-# Redis' default; CONFIG SET tcp-keepalive changes it.
-_KEEPALIVE_SECONDS = 300
 _CLIENTS_POSSIBLE = 1 << 30
 _LOG_INTERVAL_SECONDS = 60
 # Limit: connections closed per loop iteration; this takes about 1 ms.
@@ -94,7 +93,7 @@ class ClientRegistry(Generic[C]):
         self.throttle = Throttle(flush_queue)
         self.clients_max = limits.clients_max
         self.idle_seconds_max = limits.idle_seconds_max
-        self.keepalive_seconds = _KEEPALIVE_SECONDS
+        self.keepalive_seconds = KEEPALIVE_SECONDS
         self.clients_possible = _CLIENTS_POSSIBLE
         self.seconds = seconds
         self.emptied: asyncio.Event | None = None

@@ -14,8 +14,6 @@ waiting for a leader are dropped.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import socket
 from collections.abc import Sequence
 from typing import TypeAlias, cast
 
@@ -34,6 +32,7 @@ from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
+from raftkv.transport.keepalive import keep_alive
 
 CLIENTS_MAX_REPLY = encode_error("ERR max number of clients reached")
 _EVICTED = "ERR client evicted: client buffers exceed {}; the incomplete request was not executed"
@@ -60,26 +59,6 @@ _PARTS_MAX = 4096
 # Input with neither byte cannot start a reserved key name, and single bytes are fastest to find.
 _MARK_START = MARK[0]
 _BACKSLASH = ord("\\")
-
-
-def _keep_alive(opened: socket.socket, idle_seconds: int) -> None:
-    """Enable TCP keepalive to detect dead client machines, as Redis does.
-
-    Probes start after `idle_seconds` and are sent three times, a third of that apart; 0 disables
-    them. Where the options are missing, the system's defaults apply (two hours on Linux).
-    """
-    opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, bool(idle_seconds))
-    values = {
-        "TCP_KEEPIDLE": idle_seconds,
-        "TCP_KEEPALIVE": idle_seconds,  # the macOS name for TCP_KEEPIDLE
-        "TCP_KEEPINTVL": max(1, idle_seconds // 3),
-        "TCP_KEEPCNT": 3,
-    }
-    for name, value in values.items():
-        if idle_seconds and (option := getattr(socket, name, None)) is not None:
-            # Some systems reject the options if the client has already disconnected.
-            with contextlib.suppress(OSError):
-                opened.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 class ClientConnection(asyncio.Protocol):
@@ -194,7 +173,7 @@ class ClientConnection(asyncio.Protocol):
         self.client_address = _address(transport.get_extra_info("peername"))
         self.local_address = _address(transport.get_extra_info("sockname"))
         if opened is not None:
-            _keep_alive(opened, clients.keepalive_seconds)
+            keep_alive(opened, clients.keepalive_seconds)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES)
         self.service.connected(self)
         # Deferred: uvloop starts reading when this method returns, even if told to pause.

@@ -271,3 +271,16 @@ async def test_two_clusters_are_told_apart_without_a_login(runner, cluster, capl
     async with Gateway(cluster.addresses, hold_s=0.05) as gateway:
         await until(lambda: "belong to 2 clusters" in caplog.text)
         assert "belong to 2 clusters" in str(await who(cluster, gateway))
+
+
+@on_the_loop
+async def test_both_sockets_probe_a_silent_machine_as_early_as_a_node_does(runner, cluster):
+    idle = getattr(socket, "TCP_KEEPIDLE", None) or socket.TCP_KEEPALIVE
+    async with Gateway(cluster.addresses) as gateway:
+        await who(cluster, gateway)
+        (client,) = gateway._clients
+        for transport in (client.transport, client._other):
+            opened = transport.get_extra_info("socket")
+            assert opened.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            assert opened.getsockopt(socket.IPPROTO_TCP, idle) == 300
+            assert opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT) == 3
