@@ -6,8 +6,10 @@ function here that replaces a file resolves links first.
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
+import sys
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -43,7 +45,7 @@ def replace_file(path: str | Path, data: bytes, *, mode: int = PRIVATE) -> None:
                 os.fchmod(file.fileno(), mode | (old.st_mode & stat.S_IRGRP))
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            full_sync(file.fileno())
         temporary.replace(target)
     finally:
         temporary.unlink(missing_ok=True)
@@ -54,6 +56,22 @@ def sync_directory(path: Path) -> None:
     """Make the names in a directory durable."""
     directory = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(directory)
+        full_sync(directory)
     finally:
         os.close(directory)
+
+
+def full_sync(descriptor: int) -> None:
+    """Make a file or directory durable; on macOS, fsync alone leaves it in the drive's cache."""
+    if sys.platform == "darwin":
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            # Network file systems may offer only fsync.
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+        else:
+            return
+    os.fsync(descriptor)  # noqa: TID251

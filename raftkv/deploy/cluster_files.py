@@ -29,7 +29,7 @@ from raftkv.config.validation import check_roles
 from raftkv.config.writer import FILE_HEADER, quoted, render_members
 from raftkv.deploy.git_ignore import ignore
 from raftkv.errors import ConfigError
-from raftkv.file_writing import create_file, link_target
+from raftkv.file_writing import create_file, full_sync, link_target, sync_directory
 from raftkv.types import Member, MemberRole, NodeId
 
 LOCAL_HOST = "127.0.0.1"
@@ -454,11 +454,12 @@ def ensure_peer_secret(path: Path) -> bool:
         with file:
             file.write(secrets.token_hex(SECRET_BYTES).encode() + b"\n")
             file.flush()
-            os.fsync(file.fileno())
+            full_sync(file.fileno())
         # Unlike rename, link fails if another process has already created the secret.
         os.link(temporary, path)
     except FileExistsError:
         return False
     finally:
         temporary.unlink()
+    sync_directory(path.parent)
     return True

@@ -26,6 +26,7 @@ from raftkv.errors import (
     NoSpaceAtSyncError,
     StorageError,
 )
+from raftkv.file_writing import full_sync
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import NO_KEYS
 
@@ -334,7 +335,7 @@ class RealDisk:
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                os.fsync(descriptor)
+                full_sync(descriptor)
             finally:
                 os.close(descriptor)
         except OSError as error:

@@ -88,6 +88,7 @@ DOORS = {
     "prompt_toolkit": {"raftkv.cli"},
     "pysyncobj": {"raftkv.engine.syncobj_library"},
     "rich": {"raftkv.cli"},
+    "psutil": {"raftkv.server.diagnostics.process_memory"},
     "sortedcontainers": {"raftkv.kv", "raftkv.server.blocking.wait_queues"},
 }
 

@@ -25,7 +25,7 @@ from raftkv.cli import terminal
 from raftkv.cli.migrate.progress import shown_progress
 from raftkv.cli.options import Target, offline_if, target_options
 from raftkv.errors import CommandError, ConfigError, IndefiniteError, RaftKvError
-from raftkv.file_writing import PRIVATE, create_file, link_target
+from raftkv.file_writing import PRIVATE, create_file, full_sync, link_target
 from raftkv.kv.catalog.databases import DATABASES
 
 if TYPE_CHECKING:
@@ -104,7 +104,7 @@ class _Output:
         self._stream.flush()
         if self._path is None:
             return
-        os.fsync(self._stream.fileno())
+        full_sync(self._stream.fileno())
         state = {
             "cursor": cursor, "keys": self.keys, "bytes": self._stream.tell(),
             "request": self._request,

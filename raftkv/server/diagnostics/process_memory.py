@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import resource
 import sys
+from collections.abc import Callable
 from functools import cache
 from typing import Final
 
@@ -13,29 +14,21 @@ SYSTEM_BYTES: Final = _PAGE_BYTES * os.sysconf("SC_PHYS_PAGES") if hasattr(os, "
 
 
 def resident_bytes() -> int:
-    """Return the resident memory, or its peak if the kernel does not report the current value."""
-    try:
-        with open("/proc/self/statm", "rb") as statm:
-            return int(statm.read().split()[1]) * _PAGE_BYTES
-    except OSError:
-        return peak_bytes()
+    """Return the resident memory."""
+    return sizes()[0]
 
 
 def mapped_bytes() -> tuple[int, int]:
     """Return the size of the address space and of its data; the resident memory if unknown."""
-    try:
-        with open("/proc/self/statm", "rb") as statm:
-            pages = statm.read().split()
-    except OSError:
-        return peak_bytes(), peak_bytes()
-    return int(pages[0]) * _PAGE_BYTES, int(pages[5]) * _PAGE_BYTES
+    resident, data, address_space = sizes()
+    return address_space or resident, data or resident
 
 
 def sizes() -> tuple[int, int, int]:
     """Return the resident memory, data segment and address space; the last two are 0 if unknown."""
     descriptor = _statm()
     if descriptor is None:
-        return peak_bytes(), 0, 0
+        return _resident_without_proc()(), 0, 0
     pages = os.pread(descriptor, 256, 0).split()
     return int(pages[1]) * _PAGE_BYTES, int(pages[5]) * _PAGE_BYTES, int(pages[0]) * _PAGE_BYTES
 
@@ -47,6 +40,20 @@ def _statm() -> int | None:
         return os.open("/proc/self/statm", os.O_RDONLY)
     except OSError:
         return None
+
+
+@cache
+def _resident_without_proc() -> Callable[[], int]:
+    """Return a function that reads the resident memory, or its peak if nothing reports that."""
+    try:
+        import psutil
+    except ImportError:
+        return peak_bytes
+    try:
+        process = psutil.Process()
+    except (OSError, psutil.Error):
+        return peak_bytes
+    return lambda: int(process.memory_info().rss)
 
 
 def peak_bytes() -> int:

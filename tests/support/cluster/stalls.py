@@ -73,7 +73,7 @@ class StallMonitor:
             while not self._stopping.wait(_SAMPLE_S):
                 started_s = time.monotonic()
                 probe.write(b".")
-                os.fsync(probe.fileno())
+                os.fsync(probe.fileno())  # noqa: TID251
                 self._stalls_s.append(time.monotonic() - started_s)
 
 

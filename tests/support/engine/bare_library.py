@@ -59,7 +59,7 @@ def silent_callback() -> dict[str, Any]:
 def unsynced_journal() -> dict[str, Any]:
     """C: the journal is never synced, and a flipped bit goes undetected."""
     synced: list[int] = []
-    os.fsync = os.fdatasync = synced.append  # type: ignore[assignment]
+    os.fsync = os.fdatasync = synced.append  # type: ignore[assignment]  # noqa: TID251
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "journal"
         journal = FileJournal(str(path))

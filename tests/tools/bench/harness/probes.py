@@ -46,7 +46,7 @@ def measure_syncs(path: Path, seconds: float) -> Histogram:
     file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         os.write(file, bytes(FILE_BYTES))
-        os.fsync(file)
+        os.fsync(file)  # noqa: TID251
         position = 0
         end_s = time.perf_counter() + seconds
         while (begin_s := time.perf_counter()) < end_s:

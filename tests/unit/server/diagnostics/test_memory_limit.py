@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import mmap
 import resource
 
 import pytest
 
+from raftkv.server.diagnostics import process_memory
 from raftkv.server.diagnostics.memory_limit import MemoryLimits
 from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, mapped_bytes
 
@@ -103,3 +105,12 @@ def test_a_ulimit_counts_mapped_memory(tmp_path, ulimits, kind, name) -> None:
     assert limits.smallest_bytes() == 1 << 20
     mapped = mapped_bytes()[kind == resource.RLIMIT_DATA]
     assert limits.nearest() == (name, 1 << 20, pytest.approx(mapped, rel=0.1))
+
+
+def test_without_proc_the_use_falls_when_memory_is_freed(monkeypatch):
+    monkeypatch.setattr(process_memory, "_statm", lambda: None)
+    with mmap.mmap(-1, 64 << 20) as block:
+        block[::4096] = bytes(len(block) // 4096)
+        high = process_memory.sizes()[0]
+    for used in (process_memory.sizes()[0], process_memory.resident_bytes(), *mapped_bytes()):
+        assert 0 < used < high - (32 << 20)
