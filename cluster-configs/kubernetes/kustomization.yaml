@@ -12,3 +12,5 @@ images:
   - name: raftkv
     newName: raftkv
     newTag: local
+# Uncomment to work on the volumes while no node runs.
+# patches: [{path: maintenance.yaml}]

@@ -159,6 +159,7 @@ class StatefulSetLife:
         self.writer.stop()
         self.check_every_copy()
         passed(f"all {self.writer.count} writes were acknowledged, and each is once on every node")
+        self.skip_an_entry()
         backup = self.backup()
         self.two_lost_volumes()
         self.restore(backup)
@@ -233,6 +234,27 @@ class StatefulSetLife:
         self.kubernetes.create_missing()
         passed("a pod returns with an empty volume")
 
+    def skip_an_entry(self):
+        leader = self.address(self.leader())
+        assert call(leader, self.password, ("SET", "skipped", "x")) == b"OK"
+        fields = call(leader, self.password, ("RAFT", "STATUS"))
+        status = dict(zip(fields[::2], fields[1::2], strict=True))
+        command = re.search(r"-- (raftkv wal skip .*)", GUIDE)[1]
+        command = command.replace("TERM", str(status[b"raft_term"]))
+        read = (("RAFT", "READS", "stale"), ("EXISTS", "skipped"))
+        for name in self.pods:
+            eventually(self.address(name), self.password, *read, reply=1)
+        with self.kubernetes.maintenance() as pods:
+            # The leader may have logged entries of its own since; unconfirmed, a skip only lists.
+            last = status[b"raft_last_index"]
+            tries = (command.replace("INDEX", str(last - back)).split() for back in range(5))
+            first = pods["raftkv-0"].sandbox
+            words = next(one for one in tries if b"SET" in first.run(one).stdout)
+            for pod in pods.values():
+                pod.sandbox.output([*words, "--yes"])
+        eventually(SERVICE, self.password, read[1], reply=0)
+        passed("an entry is skipped in maintenance pods")
+
     def backup(self):
         kubernetes = self.kubernetes
         job = kubernetes.resources["CronJob", "raftkv-backup"]["spec"]["jobTemplate"]["spec"]
@@ -266,21 +288,26 @@ class StatefulSetLife:
         passed("two empty volumes: every pod is live, and none takes writes")
 
     def restore(self, backup):
+        kubernetes = self.kubernetes
+        kubernetes.delete(*self.pods)
+        (kubernetes.directory / "claims" / "data-raftkv-1" / "data" / "identity").write_text("?")
+        assert kubernetes.run_to_exit("raftkv-1")
+        with kubernetes.maintenance() as pods:
+            self.restore_into(pods, backup)
+        self.check_every_copy()
+        passed("restore, although a node exits at every start")
+
+    def restore_into(self, pods, backup):
         command = re.search(r'restore="(.*)"', GUIDE)[1]
         token = "TOKEN"
         for name, script in re.findall(r'kubectl exec -i (\S+) -- sh -c "(.*)" <', GUIDE):
             script = script.replace("$restore", command).replace("TOKEN", token)
-            output = self.pods[name].sandbox.output(["sh", "-c", script], stdin=backup).decode()
+            output = pods[name].sandbox.output(["sh", "-c", script], stdin=backup).decode()
             if token == "TOKEN":
                 token = re.search(r"--token (\S+)", output)[1]
-        assert not any(pod.is_ready for pod in self.pods.values())
         data = self.kubernetes.resources["ConfigMap", "raftkv"]["data"]
         setting = re.search(r"Set `(data_dir = .*?)`", GUIDE)[1]
         data["node.toml"] = re.sub("data_dir = .*", setting, data["node.toml"])
-        self.kubernetes.delete(*self.pods)
-        self.kubernetes.create_missing()
-        self.check_every_copy()
-        passed("restore")
 
 
 def main():

@@ -35,7 +35,8 @@ def kubernetes():
 def test_the_manifests_pass_the_published_schemas(kubernetes, version):
     validator = require("kubernetes_validate")
     resources = kubernetes.resources()
-    for manifest in (*resources.values(), *kubernetes.documents("backup-reader.yaml")):
+    others = (*kubernetes.documents("backup-reader.yaml"), kubernetes.in_maintenance())
+    for manifest in (*resources.values(), *others):
         assert validator.validate(manifest, version, strict=True) == version
     resources["StatefulSet", "raftkv"]["spec"]["template"]["spec"]["containers"][0]["arg"] = []
     with pytest.raises(validator.utils.ValidationError):
@@ -45,7 +46,8 @@ def test_the_manifests_pass_the_published_schemas(kubernetes, version):
 def test_the_kustomization_lists_every_manifest(kubernetes):
     (kustomization,) = kubernetes.documents("kustomization.yaml")
     names = {path.name for path in kubernetes.MANIFESTS.iterdir()}
-    assert names - set(kustomization["resources"]) == {"kustomization.yaml", "backup-reader.yaml"}
+    others = {"kustomization.yaml", "backup-reader.yaml", "maintenance.yaml"}
+    assert names - set(kustomization["resources"]) == others
 
 
 def test_every_selector_matches_the_nodes_and_not_the_backup_job(kubernetes):

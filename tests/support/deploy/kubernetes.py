@@ -40,6 +40,24 @@ def resources():
     return {(one["kind"], one["metadata"]["name"]): one for one in found}
 
 
+def patched(value, patch):
+    """Apply a strategic merge patch: null deletes a field, and containers merge by name."""
+    if isinstance(patch, dict):
+        merged = value | {key: patched(value.get(key, {}), one) for key, one in patch.items()}
+        return {key: one for key, one in merged.items() if one is not None}
+    if isinstance(patch, list) and isinstance(patch[0], dict):
+        changes = {one["name"]: one for one in patch}
+        return [patched(one, changes.get(one["name"], {})) for one in value]
+    return patch
+
+
+def in_maintenance():
+    """Return the StatefulSet with the patch that the kustomization has in a comment."""
+    text = (MANIFESTS / "kustomization.yaml").read_text().replace("# patches:", "patches:")
+    (patch,) = yaml.safe_load(text)["patches"]
+    return patched(resources()["StatefulSet", "raftkv"], *documents(patch["path"]))
+
+
 class Pod:
     """A pod with one container, which is not started yet."""
 
@@ -171,12 +189,34 @@ class Kubernetes:
 
     def create(self, name):
         """Start a pod of the StatefulSet."""
-        templates = (one["metadata"]["name"] for one in self.stateful_set["volumeClaimTemplates"])
-        claims = {one: f"{one}-{name}" for one in templates}
-        pod = self.pods[name] = Pod(self, name, self.stateful_set["template"], claims)
-        self._containers[name] = pod.sandbox.start(pod.command, self.directory / f"{name}.log")
+        pod = self.pods[name] = self._start(name, self.stateful_set)
         threading.Thread(target=self._keep_probing, args=(pod,), daemon=True).start()
         return pod
+
+    def _start(self, name, stateful_set):
+        templates = (one["metadata"]["name"] for one in stateful_set["volumeClaimTemplates"])
+        pod = Pod(self, name, stateful_set["template"], {one: f"{one}-{name}" for one in templates})
+        self._containers[name] = pod.sandbox.start(pod.command, self.directory / f"{name}.log")
+        return pod
+
+    def run_to_exit(self, name):
+        """Start a pod whose node cannot run, and return the exit code."""
+        self.free_slots.append(self._start(name, self.stateful_set).slot)
+        return wait_until(lambda: self._containers[name].exit_code, f"{name} fails")
+
+    @contextlib.contextmanager
+    def maintenance(self):
+        """Replace all pods with maintenance pods, yield those, and start the nodes again."""
+        self.delete(*self.pods)
+        pods = {name: self._start(name, in_maintenance()["spec"]) for name in self.pod_names}
+        yield pods
+        for name, pod in pods.items():
+            assert self._containers[name].exit_code is None
+            assert not {"startupProbe", "livenessProbe"} & pod.spec.keys()
+            assert not pod.probe("readinessProbe")[0]
+            self._containers[name].kill()
+            self.free_slots.append(pod.slot)
+        self.create_missing()
 
     def create_missing(self):
         for name in self.pod_names:
