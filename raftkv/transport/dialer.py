@@ -1,6 +1,7 @@
 """Connects to one peer, and reconnects with exponential backoff for as long as it is a member.
 
-The mesh creates each link and reports when it closes.
+The mesh creates each link and reports when it closes. It pauses the dialer while a link is up that
+the peer dialed.
 
 Invariants: there is at most one attempt at a time, and none while a link exists; delays are
 jittered, so that nodes that disconnected together do not reconnect in lockstep.
@@ -17,7 +18,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftkv.config.schema import split_address
-from raftkv.transport.handshake import HandshakeState
+from raftkv.transport.handshake import HandshakeState, RefusalReason
 from raftkv.transport.link import HANDSHAKE_TIMED_OUT, PeerLink
 from raftkv.transport.resolver import CachedResolver
 
@@ -101,7 +102,29 @@ class Dialer:
         self._up_since_s = 0.0
         self._link_ended = asyncio.Event()
         self._stopped = False
+        self._wanted = asyncio.Event()
+        self._wanted.set()
         self._task = asyncio.get_running_loop().create_task(self._run())
+
+    @property
+    def may_be_admitted(self) -> bool:
+        """Whether an attempt has sent its hello, so that the peer may already use it."""
+        link = self._link
+        if link is None or link.is_closed:
+            return False
+        return link.handshake.state is HandshakeState.EXPECT_HELLO
+
+    def pause(self) -> None:
+        """Withdraw the attempt in progress, and make no other until `resume`."""
+        self._wanted.clear()
+        self._backoff.succeeded()
+        if self._link is not None and not self._link.is_closed:
+            self._link.refuse(RefusalReason.WRONG_DIRECTION)
+        self.failure = ""
+
+    def resume(self) -> None:
+        """Dial again after `pause`."""
+        self._wanted.set()
 
     def link_up(self, link: PeerLink) -> None:
         """Record that the attempt succeeded."""
@@ -144,6 +167,8 @@ class Dialer:
 
     async def _run(self) -> None:
         while True:
+            while not self._wanted.is_set():
+                await self._wanted.wait()
             self._link_ended.clear()
             self._link = link = self._make_link()
             try:

@@ -92,7 +92,7 @@ class RefusalReason(enum.Enum):
     UNKNOWN_NODE = (5, "not a member of the cluster")
     OTHER_CLUSTER = (6, "other cluster")
     WRONG_TARGET = (7, "another node answers at this address")
-    WRONG_DIRECTION = (8, "the node with the lower id must not dial")
+    WRONG_DIRECTION = (8, "the link is dialed from the other side")
     ALREADY_LINKED = (9, "another process with this id is linked")
     TOO_OLD = (10, "it must be upgraded: the cluster uses what its version does not know")
     WRONG_CERTIFICATE = (11, "its certificate is for another node or cluster")
@@ -359,12 +359,8 @@ class Handshake:
         if not _same_skips(own, hello):
             return RefusalReason.OTHER_SKIPS
         if not self._local.is_member(node_id):
-            # A node that is ahead of us may dial in either direction, since we do not know its
-            # address.
             is_ahead = self._local.may_be_new_member(hello.identity.hello)
             return None if is_ahead else RefusalReason.UNKNOWN_NODE
-        if self.side is Side.ACCEPTOR and node_id < own_id:
-            return RefusalReason.WRONG_DIRECTION
         return None
 
     def _receive_refused(self, body: bytes) -> bytes:

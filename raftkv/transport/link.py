@@ -205,6 +205,11 @@ class PeerLink(asyncio.Protocol):
         """Whether the event loop still has a connection for this link."""
         return self._transport is not None
 
+    def has_peer_of(self, other: PeerLink) -> bool:
+        """Whether both links have authenticated the same process."""
+        mine, theirs = self.handshake.peer, other.handshake.peer
+        return mine is not None and theirs is not None and mine.incarnation == theirs.incarnation
+
     # ------------------------------------------------------------ event loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -219,7 +224,10 @@ class PeerLink(asyncio.Protocol):
             with contextlib.suppress(OSError):
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.is_closed:
-            self._transport.abort()
+            if self.handshake.refusal is None:
+                self._transport.abort()
+            else:
+                self.refuse(self.handshake.refusal.reason)
             return
         certificate = transport.get_extra_info("peercert")
         if certificate is not None and self._certified is not None:
@@ -261,7 +269,7 @@ class PeerLink(asyncio.Protocol):
         self._come_up()
 
     def refuse(self, reason: RefusalReason) -> None:
-        """Send a refusal to an authenticated peer that dialed this node, and close the link."""
+        """Close the link, and tell the peer why as soon as there is a connection."""
         self._write(self.handshake.refuse(reason))
         self.finish(str(self.handshake.refusal))
 

@@ -42,10 +42,9 @@ class SideLinks:
     def _belongs(self, side: PeerLink) -> bool:
         """Whether a side link reaches the same process with the same secret as the main link."""
         link = self._links.get(side.node_id)
-        if link is None or link.handshake.peer is None or side.handshake.peer is None:
-            return False
         return (
-            link.handshake.peer.incarnation == side.handshake.peer.incarnation
+            link is not None
+            and link.has_peer_of(side)
             and link.handshake.secret == side.handshake.secret
         )
 

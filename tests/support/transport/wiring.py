@@ -30,9 +30,15 @@ SECRET = b"0123456789abcdef0123456789abcdef"
 HELLO = LocalHello(
     cluster_id="c" * 32, disk_id="d" * 32, term=3, last_index=9, founding=False, admitted=True
 )
-# Quick enough for a test, slow enough for a busy machine.
+# Quick enough for a test, slow enough for a busy machine. The greater id gets to dial first.
 TIMING = MeshTiming(
-    tick_s=0.05, ping_ticks=2, dead_ticks=200, accept_ticks=200, dial_ticks=200, probe_ticks=6
+    tick_s=0.05,
+    ping_ticks=2,
+    dead_ticks=200,
+    accept_ticks=200,
+    dial_ticks=200,
+    probe_ticks=6,
+    knock_ticks=20,
 )
 LIMITS = Limits(peer_frame_bytes_max=4 << 20, peer_queue_bytes_max=8 << 20)
 DEADLINE_S = 10.0

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.transport.handshake import RefusalReason
 from raftkv.transport.mesh import TlsContexts
 from tests.support.cluster.tls import make_certificates
 from tests.support.free_ports import free_port
@@ -65,9 +66,11 @@ def test_wrong_secret() -> None:
     run(expect("wrong secret", Node("n2", free_port(), secret=b"x" * 32), Node("n1", free_port())))
 
 
-def test_a_peer_that_cannot_dial_this_node() -> None:
+def test_an_older_peer_that_cannot_dial_this_node() -> None:
     async def scenario():
         first, second = Node("n1", free_port(), timing=HASTY), Node("n2", free_port())
+        # Up to 0.3.0, a node refuses every dial of a lower id.
+        second.mesh.link_proven = lambda link: link.refuse(RefusalReason.WRONG_DIRECTION)
         async with Cluster(first, others=(member("n2", second.port),)):
             async with Cluster(second, others=(member("n1", free_port()),)):
                 await until(lambda: "has not connected to this" in first.mesh.failure(second.id))

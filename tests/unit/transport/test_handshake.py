@@ -181,7 +181,6 @@ OTHER_CLUSTER = dataclasses.replace(HELLO, cluster_id="e" * 32)
             RefusalReason.OTHER_CLUSTER,
             True,
         ),
-        (dialer(target="n3"), acceptor(identity("n3")), RefusalReason.WRONG_DIRECTION, True),
     ],
     ids=lambda value: value.name if isinstance(value, RefusalReason) else "",
 )

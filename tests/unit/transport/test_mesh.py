@@ -286,7 +286,8 @@ def test_links_come_back_after_a_silent_partition() -> None:
         hole = BlackHole(first.port)
         await hole.start()
         for node in (first, second):
-            node.mesh.set_members([member("n1", hole.port), member("n2", second.port)])
+            # The only route leads through the hole.
+            node.mesh.set_members([member("n1", hole.port), member("n2", free_port())])
             await node.mesh.start()
         await until(lambda: first.linked() and second.linked())
         hole.is_open = True

@@ -17,8 +17,6 @@ def without(cluster: Cluster, node: Node) -> list[Member]:
 
 
 def test_who_is_dialed_by_nobody_any_more_asks_and_hears_why() -> None:
-    """The lower id never dials, so a removed one would wait for ever."""
-
     async def scenario() -> None:
         first, second = make_nodes(2, timing=KNOCKING)
         cluster = Cluster(first, second)
@@ -31,22 +29,6 @@ def test_who_is_dialed_by_nobody_any_more_asks_and_hears_why() -> None:
             assert refusal.reason is RefusalReason.UNKNOWN_NODE
             assert refusal.by_peer
             assert refusal.proven
-
-    run(scenario())
-
-
-def test_who_knocks_at_a_member_is_told_to_wait_and_is_dialed() -> None:
-    async def scenario() -> None:
-        first, second = make_nodes(2, timing=KNOCKING)
-        async with Cluster(first, second) as cluster:
-            second.mesh.set_members([dataclasses.replace(cluster.members[0], peer="127.0.0.1:1")])
-            await until(lambda: first.refusals)
-            assert first.refusals[0][1].reason is RefusalReason.WRONG_DIRECTION
-            second.mesh.set_members(cluster.members)
-            await cluster.linked()
-            # The side that should not dial stops to do so.
-            await until(lambda: not first.mesh._dialers)
-            assert first.ups[0][0] == second.id
 
     run(scenario())
 
