@@ -51,6 +51,10 @@ class DeadlineIndex:
         return chain.from_iterable(map(zip, self._times, self._keys))
 
     @property
+    def tables(self) -> list[object]:
+        """Return the containers of all items."""
+        return [self._times, self._keys, self._bounds]
+
     def first(self) -> tuple[int, bytes]:
         """The earliest deadline and its key; the index must not be empty."""
         return self.first_ms, self._keys[0][0]

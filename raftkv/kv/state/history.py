@@ -355,6 +355,10 @@ class History:
             yield self._chunks[position]
         yield self.recent
 
+    def tables(self) -> list[object]:
+        """Return the containers of all changes."""
+        return [*self._chunks, self.recent]
+
     def freeze(self) -> list[Chunk]:
         """Return all changes, oldest first; later writes modify only their entries after."""
         self._seal()

@@ -6,9 +6,9 @@ which takes 250 ms for a million keys and can cost a leader its leadership. So a
 is disabled and a timer calls it instead: each pass scans only the objects allocated since the last
 one, and untracks the tuples permanently.
 
-Objects that survive two passes are never scanned again, because that would mean visiting every key.
-Neither are the objects that exist after a large batch, which are mostly its tuples. ADR 22 has the
-reasons and the cost.
+Objects that survive two passes are left to `full_collection`, because scanning them here would mean
+visiting every key. So are the objects that exist after a large batch, which are mostly its tuples.
+ADR 22 has the reasons and the cost.
 """
 
 from __future__ import annotations

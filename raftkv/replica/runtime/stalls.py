@@ -13,7 +13,9 @@ Design: docs/adr/0051-busy-frames.md. Frame format: docs/reference/peer-protocol
 
 from __future__ import annotations
 
+import contextlib
 import struct
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -201,6 +203,21 @@ class Stalls:
             for node, body in self._core.commit_notices():
                 self._network.send(node, PEER_RAFT, body)
             self._network.flush()
+
+    @contextlib.contextmanager
+    def announced(self) -> Iterator[None]:
+        """Ask the peers for the longest hold beforehand, for a call that no tick can interrupt."""
+        if not self._is_closed:
+            self.end()
+            now_ms, patience_ms = self._clock.now_ms(), HOLD_MS_MAX + self._timeout_ms
+            self.current = _Stall(
+                now_ms, now_ms, now_ms, patience_ms, self._applying_ms_max, is_announced=True
+            )
+            self._announce(HOLD_MS_MAX)
+        try:
+            yield
+        finally:
+            self.end()
 
     def _announce(self, hold_ms: int) -> None:
         body = encode_busy(self._core.term, hold_ms, leads=self._core.is_leader)

@@ -79,6 +79,14 @@ def test_the_hold_grows_with_the_stall_and_ends_with_it(busy: Busy) -> None:
     assert busy.observer.events == []
 
 
+def test_a_call_without_ticks_is_announced_beforehand(busy: Busy) -> None:
+    with busy.stalls.announced():
+        assert busy.holds() == [HOLD_MS_MAX]
+        busy.clock.advance(900)
+    assert busy.holds() == [HOLD_MS_MAX, 0]
+    assert busy.stalls.take_ms() == 900
+
+
 def test_time_in_which_the_peers_have_stopped_waiting_does_not_count(busy: Busy) -> None:
     busy.work(20)
     busy.clock.advance(5000)
