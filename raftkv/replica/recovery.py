@@ -42,6 +42,8 @@ from raftkv.types import Configuration, Index, SnapshotMeta, WriteSequence
 APPLY_BYTES = 1 << 20
 # Limit: unacknowledged bytes that an elected witness sends to a peer; its memory must stay small.
 WITNESS_INFLIGHT_BYTES_MAX = 2 << 20
+# Limit: entries that any other leader has sent to one peer without an acknowledgement.
+INFLIGHT_BYTES_MAX = 8 << 20
 # Limit: size of a witness's WAL segments, because recovery holds a whole one in memory. A larger
 # write still gets a segment that it fits in.
 WITNESS_SEGMENT_BYTES_MAX = 4 << 20
@@ -83,6 +85,8 @@ def engine_settings(config: Config) -> EngineSettings:
         election_timeout_min_ms=least,
         election_timeout_max_ms=most,
         append_bytes_max=config.limits.append_bytes_max,
+        # On a slow link all of it waits in the peer queue, beside forwards and published messages.
+        inflight_bytes_max=min(INFLIGHT_BYTES_MAX, config.limits.peer_queue_bytes_max // 8),
         log_memory_bytes_max=config.limits.log_memory_bytes_max,
     )
 
@@ -143,7 +147,8 @@ def recover(
     log, applied_bytes = _apply_evicted(disk, wal, log, store, identity)
     settings = engine_settings(config)
     if identity.witness:
-        settings = replace(settings, inflight_bytes_max=WITNESS_INFLIGHT_BYTES_MAX)
+        inflight_bytes_max = min(settings.inflight_bytes_max, WITNESS_INFLIGHT_BYTES_MAX)
+        settings = replace(settings, inflight_bytes_max=inflight_bytes_max)
     core = core_class(
         node_id=config.node.id,
         disk_id=identity.disk_id,
