@@ -373,6 +373,11 @@ class RaftCore:
         state = self._engine.peers.get(node_id)
         return Index(0 if state is None else self._engine.match_indexes[state.node])
 
+    def rounds(self, node_id: NodeId) -> tuple[int, int]:
+        """Return this leader's latest round, and the latest that a peer has answered."""
+        state = self._engine.peers.get(node_id)
+        return self._engine.round, 0 if state is None else state.confirmed_round
+
     def index_of(self, token: object) -> Index | None:
         """Return the index of an uncommitted proposal, or None."""
         return self._engine.index_of(token)

@@ -76,6 +76,7 @@ class SnapshotManager:
             observer=observer,
             chunk_bytes=config.limits.snapshot_chunk_bytes,
             match_index=recovered.core.match_index,
+            rounds=recovered.core.rounds,
             fail=fail,
         )
         self.sender = sender(snapshots=recovered.snapshots)

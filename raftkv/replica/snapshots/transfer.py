@@ -99,7 +99,7 @@ class SnapshotSource(Protocol):
 class _Sending:
     """The transfer of one file to one follower."""
 
-    __slots__ = ("acknowledged", "heard_ms", "next_offset", "raw", "reading")
+    __slots__ = ("acknowledged", "heard_ms", "next_offset", "raw", "reading", "round")
 
     def __init__(self, raw: OpenSnapshot, now_ms: int) -> None:
         self.raw = raw
@@ -107,6 +107,8 @@ class _Sending:
         self.acknowledged = -1
         self.heard_ms = now_ms
         self.reading = False
+        # The leader's round when the latest chunk was sent.
+        self.round = 0
 
     @property
     def patience_ms(self) -> int:
@@ -125,9 +127,11 @@ class SnapshotSender:
         observer: Observer,
         chunk_bytes: int,
         match_index: Callable[[NodeId], int],
+        rounds: Callable[[NodeId], tuple[int, int]],
         fail: Callable[[BaseException], None],
     ) -> None:
         self._match_index = match_index
+        self._rounds = rounds
         self._network = network
         self._snapshots = snapshots
         self._background = background
@@ -158,6 +162,10 @@ class SnapshotSender:
                 self._sending[node] = sending
                 self._observer.event("snapshot_sending", peer=node, size=raw.size)
                 self._ask(node, sending)
+            elif sending.acknowledged >= 0 and self._rounds(node)[1] <= sending.round:
+                # A link keeps its order. Until a later heartbeat is answered, the chunks or their
+                # answers are still on their way, and asking would send them twice.
+                sending.heard_ms = now_ms
             elif now_ms - sending.heard_ms > sending.patience_ms:
                 sending.heard_ms = now_ms
                 self._ask(node, sending)
@@ -214,6 +222,7 @@ class SnapshotSender:
         if offset == sending.next_offset and sending.acknowledged >= 0:
             self._send(node, sending, offset, outcome)
             sending.next_offset = offset + len(outcome)
+            sending.round = self._rounds(node)[0]
             self._network.flush()
         self._read_next(node, sending)
 

@@ -83,6 +83,7 @@ class Transfer:
             observer=self.observer,
             chunk_bytes=CHUNK,
             match_index=lambda node: 0,
+            rounds=lambda node: (0, 1),
             fail=self.failures.append,
         )
         self.start_receiver()

@@ -67,7 +67,7 @@ def sender(network: Network) -> SnapshotSender:
 
     return SnapshotSender(
         network=network, snapshots=OneSnapshot(), background=Worker(), observer=Nobody(),
-        chunk_bytes=4096, match_index=lambda node: 0, fail=fail,
+        chunk_bytes=4096, match_index=lambda node: 0, rounds=lambda node: (0, 1), fail=fail,
     )  # type: ignore[arg-type]  # fmt: skip
 
 
@@ -104,7 +104,8 @@ def test_a_follower_that_holds_it_and_still_needs_one_gets_the_newest(network: N
     )  # fmt: skip
     sender = SnapshotSender(
         network=network, snapshots=snapshots, background=Worker(), observer=Nobody(),
-        chunk_bytes=4096, match_index=held.__getitem__, fail=pytest.fail,
+        chunk_bytes=4096, match_index=held.__getitem__, rounds=lambda node: (0, 1),
+        fail=pytest.fail,
     )  # type: ignore[arg-type]  # fmt: skip
     sender.turn((FOLLOWER,), 1, 0)
     newest[0] = 9
