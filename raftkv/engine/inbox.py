@@ -14,6 +14,7 @@ from raftkv.engine.ready import (
     PeerBusy,
     PeerDown,
     PeerMessage,
+    PeerSending,
     PeerUp,
     SnapshotReceived,
     SnapshotTaken,
@@ -40,6 +41,9 @@ def take(engine: SnapshotOverrides, item: Inbound) -> None:
         return
     if type(item) is PeerBusy:
         engine.on_busy(item)
+        return
+    if type(item) is PeerSending:
+        engine.on_sending(item.node)
         return
     engine.members_changed()
     if type(item) is PeerUp:

@@ -192,6 +192,12 @@ class PeerBusy(NamedTuple):
     leads: bool
 
 
+class PeerSending(NamedTuple):
+    """Engine input: bytes keep arriving from a member, and its messages may wait behind them."""
+
+    node: NodeId
+
+
 class Synced(Struct, frozen=True):
     """Engine input: every WAL write up to `sequence` is durable."""
 
@@ -241,6 +247,7 @@ Inbound = (
     | PeerDown
     | PeerMessage
     | PeerBusy
+    | PeerSending
     | Synced
     | DiskSpace
     | SnapshotTaken

@@ -270,6 +270,12 @@ class ElectionOverrides(ReplicationOverrides):
         if self.is_leader or (item.leads and item.node == self.leader_id):
             self.hold(item.node, item.hold_ms)
 
+    def on_sending(self, node_id: NodeId) -> None:
+        """Restart the failure timeout for a peer whose bytes keep arriving; keep a longer hold."""
+        state = self.peers.get(node_id)
+        if state is not None:
+            self.hold(node_id, max(0, state.busy_until_ms - self.now_ms))
+
     def hold(self, node_id: NodeId, hold_ms: int) -> None:
         """Give a busy peer `hold_ms` of extra time before it counts as unresponsive."""
         self.peers[node_id].busy_until_ms = self.now_ms + hold_ms

@@ -32,6 +32,7 @@ from raftkv.engine.ready import (
     PeerDown,
     PeerHello,
     PeerMessage,
+    PeerSending,
     PeerUp,
     Proposal,
     Ready,
@@ -71,6 +72,7 @@ from raftkv.replica.reads.follower_reads import FollowerReads
 from raftkv.replica.reads.linearizable import Reads
 from raftkv.replica.recovery import Recovered
 from raftkv.replica.runtime.guarded_worker import GuardedWorker
+from raftkv.replica.runtime.slow_links import SlowLinks
 from raftkv.replica.runtime.stalls import Stalls, decode_busy
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
@@ -253,6 +255,7 @@ class Replica(ReadLevels):
         self.store.measure_idle_times_with(self._time_keeper.present_ms)
         self._election_ms = timing.election_timeout_ms[0]
         self._long_stall_ms = self._election_ms // _LONG_STALL_DIVISOR
+        self._slow_links = SlowLinks(core, self._network, timing)
         self.stalls = Stalls(
             core, clock, self._network, self._observer, self._election_ms, timing.command_timeout_ms
         )
@@ -396,6 +399,12 @@ class Replica(ReadLevels):
         ):
             self.fail(belonging.save_claim(self._disk, self.cluster_id, cluster_id))
 
+    def receiving(self, node: NodeId) -> None:
+        """Called while a long frame, or many short ones, arrive from a member."""
+        if self.stopped is None and self._slow_links.receiving(node, self._clock.now_ms()):
+            self._inbox.add(PeerSending(node))
+            self._wake()
+
     def receive(self, node: NodeId, kind: int, body: bytes) -> None:
         """Handle one frame from a member.
 
@@ -404,6 +413,8 @@ class Replica(ReadLevels):
         """
         if kind == PEER_RAFT:
             self._inbox.add(PeerMessage(node, body))
+            if node in self._slow_links.waits:
+                del self._slow_links.waits[node]
             # Nothing waits for the last follower's reply, so it need not wake the replica. The next
             # heartbeat will do that soon.
             core = self._core
@@ -412,6 +423,7 @@ class Replica(ReadLevels):
         elif kind == PEER_BUSY:
             busy = decode_busy(node, body)
             self.stalls.note_peer(busy)
+            self._slow_links.note_peer(busy)
             self._inbox.add(busy)
             self._wake()
         elif kind == PEER_SNAPSHOT:
@@ -629,6 +641,7 @@ class Replica(ReadLevels):
                 "peer_log_regressed", peer=node, acknowledged=acknowledged, last_index=last_index
             )
         if ready.leader_changed:
+            self._slow_links.leader_changed()
             self._last_leader = self._core.serving_leader_id or self._last_leader
             self._observer.event(
                 "leader_changed",

@@ -37,6 +37,9 @@ KIND_PONG = 244
 # Token of pings that measure the round trip. Probe tokens count up from 1.
 _TIMED_TOKEN = 1 << 62
 _MEASURE_TICKS = 20
+# Whole frames are reported as `link_receiving` once per this many bytes: with TLS, even the reads
+# from a long backlog may all end between two frames.
+REPORT_BYTES = 4096
 # This kind and those above are handled by the link; lower kinds go to the replica.
 KIND_LINK_FIRST = 240
 
@@ -87,6 +90,10 @@ class LinkOwner(Protocol):
         """Called with the frames from one socket read, only while the link is up."""
         ...
 
+    def link_receiving(self, link: PeerLink) -> None:
+        """Called after a read that more data is likely to follow, only while the link is up."""
+        ...
+
     def link_pong(self, link: PeerLink, token: int) -> None:
         """Called when the peer has answered `ping(token)`."""
         ...
@@ -123,6 +130,9 @@ class PeerLink(asyncio.Protocol):
         "_owner",
         "_pinged_s",
         "_queue_bytes_max",
+        "_quiet_ticks",
+        "_report_at_bytes",
+        "_sent_by_last_tick",
         "_silent_ticks",
         "_times",
         "_transport",
@@ -170,6 +180,9 @@ class PeerLink(asyncio.Protocol):
         self._outgoing_bytes = 0
         self._age_ticks = 0
         self._silent_ticks = 0
+        self._quiet_ticks = 0
+        self._sent_by_last_tick = 0
+        self._report_at_bytes = REPORT_BYTES
 
     @property
     def node_id(self) -> NodeId:
@@ -249,6 +262,9 @@ class PeerLink(asyncio.Protocol):
             self._deliver(frames)
         if self._decoder.broken:
             self.close(self._decoder.broken)
+        elif ((data and not frames) or self.bytes_received >= self._report_at_bytes) and self.is_up:
+            self._report_at_bytes = self.bytes_received + REPORT_BYTES
+            self._owner.link_receiving(self)
 
     def eof_received(self) -> None:
         """Let the event loop close the connection; a half-closed link is useless."""
@@ -403,6 +419,11 @@ class PeerLink(asyncio.Protocol):
         """Advance the timers: enforce the handshake and silence timeouts, and send pings."""
         self._age_ticks += 1
         self._silent_ticks += 1
+        has_sent, self._sent_by_last_tick = (
+            self.bytes_sent > self._sent_by_last_tick,
+            self.bytes_sent,
+        )
+        self._quiet_ticks = 0 if has_sent else self._quiet_ticks + 1
         if self.is_closed:
             # A peer that never reads our last frames must not keep the socket open.
             if self._transport is not None and self._age_ticks >= self._times.accept_ticks:
@@ -417,7 +438,8 @@ class PeerLink(asyncio.Protocol):
         elif self._age_ticks % _MEASURE_TICKS == 0 and self._pinged_s is None:
             self._pinged_s = time.perf_counter()
             self.ping(_TIMED_TOKEN)
-        elif self._silent_ticks >= self._times.ping_ticks:
+        elif max(self._silent_ticks, self._quiet_ticks) >= self._times.ping_ticks:
+            # A peer that only sends must hear this node too; its own pings wait behind its data.
             self.ping(0)
 
     def close(self, reason: str) -> None:

@@ -26,6 +26,11 @@ class SideLinks:
         self._links = links
         self._up: dict[NodeId, PeerLink] = {}
         self._dialers: dict[NodeId, Dialer] = {}
+        self._lost: set[NodeId] = set()
+
+    def is_lost(self, node: NodeId) -> bool:
+        """Whether the current link to `node` had a side link, and has none now."""
+        return node in self._lost and node not in self._up
 
     def get(self, node: NodeId) -> PeerLink | None:
         return self._up.get(node)
@@ -65,6 +70,7 @@ class SideLinks:
         node = side.node_id
         if self._up.get(node) is side:
             del self._up[node]
+            self._lost.add(node)
         if node in self._dialers:
             self._dialers[node].link_closed(side)
 
@@ -74,3 +80,4 @@ class SideLinks:
             self._dialers.pop(node).stop()
         if node in self._up:
             self._up[node].close("its link has ended")
+        self._lost.discard(node)

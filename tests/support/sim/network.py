@@ -8,6 +8,8 @@ Unlike TCP, when a link between two live processes breaks, its frames may arrive
 newer link, or arrive twice (`late_share`, `copied_share`). Frames of a dead process may still
 arrive, but never on a newer link.
 
+In a throttled direction, frames arrive piece by piece, and the receiver is told of each piece.
+
 Busy frames bypass the link: they can overtake any frame, and may be lost.
 """
 
@@ -18,6 +20,7 @@ from collections import Counter, deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.ready import PeerHello
 from raftkv.kv.catalog import cluster_version
 from raftkv.replica.runtime.stalls import decode_busy
@@ -31,6 +34,8 @@ if TYPE_CHECKING:
 
 # Number of recent frames per direction that may arrive again after a reconnect.
 RECENT = 6
+# Time between two reads in a throttled direction.
+PIECE_MS = 20
 
 # Counter names for the frames of a broken link.
 FRAME_LATE = "frame_late"
@@ -46,11 +51,14 @@ class _Link:
     def __init__(self, generation: int, one: str, other: str) -> None:
         directions = ((one, other), (other, one))
         self.generation = generation
+        self.announced: set[Direction] = set()
         self.queues: dict[Direction, deque[Frame]] = {way: deque() for way in directions}
         self.recent: dict[Direction, deque[Frame]] = {
             way: deque(maxlen=RECENT) for way in directions
         }
         self.arrival_ms: dict[Direction, float] = dict.fromkeys(directions, 0.0)
+        # How much of the first queued frame has arrived.
+        self.arrived_bytes: Counter[Direction] = Counter()
 
 
 class SimNetwork:
@@ -62,6 +70,7 @@ class SimNetwork:
         copied_share: Fraction of a broken link's recent frames that arrive again.
         late_ms: Range of delays for both.
         slowness: Delay factor per direction.
+        bandwidth: Bytes per millisecond of each throttled direction.
         stalled: Number of faults that stall each direction.
         happened: Frame counts, by `KINDS`.
         held_ms: End of the hold requested by busy frames, per direction.
@@ -75,6 +84,8 @@ class SimNetwork:
         self.copied_share = 0.0
         self.late_ms = (1.0, 3000.0)
         self.slowness: dict[Direction, float] = {}
+        self.bandwidth: dict[Direction, int] = {}
+        self._trickling: set[Direction] = set()
         self.stalled: Counter[Direction] = Counter()
         self.happened: Counter[str] = Counter()
         self._links: dict[frozenset[str], _Link] = {}
@@ -131,6 +142,7 @@ class SimNetwork:
     def _announce(self, link: _Link, here: str, there: str, hello: PeerHello) -> None:
         def up() -> None:
             if self._links.get(self._pair(here, there)) is link and self.nodes[here].alive:
+                link.announced.add((there, here))
                 self.nodes[here].replica.peer_up(NodeId(there), hello)
 
         # Nothing may arrive on the link before it is announced.
@@ -255,8 +267,10 @@ class SimNetwork:
     def _deliver(self, link: _Link, source: str, target: str) -> None:
         if self._links.get(self._pair(source, target)) is not link:
             return
-        if (source, target) in self.stalled:
-            return
+        if (source, target) not in self.stalled and (source, target) not in self.bandwidth:
+            self._deliver_first(link, source, target)
+
+    def _deliver_first(self, link: _Link, source: str, target: str) -> None:
         queue = link.queues[source, target]
         node = self.nodes[target]
         if queue and node.alive:
@@ -265,6 +279,39 @@ class SimNetwork:
             if self.copied_share:
                 link.recent[source, target].append(frame)
             node.receive(NodeId(source), *frame)
+
+    def throttle(self, way: Direction, bytes_per_ms: int) -> None:
+        """Limit the bandwidth of one direction until `unthrottle`."""
+        self.bandwidth[way] = bytes_per_ms
+        if way not in self._trickling:
+            self._trickling.add(way)
+            self.world.after(PIECE_MS, lambda: self._trickle(way))
+
+    def unthrottle(self) -> None:
+        """Remove all limits on bandwidth."""
+        ways, self.bandwidth = sorted(self.bandwidth), {}
+        for way in ways:
+            self._flush(way)
+
+    def _trickle(self, way: Direction) -> None:
+        """Deliver the bytes of one read."""
+        if way not in self.bandwidth:
+            self._trickling.remove(way)
+            return
+        self.world.after(PIECE_MS, lambda: self._trickle(way))
+        link, node = self._links.get(self._pair(*way)), self.nodes[way[1]]
+        if link is None or way in self.stalled or node.is_frozen or way not in link.announced:
+            return
+        queue = link.queues[way]
+        size = link.arrived_bytes.pop(way, 0) + self.bandwidth[way] * PIECE_MS
+        while queue and node.alive and size >= HEADER_SIZE + len(queue[0][1]):
+            size -= HEADER_SIZE + len(queue[0][1])
+            self._deliver_first(link, *way)
+        if queue and node.alive:
+            link.arrived_bytes[way] = size
+            self.delivered_ms[way] = self.world.now_ms
+            if node.replica._version_upgrade.newest >= cluster_version.VERSION_5:
+                node.guarded(lambda: node.replica.receiving(NodeId(way[0])))
 
     def stall(self, directions: Iterable[Direction]) -> None:
         """Queue all frames in these directions until `release`."""
@@ -295,11 +342,16 @@ class SimNetwork:
             while link is not None and link.queues[way] and node.alive:
                 node.receive(NodeId(way[0]), *link.queues[way].popleft())
 
+    def is_impaired(self, way: Direction) -> bool:
+        """Return whether a direction is stalled, delayed or throttled."""
+        return way in self.stalled or way in self.slowness or way in self.bandwidth
+
     def heal(self) -> None:
         """Remove all stalls and slowdowns."""
         held = sorted(self.stalled)
         self.stalled.clear()
         self.slowness.clear()
+        self.unthrottle()
         for way in held:
             self._flush(way)
 

@@ -23,7 +23,7 @@ from raftkv.replica.log.inbox import INBOX_BYTES_MAX
 from raftkv.replica.ports import Stopped
 from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
-from raftkv.seams import Failure
+from raftkv.seams import PEER_FORWARD, Failure
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Configuration, Index, NodeId, WriteSequence
 from tests.support.sim.checks.invariants import Violation
@@ -448,7 +448,9 @@ class SimNode:
         self.world.after(delay, lambda: self._turn(life))
 
     def receive(self, source: NodeId, kind: int, body: bytes) -> None:
-        self.guarded(lambda: self.replica.receive(source, kind, body))
+        # Simulated nodes have no server, so a forward only takes up its link.
+        if kind != PEER_FORWARD:
+            self.guarded(lambda: self.replica.receive(source, kind, body))
 
     def _turn(self, life: int) -> None:
         if life != self.life or not self.alive:

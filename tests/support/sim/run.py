@@ -23,7 +23,7 @@ from tests.support.sim.clients.sessions import SessionClients
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.clients.workload import Workload
 from tests.support.sim.cluster import Cluster, Violation
-from tests.support.sim.faults import encryption_keys, guard, hardware, stalls
+from tests.support.sim.faults import encryption_keys, guard, hardware, slow_links, stalls
 from tests.support.sim.faults.encryption_keys import hand_out_keys
 from tests.support.sim.faults.hardware import HardwareNemesis
 from tests.support.sim.faults.membership import MembershipNemesis
@@ -81,7 +81,7 @@ def fault_kinds() -> list[str]:
         disk.TORN_WRITE,
         "memory_limit",
     ]
-    kinds += [*stalls.KINDS, *guard.KINDS]
+    kinds += [*stalls.KINDS, *slow_links.KINDS, *guard.KINDS]
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 
@@ -149,6 +149,7 @@ def _run(
     changes = MembershipNemesis(cluster, pause_ms=nemesis.mix.changes_pause_ms)
     machines = HardwareNemesis(cluster)
     long_commands = StallNemesis(cluster)
+    links = slow_links.SlowLinkNemesis(cluster)
     readers = Readers(cluster)
     watchers = Watchers(cluster)
     past_readers = PastReaders(cluster)
@@ -160,6 +161,7 @@ def _run(
         cluster.run(1000)
     changes.stop()
     long_commands.stop()
+    links.stop()
     limits.stop()
     for _ in range(2):
         machines.stop()
@@ -188,7 +190,7 @@ def _run(
         workload.history().save(history)
     result = workload.judge()
     faults = nemesis.fired + changes.fired + machines.fired + cluster.noted + readers.counts
-    faults += long_commands.fired + limits.fired
+    faults += long_commands.fired + links.fired + limits.fired
     faults += watchers.counts
     faults += past_readers.counts
     faults += sessions.counts

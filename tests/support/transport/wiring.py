@@ -108,6 +108,7 @@ class Node:
         self.port = port
         self.ups: list[tuple[str, PeerHello]] = []
         self.downs: list[str] = []
+        self.receiving: list[str] = []
         self.batches: list[tuple[str, list[Frame]]] = []
         self.refusals: list[tuple[str, Refusal]] = []
         self.observer = RecordingObserver()
@@ -121,6 +122,7 @@ class Node:
             on_up=self._on_up,
             on_down=self._on_down,
             on_frames=self._on_frames,
+            on_receiving=self.receiving.append,
             on_refused=lambda peer, refusal: self.refusals.append((peer, refusal)),
             observer=self.observer,
             limits=limits,

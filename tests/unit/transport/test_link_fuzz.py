@@ -60,6 +60,9 @@ class Owner:
         assert not self.closed_count
         self.frames += frames
 
+    def link_receiving(self, link: PeerLink) -> None:
+        assert link.is_up
+
     def link_pong(self, link: PeerLink, token: int) -> None:
         assert not self.closed_count
 

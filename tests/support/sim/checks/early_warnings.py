@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from raftkv.engine.messages import AppendReply, Message, RoundReply, VoteReply, VoteRequest
-from raftkv.engine.ready import KIND_CONFIGURATION, PeerBusy, PeerMessage
+from raftkv.engine.ready import KIND_CONFIGURATION, PeerBusy, PeerMessage, PeerSending
 from raftkv.types import NodeId
 from tests.support.sim.checks.invariants import DiskRecord, Violation
 from tests.support.sim.disk import PLENTY_BYTES
@@ -352,7 +352,7 @@ class Foresight:
             linked = network.linked(one)
             for other in network.nodes:
                 way = (one, other)
-                if other in linked and way not in network.stalled and way not in network.slowness:
+                if other in linked and not network.is_impaired(way):
                     self._heard_since.setdefault(way, now_ms)
                 else:
                     self._heard_since.pop(way, None)
@@ -361,7 +361,7 @@ class Foresight:
         for name, node in self._cluster.nodes.items():
             if node.alive:
                 for item in node.replica._inbox.items:
-                    if type(item) is PeerMessage:
+                    if type(item) in (PeerMessage, PeerSending):
                         self._unread_ms[item.node, name] = now_ms
                     elif type(item) is PeerBusy:
                         held_ms, way = self._cluster.network.held_ms, (item.node, name)
