@@ -26,7 +26,6 @@ from raftkv.seams import (
     PEER_FORWARDS,
     Completion,
     Failure,
-    Network,
 )
 from raftkv.server.clients.reply_queue import NOT_LEADER_REPLY
 from raftkv.server.clients.reply_sink import ReplySink
@@ -47,12 +46,16 @@ from raftkv.server.pipeline.forward_frames import (
     encode_reply,
 )
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
 
 # Limit: encoded replies to one forward.
 REPLIES_BYTES_MAX = 16 * 1024 * 1024
 # Limit: pipelines kept for later forwards, of about 2 KB each.
 IDLE_PIPELINES_MAX = 1024
+# Longer replies must leave an eighth of the peer queue to the log. An overflow closes the link.
+_SHORT_REPLY_BYTES = 4096
+_LOG_SHARE = 8
 _MARK = int(Opcode.MARK)
 
 OpenPipeline = Callable[[ReplySink, ClientSession], RequestPipeline]
@@ -69,7 +72,7 @@ class Relay:
     """
 
     def __init__(
-        self, context: PipelineContext, network: Network, open_pipeline: OpenPipeline
+        self, context: PipelineContext, network: PeerLinks, open_pipeline: OpenPipeline
     ) -> None:
         self.context = context
         self.idle: list[RelayedClient] = []
@@ -149,9 +152,16 @@ class Relay:
                 idle.append(client)
             self.reply(node, (forward.number, REFUSED, b""), is_bundle)
 
+    def _has_room(self, node: NodeId, size: int) -> bool:
+        limit = self._limits.peer_queue_bytes_max
+        queued = self._network.queued_bytes(node)
+        return queued + size < (limit - limit // _LOG_SHARE if queued else limit)
+
     def reply(self, node: NodeId, reply: Reply, is_bundle: bool) -> None:
         """Send a reply back; it joins a bundle if it is small and its forward came in one."""
         size = len(reply[2])
+        if size > _SHORT_REPLY_BYTES and not self._has_room(node, size):
+            reply, size = (reply[0], TOO_LARGE, b""), 0
         if is_bundle and size <= BUNDLE_BYTES:
             self.replies.add(node, reply, size)
             return

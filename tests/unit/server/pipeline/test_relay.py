@@ -113,6 +113,18 @@ class TestBundles:
             [2],
         ]
 
+    @pytest.mark.parametrize("size", [30_000, 100_000], ids=["bundled", "alone"])
+    def test_replies_never_overflow_the_queue_of_a_slow_link(self, size):
+        proxy = Proxy(limits=Limits(peer_queue_bytes_max=1 << 20))
+        assert proxy.leader.client().ask(encode("SET", "a", bytes(size))) == b"OK"
+        *readers, writer = proxy.send(*["GET a"] * 40, "INCR n")
+        proxy.round()
+        assert sum(len(body) for _, body in proxy.frames) < 1 << 20
+        replies = {client.replies()[0] for client in readers}
+        assert replies == {bytes(size), "NOTAPPLIED reply too large to be proxied"}
+        assert writer.replies() == [1]
+        assert proxy.ask(readers[-1], "GET a") == bytes(size)
+
     def test_a_request_over_the_leaders_limits_is_dropped_alone(self):
         node = Proxy(limits=Limits(request_arguments_max=100)).leader
         term = node.replica.term
