@@ -10,7 +10,6 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  minReadySeconds: 10
   selector:
     matchLabels:
       app.kubernetes.io/name: raftkv

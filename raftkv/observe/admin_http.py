@@ -59,6 +59,7 @@ def unready_reasons(
     *,
     draining: bool,
     allow_witness: bool = False,
+    awaited: tuple[str, ...] = (),
     lag_entries_max: int = READY_LAG_ENTRIES_MAX,
 ) -> list[str]:
     """Return the reasons why a node is not ready for clients; empty if it is ready.
@@ -67,6 +68,7 @@ def unready_reasons(
         status: The node's current status.
         draining: The node is shutting down.
         allow_witness: The caller asks about health, and will send no clients to a witness.
+        awaited: Members whose first link since the start the node still waits for.
         lag_entries_max: Maximum number of committed but unapplied entries.
     """
     reasons = []
@@ -79,6 +81,8 @@ def unready_reasons(
         reasons.append("not admitted: the cluster does not count this node's disk yet")
     if status.waiting_for:
         reasons.append(f"founding: waiting for {', '.join(status.waiting_for)}")
+    elif awaited:
+        reasons.append(f"not linked: waiting for {', '.join(awaited)}")
     if status.address_warning:
         reasons.append(f"another address: {status.address_warning}")
     if status.leader_id is None:
@@ -125,6 +129,7 @@ class AdminServer:
         failure: Callable[[], str],
         observer: Observer,
         details: Callable[[], Mapping[str, object]] = dict,
+        awaited: Callable[[], tuple[str, ...]] = tuple,
         listener: SocketListener | None = None,
         pages: LivePages | None = None,
         channels: Channels | None = None,
@@ -141,6 +146,7 @@ class AdminServer:
             failure: Returns the node's fatal error; empty while it is healthy.
             observer: Receives events for accept() failures and rejected requests.
             details: Returns extra JSON for the `details` key of `/api/status`.
+            awaited: Returns the members whose first link readiness waits for.
             listener: A listener to use instead of a new one; it may already be bound.
             pages: The live page; without it, `/` always returns the list of paths.
             channels: Serves `/api/client`; without it, pages cannot send commands.
@@ -152,6 +158,7 @@ class AdminServer:
         self._is_draining = is_draining
         self._failure = failure
         self._details = details
+        self._awaited = awaited
         self._pages = pages
         self._channels = channels
         self._authenticator = authenticator
@@ -257,7 +264,10 @@ class AdminServer:
         failure = self._failure()
         reasons = [failure] if failure else []
         reasons += unready_reasons(
-            status, draining=self._is_draining(), allow_witness="allow_witness" in request.query
+            status,
+            draining=self._is_draining(),
+            allow_witness="allow_witness" in request.query,
+            awaited=self._awaited(),
         )
         document = {
             "ready": not reasons,

@@ -22,6 +22,9 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def test_every_node_is_live_and_ready(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
+    cluster.wait_until(
+        lambda: all("not linked" not in node.http("/readyz")[1] for node in cluster.nodes), "linked"
+    )
     for node in cluster.nodes:
         code, text = node.http("/livez")
         assert (code, json.loads(text)["live"]) == (200, True)
@@ -41,6 +44,16 @@ def test_without_a_leader_a_node_is_live_but_not_ready(cluster: Cluster) -> None
     assert survivor.http("/livez")[0] == 200
     others[0].start()
     cluster.wait_until(lambda: survivor.http("/readyz")[0] == 200, "ready again")
+
+
+def test_a_restarted_node_waits_for_a_dead_member_only_for_a_while(cluster: Cluster) -> None:
+    dead, restarted = cluster.followers()
+    dead.kill()
+    restarted.kill()
+    restarted.start()
+    reason = f"not linked: waiting for {dead.id}"
+    cluster.wait_until(lambda: reason in restarted.http("/readyz")[1], "it waits for the link")
+    cluster.wait_until(lambda: restarted.http("/readyz")[0] == 200, "it gives up waiting")
 
 
 def metrics(text: str) -> dict[str, float]:
