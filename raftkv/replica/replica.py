@@ -700,7 +700,7 @@ class Replica(ReadLevels):
         if had_waiting:
             has_ended = True
             self._read_turns.take_turn(self.store)
-        if batches.pending or batches.chunked:
+        if batches.pending or batches.chunked or batches.needs_dry_run:
             has_ended |= batches.expire(now_ms)
         if reads.unconfirmed or reads.confirmed:
             has_ended |= reads.expire(now_ms)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 from raftkv.kv.apply.chunked_commands import cut
@@ -157,10 +158,13 @@ class ChunkedRuns:
         self._size -= large.size
         return large
 
-    def queue_after_chunked(self, run: Run) -> bool:
-        """Queue a request behind the same client's chunked one; return False if there is none."""
+    def queue_after_chunked(self, run: Run, skipped: int = 0) -> bool:
+        """Queue a request behind the same client's chunked one; return False if there is none.
+
+        The first `skipped` chunked requests are ignored: they may have been sent after `run`.
+        """
         asker = asker_of(run[0])
-        for large in self.waiting:
+        for large in islice(self.waiting, skipped, None):
             if asker_of(large.completion) is asker:
                 large.behind.append(run)
                 self._count(large, run[1])

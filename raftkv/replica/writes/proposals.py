@@ -29,7 +29,8 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.ports import Stopwatch
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns, asker_of, bytes_of
 from raftkv.replica.writes.delivery import deliver
-from raftkv.seams import TIMEOUT, Completion, Failure
+from raftkv.replica.writes.write_turns import WriteTurns, client_of
+from raftkv.seams import READ_TIMEOUT, TIMEOUT, Completion, Failure
 
 Command = tuple[Any, ...]
 Encode = Callable[[Sequence[Command]], bytes]
@@ -189,6 +190,7 @@ class Batches:
         self._stopwatch = stopwatch
         self._timeout_ms = request_timeout_ms
         self.queued: list[Run] = []
+        self._turns = WriteTurns(request_timeout_ms)
         self._measured = 0  # the first so many queued runs are known to need no chunks
         self._held_back_ms: int | None = None
         self.pending: deque[Batch] = deque()
@@ -251,9 +253,11 @@ class Batches:
         if self.chunking_enabled and now_ms < self._check_size_until_ms:
             runs = self._set_aside(runs, now_ms)
         if large.waiting:
-            self._take_large(now_ms, encode, proposals, may_overtake=not were_weighed)
+            asker = asker_of(large.waiting[0].completion)
+            must_follow = were_weighed or any(asker_of(run[0]) is asker for run in runs)
+            self._take_large(now_ms, encode, proposals, may_overtake=not must_follow)
         now_ms = self._waiting_since(now_ms)
-        if large.waiting or (
+        if (
             len(runs) > 1
             and sum(map(len, map(_commands_of, runs))) > self._limits.batch_commands_max
         ):
@@ -273,15 +277,15 @@ class Batches:
     def _encode_groups(
         self, runs: list[Run], now_ms: int, encode: Encode, proposals: list[Proposal]
     ) -> None:
-        """Propose requests that may fill several batches, or must wait behind a chunked one."""
+        """Propose requests that fill several batches."""
         large = self._large
         group: list[Run] = []
-        count = 0
+        count, known = 0, len(large.waiting)
         for completion, commands in runs:
             if group and count + len(commands) > self._limits.batch_commands_max:
                 self._encode_group(group, now_ms, encode, proposals)
                 group, count = [], 0
-            if large.waiting and large.queue_after_chunked((completion, commands)):
+            if large.waiting and large.queue_after_chunked((completion, commands), known):
                 continue
             group.append((completion, commands))
             count += len(commands)
@@ -322,8 +326,9 @@ class Batches:
     def _set_aside(self, group: list[Run], now_ms: int) -> list[Run]:
         """Move the oversized requests to the chunk queue, and return the others."""
         rest: list[Run] = []
+        known = len(self._large.waiting)
         for run in group:
-            if self._large.waiting and self._large.queue_after_chunked(run):
+            if self._large.waiting and self._large.queue_after_chunked(run, known):
                 continue
             if any(map(self._is_large, run[1])):
                 self._large.add(run, now_ms, self._is_large)
@@ -395,15 +400,9 @@ class Batches:
         """
         now_ms = self._waiting_since(now_ms)
         limits = self._limits
-        if self.chunking_enabled:
-            # Under overload, most of the queue is left over from the last call.
-            measured = self._measured
-            count = len(self.queued)
-            self.queued[measured:] = self._set_aside(self.queued[measured:], now_ms)
-            if len(self.queued) < count:
-                self.unproven = _count_unproven(self.queued)
+        waiting = deque(self._order_for_dry_run(now_ms))
+        queue, self.queued = self.queued, []
         ends_ms = clock_ms() + SCRIPTS_MS
-        waiting, self.queued = deque(self.queued), []
         group: list[Run] = []
         entry: list[Command] = []
         answers: dict[int, object] = {}
@@ -453,7 +452,10 @@ class Batches:
             entry += commands
         self.queued = [*waiting]
         if is_full:
-            self._yield_turn(group)
+            self._turns.rotate(queue, group, self.queued)
+            self._recount()
+        else:
+            self._turns.reset()
         # Without a dry run, `take` empties the queue next.
         self._measured = len(waiting) if self.chunking_enabled and self.needs_dry_run else 0
         payload = encode(entry)
@@ -463,12 +465,24 @@ class Batches:
             self.add(dry_run.cleanup, _Unawaited())
         return payload, batch
 
-    def _yield_turn(self, group: list[Run]) -> None:
-        """Move a client that had a whole entry to itself behind all others in the queue."""
-        asker = asker_of(group[0][0])
-        if all(asker_of(run[0]) is asker for run in (self.queued[0], *group)):
-            self.queued.sort(key=lambda run: asker_of(run[0]) is asker)
-            self.unproven = len(self.queued)
+    def _order_for_dry_run(self, now_ms: int) -> list[Run]:
+        """Set the oversized requests aside, and return the others in the order of their turns."""
+        queue, count = self.queued, len(self.queued)
+        if self.chunking_enabled:
+            # Under overload, most of the queue is left over from the last call.
+            queue[self._measured :] = self._set_aside(queue[self._measured :], now_ms)
+        if self._turns.favors_light:
+            queue = self._turns.light_first(queue)
+        if self._turns.favors_light or len(queue) < count:
+            self.unproven = _count_unproven(queue)
+        return queue
+
+    def _recount(self) -> None:
+        """Find what still needs a dry run, after requests were moved or removed."""
+        self.unproven = _count_unproven(self.queued)
+        self.needs_dry_run = self.unproven > 0
+        if not self.needs_dry_run:
+            self._turns.reset()
 
     def resolve(self, batch: Batch, results: Sequence[object]) -> None:
         """Deliver the results of an applied batch."""
@@ -502,14 +516,15 @@ class Batches:
         self.needs_dry_run = False
         self.unproven = 0
         self._measured = 0
+        self._turns.reset()
         runs, self.queued = self.queued, []
         for completion, _ in runs:
             completion.fail(failure)
         self._large.fail_all(failure)
 
     def expire(self, now_ms: int) -> bool:
-        """Time out overdue batches, which may still be applied; return False if none was due."""
-        has_expired = False
+        """Time out overdue requests and batches; return False if none was due."""
+        has_expired = self.needs_dry_run and self._expire_queued(now_ms)
         while self.pending and self.pending[0].deadline_ms <= now_ms:
             has_expired = True
             self._answer(self.pending[0], TIMEOUT)
@@ -518,8 +533,24 @@ class Batches:
             self._large.expire(now_ms)
         return has_expired
 
+    def _expire_queued(self, now_ms: int) -> bool:
+        """Refuse all queued requests of the clients whose turn has not come in time."""
+        runs = self.queued
+        overdue = self._turns.overdue(runs, now_ms, lambda run: type(run[0]) is _SplitRun)
+        if not overdue:
+            return False
+        self.queued = [run for run in runs if client_of(run) not in overdue]
+        self._measured, self._held_back_ms = 0, None
+        self._recount()
+        for run in runs:
+            if client_of(run) in overdue:
+                run[0].fail(READ_TIMEOUT)
+        self._wake()
+        return True
+
     def postpone(self, stalled_ms: int) -> None:
         """Extend all deadlines by the time that this node was blocked."""
+        self._turns.postpone(stalled_ms)
         for batch in self.pending:
             batch.deadline_ms += stalled_ms
         for large in self._large.waiting:
