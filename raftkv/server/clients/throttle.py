@@ -5,7 +5,8 @@ Memory, latency and the length of a pass of the event loop would grow with the n
 
 Above the limits, a client's input waits unparsed, and its socket is not read, so TCP slows it down.
 Waiting clients take turns. Nothing is rejected. A short request from a client that awaits no reply
-never comes here, so that operators, probes and light clients are served during an overload.
+never comes here, so that operators, probes and light clients are served during an overload. Longer
+single requests have an allowance of their own, because pipelines of scripts may hold theirs long.
 
 Work is measured in *units*: one for each request, or `SCRIPT_UNITS` for a script, and one for each
 `UNIT_BYTES` of input. Input that is not parsed yet counts like the client's earlier input.
@@ -32,6 +33,10 @@ IN_FLIGHT_UNITS_MAX: Final = 4 * PASS_UNITS_MAX
 CLIENT_UNITS_MAX: Final = IN_FLIGHT_UNITS_MAX // 8
 # Nor does it count for longer, unless it awaits writes: it may have asked for a snapshot.
 COUNTED_TICKS_MAX: Final = 100
+# Limit: units of single requests in flight, up to which more of them go before the pipelines.
+_SINGLE_UNITS_MAX: Final = PASS_UNITS_MAX
+# A few requests, such as a short transaction, count as a single one.
+SINGLE_REQUESTS_MAX: Final = 8
 # The waiting clients share this many units in one round of turns, within the bounds below.
 _ROUND_UNITS: Final = 65_536
 _TURN_UNITS_MIN: Final = 64
@@ -61,6 +66,11 @@ class ThrottledClient(Protocol):
         """Number of its parsed requests that wait for this node's or the leader's work."""
         ...
 
+    @property
+    def has_single_request(self) -> bool:
+        """Whether it awaits no reply, and its waiting input seems to be no pipeline."""
+        ...
+
     def take_waiting_input(self, bytes_max: int) -> int:
         """Execute some of its waiting input, if it can; return the number of bytes."""
         ...
@@ -75,6 +85,7 @@ class Throttle:
 
     def __init__(self, flush_queue: FlushQueue) -> None:
         self.waiting: OrderedDict[ThrottledClient, None] = OrderedDict()
+        self._singles: OrderedDict[ThrottledClient, None] = OrderedDict()  # a part of `waiting`
         self._flush_queue = flush_queue
         # Clients that may have requests in flight, with the tick of their last input.
         self._active: dict[ThrottledClient, int] = {}
@@ -94,12 +105,15 @@ class Throttle:
 
     def enqueue(self, client: ThrottledClient) -> None:
         """Give a client a turn after those that already wait."""
+        if client not in self.waiting and client.has_single_request:
+            self._singles[client] = None
         self.waiting[client] = None
         self._schedule()
 
     def forget(self, client: ThrottledClient) -> None:
         """Drop a closed connection's turn. Its writes in flight still count."""
         self.waiting.pop(client, None)
+        self._singles.pop(client, None)
 
     def _schedule(self) -> None:
         """Schedule `give_turns` for the next pass of the event loop."""
@@ -116,34 +130,45 @@ class Throttle:
         """Begin a new pass: execute waiting input as far as the limits allow."""
         self._is_scheduled = False
         waiting = self.waiting
-        self._room = min(PASS_UNITS_MAX, IN_FLIGHT_UNITS_MAX - self._count_in_flight())
+        total, single = self._count_in_flight()
+        self._room = min(PASS_UNITS_MAX, IN_FLIGHT_UNITS_MAX - total)
+        # Half of a pass is left for the pipelines. One may pass for a single request, so the total
+        # is bounded here too.
+        floor = self._room - min(PASS_UNITS_MAX // 2, _SINGLE_UNITS_MAX - single)
+        while self._singles and self._room > floor and total < 2 * IN_FLIGHT_UNITS_MAX:
+            self._give_turn(next(iter(self._singles)))
         while waiting and self._room > 0:
-            units = max(_TURN_UNITS_MIN, min(_TURN_UNITS_MAX, _ROUND_UNITS // len(waiting)))
-            client, _ = waiting.popitem(last=False)
-            size = client.take_waiting_input(int(units / _units_per_byte(client)))
-            if size:
-                self._count(client, size)
-                self._schedule()
+            self._give_turn(next(iter(waiting)))
         if waiting:
             # Replies make room.
             self._flush_queue.after_flush = self._schedule
+
+    def _give_turn(self, client: ThrottledClient) -> None:
+        units = max(_TURN_UNITS_MIN, min(_TURN_UNITS_MAX, _ROUND_UNITS // len(self.waiting)))
+        self.forget(client)
+        size = client.take_waiting_input(int(units / _units_per_byte(client)))
+        if size:
+            self._count(client, size)
+            self._schedule()
 
     def _count(self, client: ThrottledClient, size: int) -> None:
         self._room -= 1 + int(size * _units_per_byte(client))
         self._active[client] = self._ticks
 
-    def _count_in_flight(self) -> int:
-        """Return the units in flight, and forget the clients that have none."""
-        total = 0
+    def _count_in_flight(self) -> tuple[int, int]:
+        """Return all units in flight and those of single requests; forget clients without any."""
+        total = single = 0
         oldest = self._ticks - COUNTED_TICKS_MAX
         for client, tick in list(self._active.items()):
             requests = client.requests_in_flight
             if requests and (tick >= oldest or client.awaits_writes):
                 units = int(requests * client.request_bytes * _units_per_byte(client))
-                total += min(units, CLIENT_UNITS_MAX)
+                units = min(units, CLIENT_UNITS_MAX)
+                total += units
+                single += units if requests <= SINGLE_REQUESTS_MAX else 0
             else:
                 del self._active[client]
-        return total
+        return total, single
 
 
 def _units_per_byte(client: ThrottledClient) -> float:

@@ -25,7 +25,7 @@ from raftkv.server.clients.multi import Transaction
 from raftkv.server.clients.request_hooks import HookedParser, HookOrder, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.clients.throttle import SCRIPT_UNITS, THROTTLED_BYTES_MIN
+from raftkv.server.clients.throttle import SCRIPT_UNITS, SINGLE_REQUESTS_MAX, THROTTLED_BYTES_MIN
 from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
@@ -274,6 +274,10 @@ class ClientConnection(asyncio.Protocol):
     def request_units(self) -> int:
         """What a request counts in the throttle, judging by the latest one."""
         return SCRIPT_UNITS if self.last_command.lower().startswith(_SCRIPT_COMMANDS) else 1
+
+    @property
+    def has_single_request(self) -> bool:
+        return self.stream.is_idle and self._waiting_input.count(b"\r\n*") < SINGLE_REQUESTS_MAX
 
     @property
     def awaits_writes(self) -> bool:

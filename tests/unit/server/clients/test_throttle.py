@@ -185,3 +185,25 @@ def test_a_turn_ends_between_two_requests() -> None:
     for bytes_max in range(100, 100 + len(request)):
         size = client.connection.take_waiting_input(bytes_max)
         assert size == (bytes_max - 1) // len(request) * len(request)
+
+
+@pytest.mark.parametrize("size", [1000, 1_200_000])
+def test_a_single_request_does_not_wait_until_the_pipelines_are_answered(size: int) -> None:
+    node = Node()
+    overload(node)
+    client = node.client()
+    client.connection.data_received(encode("SET", "k", bytes(size)))
+    for _ in range(10):
+        node.service.clients.throttle.give_turns()
+    assert parsed([client]) == 1
+
+
+def test_single_requests_beside_the_pipelines_are_bounded_too() -> None:
+    node = Node()
+    overload(node)
+    clients = [node.client() for _ in range(20)]
+    for client in clients:
+        client.connection.data_received(encode("SET", "k", bytes(1000 * UNIT_BYTES)))
+    for _ in range(40):
+        node.service.clients.throttle.give_turns()
+    assert 0 < parsed(clients) <= PASS_UNITS_MAX // 1000 + 2
