@@ -55,6 +55,7 @@ class DeadlineIndex:
         """Return the containers of all items."""
         return [self._times, self._keys, self._bounds]
 
+    @property
     def first(self) -> tuple[int, bytes]:
         """The earliest deadline and its key; the index must not be empty."""
         return self.first_ms, self._keys[0][0]
