@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from raftkv.config.schema import OVERHEAD_BYTES
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.catalog.databases import client_name
@@ -26,6 +25,7 @@ from raftkv.kv.commands.acl import UnpreparedError
 from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.dry_run import as_user, has_script
 from raftkv.resp.encoder import Push, Series, encode, encode_error
+from raftkv.seams import NOT_LEADER
 from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
@@ -53,7 +53,7 @@ from raftkv.server.pipeline.acl_check import AclCheck
 from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.forwarding import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX, forward_bytes
+from raftkv.server.pipeline.forward_groups import ForwardGroup, user_of
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.pipeline.router import Route, looks, route
 from raftkv.types import Member, NodeId
@@ -102,7 +102,11 @@ Single = tuple[list[list[bytes]], int, CommandSpec, Command]
 class Forwards(Protocol):
     """Sends requests to the leader."""
 
-    def forward(self, run: Run, node: NodeId) -> bool:
+    def room_bytes(self, node: NodeId) -> int:
+        """Return a size up to which `forward` would send requests to a node now."""
+        ...
+
+    def forward(self, run: Run, node: NodeId, user: int) -> bool:
         """Forward requests; return False, having sent nothing, if the link is down or full."""
         ...
 
@@ -148,6 +152,8 @@ class RequestDispatcher:
         self._leader_tracker = context.leader_tracker
         self._limits = context.config.limits
         self._forwards = forwards
+        # The pipelines that are in `execute_all`, each with its unsent forward.
+        self._unsent: dict[RequestPipeline, ForwardGroup | None] = {}
         self._blocked = blocked
         self._redirected_clients = redirected_clients
         self._publish = publish
@@ -194,6 +200,21 @@ class RequestDispatcher:
             return int(pipeline.refuse(error, arguments))
         handler = self._route_handlers[route(spec, pipeline, self._leader_tracker)]
         return handler(pipeline, (requests, position, spec, command))
+
+    def execute_all(self, pipeline: RequestPipeline, requests: list[list[bytes]]) -> None:
+        """Execute requests on a node that is not the leader, and then send their one forward."""
+        is_outermost = pipeline not in self._unsent
+        self._unsent.setdefault(pipeline)
+        position = 0
+        try:
+            while position < len(requests) and (done := self.execute(pipeline, requests, position)):
+                position += done
+        finally:
+            pipeline.shared_route = None
+            if is_outermost and (group := self._unsent.pop(pipeline)) is not None:
+                run = group.as_run()
+                if not self._forwards.forward(run, group.node, group.user):
+                    run.fail(NOT_LEADER)
 
     def _parse(
         self, pipeline: RequestPipeline, arguments: list[bytes]
@@ -396,7 +417,7 @@ class RequestDispatcher:
         requests, position, spec, command = single
         spec.calls += 1
         commands = [command]
-        end = position + (1 if spec.kind == _ALONE else FORWARD_COMMANDS_MAX)
+        end = position + (1 if spec.kind == _ALONE else pipeline.replies.room)
         for arguments in requests[position + 1 : end]:
             try:
                 spec, command = self._parse(pipeline, arguments)
@@ -408,6 +429,8 @@ class RequestDispatcher:
             commands.append(command)
         run = AclCheckedRun(pipeline, requests, position, position + len(commands))
         run.forwarded = True
+        if pipeline in self._unsent:
+            pipeline.shared_route = Route.READ_BY_INDEX
         self._replica.read_by_index(commands, pipeline.begin(run))
         return len(commands)
 
@@ -416,22 +439,20 @@ class RequestDispatcher:
         leader = self._replica.leader
         assert leader is not None
         requests, position, spec, command = single
+        if pipeline in self._unsent:
+            if count := self._join_forward(pipeline, single, leader.id):
+                return count
+            if pipeline.awaits_answers:
+                return self._wait(pipeline, single)
         blocked = None
         if spec.kind == _BLOCKING:
             blocked = self._blocked_run(pipeline, requests[position], command)
-        if blocked is not None:
-            run: Run = blocked
-        elif spec.kind in _FORWARDED_ALONE or _is_audited(spec, requests[position]):
-            run = _run_of(pipeline, single)
-        elif position + 1 == len(requests):
-            run = Run(pipeline, requests, position, position + 1)
-        else:
-            run = Run(pipeline, requests, position, self._forward_end(pipeline, requests, position))
+        run = blocked or _run_of(pipeline, single)
         pipeline.replies.expect(run)
-        if self._forwards.forward(run, leader.id):
+        if self._forwards.forward(run, leader.id, user_of(pipeline.session)):
             pipeline.was_forwarded = True
             if spec.kind not in _FORWARDED_ALONE:
-                return run.end - position
+                return 1
             # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
             pipeline.block_later_requests(run)
             pipeline.wait(requests, position + 1)
@@ -444,30 +465,35 @@ class RequestDispatcher:
         pipeline.hold(requests, position)
         return 0
 
-    def _forward_end(
-        self, pipeline: RequestPipeline, requests: list[list[bytes]], first: int
-    ) -> int:
-        """Return the position after the last request that fits in one message to the leader."""
-        size_max = min(FORWARD_BYTES_MAX, self._limits.peer_frame_bytes_max - OVERHEAD_BYTES)
-        size = 0
-        position = first
-        for arguments in requests[first : first + FORWARD_COMMANDS_MAX]:
-            size += forward_bytes(arguments)
-            if position > first:
-                if size > size_max:
-                    break
-                try:
-                    spec, _ = self._parse(pipeline, arguments)
-                except CommandError:
-                    break
-                if (
-                    _is_audited(spec, arguments)
-                    or spec.kind in _NEVER_APPENDED
-                    or looks(spec, pipeline, self._leader_tracker)
-                ):
-                    break
-            position += 1
-        return position
+    def _join_forward(self, pipeline: RequestPipeline, single: Single, node: NodeId) -> int:
+        """Add consecutive requests to the pipeline's unsent forward; return how many."""
+        requests, first, spec, command = single
+        group, session = self._unsent[pipeline], pipeline.session
+        if group is None:
+            version, room = self._replica.store.cluster_version, self._forwards.room_bytes(node)
+            group = ForwardGroup(node, session, self._limits, version, room)
+        elif not group.accepts(session):
+            return 0
+        end, end_max = first, min(len(requests), first + pipeline.replies.room)
+        while not (
+            spec.kind in _NEVER_APPENDED
+            or _is_audited(spec, requests[end])
+            or looks(spec, pipeline, self._leader_tracker)
+        ) and group.count(requests[end], command):
+            end += 1
+            if end >= end_max:
+                break
+            try:
+                spec, command = self._parse(pipeline, requests[end])
+            except CommandError:
+                break
+        if end > first:
+            run = Run(pipeline, requests, first, end)
+            run.forwarded = pipeline.was_forwarded = True
+            pipeline.replies.expect(run)
+            group.runs.append(run)
+            self._unsent[pipeline], pipeline.shared_route = group, Route.FORWARD
+        return end - first
 
     def _wait(self, pipeline: RequestPipeline, single: Single) -> int:
         requests, position, _, _ = single

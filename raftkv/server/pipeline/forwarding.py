@@ -21,10 +21,7 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from raftkv.config.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
-from raftkv.config.schema import ARGUMENT_OVERHEAD_BYTES
 from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_4
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import (
@@ -54,17 +51,15 @@ from raftkv.server.pipeline.forward_frames import (
     decode_reply,
     encode_forward,
 )
+from raftkv.server.pipeline.forward_groups import JoinedRun, forward_bytes
 from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
 from raftkv.types import NodeId
 
-# Limits for a forward of several requests, so that one client cannot hold up the peer link, which
-# also carries the log.
-FORWARD_COMMANDS_MAX = 64
-FORWARD_BYTES_MAX = 1024 * 1024
 # Limit: forwards in flight to one node use at most a quarter of the peer queue, so that they never
 # overflow it and close the link.
 _QUEUE_SHARE = 4
 _WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
+_RECOVERABLE = (Run, JoinedRun)
 _TOO_LARGE_REASON = "reply too large to be proxied"
 _TOO_MANY_ARGUMENTS = Failure(
     f"more than {OLD_REQUEST_ARGUMENTS_MAX} arguments cannot be proxied until all members have "
@@ -74,11 +69,6 @@ _TOO_MANY_ARGUMENTS = Failure(
 _LINK_LOST = "link to the leader lost"
 # The reply of a leader that stepped down while the commands were in flight.
 _DEPOSED = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
-
-
-def forward_bytes(request: Sequence[bytes]) -> int:
-    """Return an upper bound on a request's encoded size when it is forwarded."""
-    return sum(map(len, request)) + ARGUMENT_OVERHEAD_BYTES * len(request)
 
 
 class Forwarder:
@@ -109,7 +99,13 @@ class Forwarder:
 
     # ----------------------------------------------------------- sending
 
-    def forward(self, run: Run, node: NodeId) -> bool:
+    def room_bytes(self, node: NodeId) -> int:
+        """Return a size up to which `forward` would send requests to a node now."""
+        if node in self._down:
+            return 0
+        return self._pending_bytes_max - self.pending_bytes.get(node, 0)
+
+    def forward(self, run: Run, node: NodeId, user: int) -> bool:
         """Send a group of requests to the leader, by the end of this pass of the event loop.
 
         Returns:
@@ -129,14 +125,14 @@ class Forwarder:
         self._number = number = self._number + 1
         # A witness applies no data commands, so it would mistake them for never executed.
         is_marked = (
-            type(run) is Run and version >= VERSION_3 and not context.leader_tracker.is_witness
+            type(run) in _RECOVERABLE
+            and version >= VERSION_3
+            and not context.leader_tracker.is_witness
         )
         self._forwards[number] = Sent(run, node, size, term, store if is_marked else None)
         self.pending_bytes[node] = pending + size
         run.forwarded = True
         context.statistics.forwards_sent += 1
-        session = run.asker.session
-        user = session.user_number if session.is_logged_in else ANONYMOUS
         forward = Forward(number, run.protocol, run.database, user, term, requests)
         if version < VERSION_4 or size > BUNDLE_BYTES:
             self._send_alone(node, _for_version(forward, run, version))

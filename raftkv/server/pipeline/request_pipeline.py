@@ -44,6 +44,7 @@ from raftkv.server.command_table import INVALID_SPEC, ArgumentError, CommandSpec
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.ownership import on_behalf_of
 from raftkv.server.pipeline.reply_keys import remove_prefixes
+from raftkv.server.pipeline.router import Route
 
 # A web page can send an HTTP request to this port, and each line would be executed as a command.
 # Like Redis, close the connection on these names.
@@ -76,6 +77,10 @@ class Dispatcher(Protocol):
         """Execute the request at `position`; return how many requests it consumed, 0 to stop."""
         ...
 
+    def execute_all(self, pipeline: RequestPipeline, requests: list[list[bytes]]) -> None:
+        """Execute several requests on a node that is not the leader."""
+        ...
+
 
 class RequestPipeline:
     """Executes one client's requests and writes their replies in order.
@@ -97,6 +102,7 @@ class RequestPipeline:
             there are none.
         blocked: The blocking command that all later requests wait for.
         was_forwarded: Some request of this pipeline was forwarded to another node.
+        shared_route: The route of the pending requests, while more can share their round trip.
         local_commands: What this node executes of in-flight transactions; None until needed.
         dirty: The pipeline is in the flush queue.
         propose: Proposes commands to the log.
@@ -129,6 +135,7 @@ class RequestPipeline:
         "rechecked_request",
         "replies",
         "session",
+        "shared_route",
         "transaction",
         "waiting_since_ms",
         "was_forwarded",
@@ -154,6 +161,7 @@ class RequestPipeline:
         self.waiting_since_ms = 0
         self.blocked: BlockedRun | None = None
         self.was_forwarded = False
+        self.shared_route: Route | None = None
         self.local_commands: LocalCommands | None = None
         self.dirty = False
         self.rechecked_request: list[bytes] | None = None
@@ -193,11 +201,13 @@ class RequestPipeline:
         elif self._leader_tracker.leads:
             position = self._gather(requests, 0)
             if position < len(requests):
-                self._take_rest(requests, position, leads=True)
+                self._take_rest(requests, position)
+        elif len(requests) == 1:
+            self._dispatcher.execute(self, requests, 0)
         else:
-            self._take_rest(requests, 0, leads=False)
+            self._dispatcher.execute_all(self, requests)
 
-    def _take_rest(self, requests: list[list[bytes]], position: int, *, leads: bool) -> None:
+    def _take_rest(self, requests: list[list[bytes]], position: int) -> None:
         """Process the remaining requests, starting with one that cannot be batched."""
         count = len(requests)
         while position < count:
@@ -205,7 +215,7 @@ class RequestPipeline:
             if not done:
                 return
             position += done
-            if leads and position < count and self._specs:
+            if position < count and self._specs:
                 position = self._gather(requests, position)
 
     def _gather(self, requests: list[list[bytes]], first: int) -> int:

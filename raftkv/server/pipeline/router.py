@@ -103,6 +103,11 @@ class PipelineState(Protocol):
         ...
 
     @property
+    def shared_route(self) -> Route | None:
+        """The route of the pending requests, while further ones can share their round trip."""
+        ...
+
+    @property
     def is_patient(self) -> bool:
         """Whether requests may wait for a leader to be elected."""
         ...
@@ -155,9 +160,13 @@ def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState
         return Route.REDIRECT
     if pipeline.is_late:
         return Route.REFUSE_LEADERLESS
-    if pipeline.awaits_answers:
-        # One at a time, so that earlier requests have taken effect.
-        return Route.WAIT
     # Only the node that runs a script learns which keys it reads.
     may_run_here = spec.kind == _READ or (session.is_tracking and spec.name in _READ_ONLY_SCRIPTS)
-    return Route.READ_BY_INDEX if may_run_here and node.can_read_by_index else Route.FORWARD
+    own = Route.READ_BY_INDEX if may_run_here and node.can_read_by_index else Route.FORWARD
+    if not pipeline.awaits_answers:
+        return own
+    # A request travels with the earlier ones, or waits until they have taken effect.
+    shared, is_read = pipeline.shared_route, spec.kind == _READ
+    if shared is Route.FORWARD and (own is shared or is_read):
+        return shared
+    return own if own is shared and is_read else Route.WAIT

@@ -360,7 +360,7 @@ class TestFollower:
         client.send(pipeline("SET a 1", "MULTI", "INCR a", "GET a", "EXEC", "GET a"))
         settle(cluster)
         assert client.replies() == [b"OK", b"OK", QUEUED, QUEUED, [2, b"2"], b"2"]
-        assert cluster["n2"].service.statistics.forwards_sent == 2
+        assert cluster["n2"].service.statistics.forwards_sent == 1
 
     @pytest.mark.parametrize("hello", ["PING", "HELLO 3"])
     @pytest.mark.parametrize("changes", [False, True])
@@ -421,7 +421,7 @@ class TestFollower:
         client.send(pipeline("MULTI", "SET a 1", "EXEC", "GET a"))
         cluster["n2"].wait(5000)
         assert client.replies() == [
-            *(b"OK", QUEUED, "UNKNOWN timeout", "NOTAPPLIED earlier command unknown")
+            *(b"OK", QUEUED, "UNKNOWN timeout", "NOTAPPLIED timeout")
         ]
         assert client.transport.closed
 

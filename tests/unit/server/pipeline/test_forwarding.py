@@ -65,9 +65,8 @@ class TestRelay:
             b"OK",
             b"PONG",
             "ERR wrong number of arguments for 'get' command",
+            b"1",
         ]
-        cluster.turn()
-        assert client.replies() == [b"1"]
 
     def test_one_forward_at_a_time_keeps_the_order(self) -> None:
         cluster = proxied()
@@ -86,11 +85,11 @@ class TestRelay:
     def test_long_pipelines_travel_in_bounded_forwards(self) -> None:
         cluster = proxied()
         client = cluster["n2"].client()
-        client.send(pipeline(*["INCR n"] * 200))
-        assert len(cluster["n1"].replica.asked[0][1]) == 64
+        client.send(pipeline(*["INCR n"] * 2000))
+        assert len(cluster["n1"].replica.asked[0][1]) == 1024
         for _ in range(4):
             cluster.turn()
-        assert client.replies() == list(range(1, 201))
+        assert client.replies() == list(range(1, 2001))
 
     def test_large_requests_travel_alone(self) -> None:
         cluster = proxied()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from raftkv.seams import NOT_LEADER, Completion, Failure
-from raftkv.server.pipeline.forwarding import FORWARD_COMMANDS_MAX
 from tests.support.server.harness import Cluster, Node, encode, pipeline
 
 
@@ -244,12 +243,26 @@ class TestReadsByIndex:
         # A forward carries reads behind its first write with it.
         assert node.replica.indexed == []
 
+    def test_reads_around_a_local_command_share_a_round_but_no_write_joins_them(self) -> None:
+        node = self.node()
+        node.client().send(pipeline("GET a", "PING", "GET a", "SET a 1", "GET a"))
+        assert len(node.replica.indexed) == 2
+        assert node.network.frames == []
+
+    def test_a_read_behind_a_transaction_travels_with_it(self) -> None:
+        node = self.node()
+        client = node.client()
+        client.send(pipeline("MULTI", "SET a 1", "EXEC", "GET a"))
+        assert node.replica.indexed == client.connection.stream.backlog == []
+        assert len(node.network.frames) == 1
+
     def test_long_stretches_come_one_after_the_other(self) -> None:
         node = self.node()
         client = node.client()
-        client.send(b"".join(encode("GET", "a") for _ in range(FORWARD_COMMANDS_MAX + 1)))
+        count = node.config.limits.pipeline_commands_max
+        client.send(encode("GET", "a") * (count + 1))
         ((commands, slot),) = node.replica.indexed
-        assert len(commands) == FORWARD_COMMANDS_MAX
+        assert len(commands) == count
         slot.resolve([None] * len(commands))
         node.replica.end_turn()
         assert len(node.replica.indexed) == 2

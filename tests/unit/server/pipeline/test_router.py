@@ -44,6 +44,7 @@ class FakeStream:
     awaits_writes: bool = False
     is_patient: bool = True
     is_late: bool = False
+    shared_route: Route | None = None
 
 
 LEADER = {"leads": True}
