@@ -50,7 +50,6 @@ class DeadlineIndex:
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
         return chain.from_iterable(map(zip, self._times, self._keys))
 
-    @property
     def tables(self) -> list[object]:
         """Return the containers of all items."""
         return [self._times, self._keys, self._bounds]
