@@ -420,9 +420,7 @@ class TestFollower:
         cluster["n2"].network.is_holding = True
         client.send(pipeline("MULTI", "SET a 1", "EXEC", "GET a"))
         cluster["n2"].wait(5000)
-        assert client.replies() == [
-            *(b"OK", QUEUED, "UNKNOWN timeout", "NOTAPPLIED timeout")
-        ]
+        assert client.replies() == [*(b"OK", QUEUED, "UNKNOWN timeout", "NOTAPPLIED timeout")]
         assert client.transport.closed
 
     def test_a_lost_watch_is_definite(self) -> None:
