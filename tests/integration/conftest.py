@@ -14,7 +14,8 @@ import pytest
 
 from tests.support.cluster import fork_server
 from tests.support.cluster.browser import DESK, QUIET, WAIT_MS, check_is_local
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.production import ProductionCluster
 from tests.support.programs import report_absence, require_tool
 
 if TYPE_CHECKING:
@@ -47,6 +48,15 @@ def cluster(running: Cluster) -> Cluster:
     """Three nodes which agree, whatever the test before did to them."""
     running.heal()
     return running
+
+
+@pytest.fixture(scope="module")
+def production(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProductionCluster]:
+    """Three nodes on the production profile with a stable leader, shared by a module."""
+    with ProductionCluster(tmp_path_factory.mktemp("production"), overrides=PATIENT) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        yield cluster
 
 
 @pytest.fixture(scope="module")

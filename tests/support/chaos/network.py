@@ -1,4 +1,4 @@
-"""A private network for the nodes, whose links can be cut, delayed and made lossy.
+"""A private network for the nodes, whose links can be cut, delayed, throttled and made lossy.
 
 `enter` moves the process into private network and mount namespaces, as root or in a user namespace.
 The host sees none of it, and it disappears with the process. Each node gets a namespace with one
@@ -6,8 +6,8 @@ link to a routing hub. Clients run in the hub, so they always reach every node.
 
 * A cut silently drops the packets of one direction, by a policy rule of the hub (`from A to B
   blackhole`). Connections stay open and resume afterwards.
-* For delay and loss, a rule routes one direction to a tunnel device that `shaper` serves, so netem
-  is not needed.
+* For delay, bandwidth and loss, a rule routes one direction to a tunnel device that `shaper`
+  serves, so netem is not needed.
 
 Proxies would not do: they acknowledge bytes instead of dropping packets, and they hide the peers'
 real addresses, which the first leader writes into the log.
@@ -20,8 +20,10 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable
-from functools import cache
+import tempfile
+from collections.abc import Callable, Iterable
+from functools import cache, wraps
+from itertools import permutations
 from pathlib import Path
 
 from raftkv.lab.links import Direction, Links
@@ -32,6 +34,7 @@ _INSIDE = "CHAOS_WORLD"
 _CUT_PRIORITY = 80
 _SHAPE_PRIORITY = 90
 _SHAPED_TABLE = 101
+_TEST_LIMIT_S = 300
 
 
 def _unshare() -> list[str]:
@@ -68,8 +71,37 @@ def enter() -> None:
         raise SystemExit(2)
     os.environ[_INSIDE] = "1"
     sys.stdout.flush()
-    command = [*_unshare(), sys.executable, *sys.argv]
+    command = [*_unshare(), sys.executable, *sys.orig_argv[1:]]
     os.execvp(command[0], command)
+
+
+def private(test: Callable[..., None]) -> Callable[..., None]:
+    """Decorate a test, so that a pytest of its own runs it in private namespaces.
+
+    Its fixtures are set up outside too, so the test itself must create the cluster.
+    """
+    if os.environ.get(_INSIDE):
+        return test
+
+    @wraps(test)
+    def outside(**_fixtures: object) -> None:
+        import pytest
+
+        if problem := why_impossible():
+            pytest.skip(problem)
+        name = os.environ["PYTEST_CURRENT_TEST"].removesuffix(" (call)")
+        kept = {key: value for key, value in os.environ.items() if not key.startswith("PYTEST_")}
+        with tempfile.TemporaryDirectory() as directory:
+            # With the process namespace, a timeout ends the nodes too.
+            done = subprocess.run(
+                [*_unshare(), "--pid", "--kill-child", "--mount-proc", sys.executable,
+                 "-m", "pytest", "-q", "-n0", "-m", "", "--basetemp", directory, name],
+                cwd=ROOT, env=kept | {_INSIDE: "1"}, capture_output=True, text=True,
+                timeout=_TEST_LIMIT_S, check=False,
+            )  # fmt: skip
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    return outside
 
 
 def node_address(number: int) -> str:
@@ -90,10 +122,12 @@ class PacketLinks(Links):
     """
 
     def __init__(self, count: int, directory: Path) -> None:
+        assert os.environ.get(_INSIDE), "links need `network.enter` or `network.private`"
         self._numbers = range(1, count + 1)
         super().__init__(f"n{number}" for number in self._numbers)
         self._cut: set[Direction] = set()
         self._shaped: set[Direction] = set()
+        self._delay_ms = self._mbit = 0.0
         self._log = directory / "shaper.log"
         self._shaper: subprocess.Popen[str] | None = None
         self._build()
@@ -116,9 +150,13 @@ class PacketLinks(Links):
             )  # fmt: skip
 
     def close(self) -> None:
+        """Remove the network, so that another can be built."""
+        self.restore()
+        self.set_baseline()
+        self._ip(*(f"link del v{number}\nnetns del n{number}" for number in self._numbers))
         if self._shaper is not None:
             self._shaper.kill()
-            self._shaper.wait()
+            self._shaper.communicate()
 
     @staticmethod
     def inside(number: int) -> list[str]:
@@ -150,6 +188,11 @@ class PacketLinks(Links):
 
     # ----------------------------------------------------------- delay and loss
 
+    def set_baseline(self, *, round_trip_ms: float = 0.0, mbit: float = 0.0) -> None:
+        """Set the delay and the bandwidth (0: no limit) that all links have without a fault."""
+        self._delay_ms, self._mbit = round_trip_ms / 2, mbit
+        self.unshape(permutations((f"n{number}" for number in self._numbers), 2))
+
     def shape(
         self,
         directions: Iterable[Direction],
@@ -163,7 +206,7 @@ class PacketLinks(Links):
 
         Args:
             directions: The directions to change.
-            delay_ms: Minimum delay.
+            delay_ms: Minimum delay, beyond the baseline.
             jitter_ms: Maximum additional delay.
             loss: Share of packets to drop.
             duplicates: Share of packets to duplicate.
@@ -171,7 +214,7 @@ class PacketLinks(Links):
         directions = list(directions)
         self._tell({
             f"{_address(source)}>{_address(target)}": [
-                delay_ms, jitter_ms, loss, duplicates
+                self._delay_ms + delay_ms, jitter_ms, loss, duplicates, self._mbit
             ]
             for source, target in directions
         })  # fmt: skip
@@ -180,11 +223,15 @@ class PacketLinks(Links):
         self._shaped.update(fresh)
 
     def unshape(self, directions: Iterable[Direction] | None = None) -> None:
-        """Stop shaping packets; in all directions by default.
+        """Return to the baseline; in all directions by default.
 
         Packets that are already delayed still arrive.
         """
-        gone = self._shaped & set(self._shaped if directions is None else directions)
+        chosen = set(self._shaped if directions is None else directions)
+        if self._delay_ms or self._mbit:
+            self.shape(chosen, delay_ms=0.0)
+            return
+        gone = self._shaped & chosen
         self._ip(*(f"rule del {self._shape_rule(one)}" for one in sorted(gone)))
         self._shaped -= gone
 
@@ -214,7 +261,8 @@ class PacketLinks(Links):
             assert self._shaper.stdout is not None
             device = self._shaper.stdout.readline().strip()
             assert device, f"the shaper does not start: {self._log.read_text()}"
-            self._ip(f"link set {device} up")
+            # The device must not drop a burst while the shaper waits for a processor.
+            self._ip(f"link set {device} txqueuelen 20000 up")
             for interface in ("all", device):
                 Path(f"/proc/sys/net/ipv4/conf/{interface}/rp_filter").write_text("0")
             self._ip(f"route replace default dev {device} table {_SHAPED_TABLE}")

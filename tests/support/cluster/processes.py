@@ -25,7 +25,7 @@ from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts, write_cluster
 from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.lab.nodes import ManagedNode, Process
 from tests.support.cluster.fork_server import fork_server_of, is_in_use
-from tests.support.cluster.wire import Wire, call
+from tests.support.cluster.wire import Wire, access_of, call, url_of
 from tests.support.free_ports import can_listen
 from tests.support.repo import ROOT
 
@@ -62,6 +62,7 @@ class ClusterNode(ManagedNode):
         module: The module to run; tests replace it to plant a bug.
         fork_server: Number of the fork server that starts it.
         environment: Extra environment variables for this node.
+        inside: Command prefix that runs it in its network namespace.
     """
 
     def __init__(self, cluster: Cluster, number: int, config: Path) -> None:
@@ -74,6 +75,7 @@ class ClusterNode(ManagedNode):
         self.module = "raftkv"
         self.fork_server = number
         self.environment: dict[str, str] = {}
+        self.inside: list[str] = []
         self._log_start = 0
 
     # --------------------------------------------------------------- processes
@@ -88,13 +90,13 @@ class ClusterNode(ManagedNode):
         super().spawn(*self.cluster.overrides, *self.overrides, *overrides)
 
     def _launch(self, arguments: Sequence[str]) -> Process:
-        if is_in_use() and self.module == "raftkv" and not self.environment:
+        if is_in_use() and self.module == "raftkv" and not (self.environment or self.inside):
             return fork_server_of(self.fork_server).start(
                 arguments, directory=self.directory, log=self.log, environment=node_environment()
             )
         with self.log.open("ab") as log:
             return subprocess.Popen(
-                [sys.executable, "-m", self.module, *arguments],
+                [*self.inside, sys.executable, "-m", self.module, *arguments],
                 cwd=self.directory,
                 env={**node_environment(), **self.environment},
                 stdin=subprocess.DEVNULL,
@@ -192,8 +194,14 @@ class ClusterNode(ManagedNode):
 
     def http(self, path: str) -> tuple[int, str]:
         """Send a request to the admin port; return status and body."""
+        access = access_of(self.client)
+        url = f"{'https' if access else 'http'}://{self.admin}{path}"
+        opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}),
+            urllib.request.HTTPSHandler(context=access and access.context),
+        )
         try:
-            with urllib.request.urlopen(f"http://{self.admin}{path}", timeout=10) as response:
+            with opener.open(url, timeout=10) as response:
                 return response.status, response.read().decode()
         except urllib.error.HTTPError as error:
             with error:
@@ -253,6 +261,20 @@ class Cluster:
     def addresses(self) -> list[str]:
         """Client addresses of all nodes."""
         return [node.client for node in self.nodes]
+
+    def entry(self, via: ClusterNode) -> str:
+        """Return the address at which applications reach a node."""
+        return via.client
+
+    @property
+    def entries(self) -> list[str]:
+        """The addresses that applications connect to."""
+        return self.addresses
+
+    @property
+    def urls(self) -> list[str]:
+        """The same as URLs."""
+        return [url_of(entry) for entry in self.entries]
 
     def others(self, *nodes: ClusterNode) -> list[ClusterNode]:
         return [node for node in self.nodes if node not in nodes]

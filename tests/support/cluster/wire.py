@@ -8,9 +8,14 @@ from __future__ import annotations
 
 import select
 import socket
+import ssl
 import time
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
 from types import TracebackType
 from typing import Any
+from urllib.parse import quote
 
 import hiredis
 
@@ -30,8 +35,54 @@ def split_address(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
+@dataclass(frozen=True)
+class Access:
+    """The CA and the login that a client needs."""
+
+    cacert: Path
+    user: str
+    password: str
+
+    @cached_property
+    def context(self) -> ssl.SSLContext:
+        return ssl.create_default_context(cafile=self.cacert)
+
+    @property
+    def login(self) -> bytes:
+        return encode("AUTH", self.user, self.password)
+
+    def check_login(self, reply: object) -> None:
+        """Raise `ConnectionError` if the login may succeed later; a denial fails the test."""
+        assert not str(reply).startswith("WRONGPASS"), f"{self.user} was denied: {reply}"
+        if reply != b"OK":
+            raise ConnectionError(f"{self.user} cannot log in: {reply}")
+
+
+class Endpoint(str):
+    """A `host:port` at which the clients of these tests use TLS and log in, if it has `access`."""
+
+    access: Access | None
+
+    def __new__(cls, address: str, access: Access | None) -> Endpoint:
+        endpoint = super().__new__(cls, address)
+        endpoint.access = access
+        return endpoint
+
+
+def access_of(address: str) -> Access | None:
+    return address.access if isinstance(address, Endpoint) else None
+
+
+def url_of(address: str) -> str:
+    """Return the URL of an address, for our Python client and redis-py."""
+    if (access := access_of(address)) is None:
+        return f"redis://{address}"
+    login = f"{access.user}:{quote(access.password, safe='')}"
+    return f"rediss://{login}@{address}?ssl_ca_certs={quote(str(access.cacert))}"
+
+
 class Wire:
-    """One connection to one node.
+    """One connection to one node; for an `Endpoint`, over TLS and logged in.
 
     Raises:
         OSError: The connection failed.
@@ -49,6 +100,15 @@ class Wire:
         self.socket.settimeout(timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._reader = hiredis.Reader()
+        if access := access_of(address):
+            try:
+                host, _ = split_address(address)
+                self.socket = access.context.wrap_socket(self.socket, server_hostname=host)
+                self.send(access.login)
+                access.check_login(self.read())
+            except BaseException:
+                self.close()
+                raise
 
     def __enter__(self) -> Wire:
         return self

@@ -1,0 +1,206 @@
+"""The production profile: a cluster as the manual deploys it, for tests, chaos and benchmarks.
+
+The nodes run the files of `raftkv init --hosts --tls`. Only their directories and listen addresses
+are changed, so that they fit on one machine. The users are those of docs/howto/one-url.md.
+
+Addresses carry their login (`wire.Endpoint`): `node.client` is for the operator, as `default`, and
+`entry` and `entries` are for applications, as `app`.
+
+Without a delay or a bandwidth, the nodes use 127.0.0.2 and up, and need no privileges. With one,
+they need the private network (`network.enter`, `network.private`). Only the links between nodes are
+shaped: clients and the gateway are close to every node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+from tests.support.chaos.network import PacketLinks, node_address
+from tests.support.cluster.one_url import PAGE
+from tests.support.cluster.processes import (
+    WAIT_S,
+    Cluster,
+    ClusterNode,
+    claim_ports,
+    node_environment,
+)
+from tests.support.cluster.wire import Access, Endpoint
+from tests.support.repo import ROOT
+
+VIAS = ("leader", "follower", "gateway")
+_ROLES_POLL_S = 0.2
+
+
+@dataclass(frozen=True)
+class Profile:
+    """The choices within the production profile.
+
+    Attributes:
+        delay_ms: Round-trip time between any two nodes.
+        mbit: Bandwidth of each direction between two nodes, in Mbit/s; 0 for no limit.
+        via: Where `entries` lead: one of `VIAS`, or None for all nodes.
+        source: The directory with the raftkv package of `init`, the nodes and the gateway.
+    """
+
+    delay_ms: float = 0.0
+    mbit: float = 0.0
+    via: str | None = None
+    source: Path = ROOT
+
+    @property
+    def is_shaped(self) -> bool:
+        return bool(self.delay_ms or self.mbit)
+
+
+UNSHAPED = Profile()
+
+
+class ProductionCluster(Cluster):
+    """A cluster on the production profile; the first `start` also creates the users.
+
+    Attributes:
+        files: What `init` wrote, such as `profile.toml` and `ca.pem`.
+        app: The login of applications.
+        links: The links between the nodes; only on the private network.
+    """
+
+    node_class = ClusterNode
+    needs_links = False
+
+    def __init__(
+        self, directory: Path, profile: Profile = UNSHAPED, *, size: int = 3,
+        overrides: Sequence[str] = (),
+    ) -> None:  # fmt: skip
+        self.directory = directory
+        self.profile = profile
+        self.overrides = tuple(overrides)
+        self.files = directory / "new-cluster"
+        self.peer_secret = self.files / "peer.secret"
+        self.app = Access(self.files / "ca.pem", "app", "APP_PASSWORD")
+        self._has_users = False
+        self._environment = {} if profile.source == ROOT else {"PYTHONPATH": str(profile.source)}
+        self._stack = contextlib.ExitStack()
+        self._is_private = self.needs_links or profile.is_shaped
+        numbers = range(1, size + 1)
+        if self._is_private:
+            self.links = PacketLinks(size, directory)
+            self._stack.callback(self.links.close)
+            self.links.set_baseline(round_trip_ms=profile.delay_ms, mbit=profile.mbit)
+        hosts = [node_address(n) if self._is_private else f"127.0.0.{n + 1}" for n in numbers]
+        self.base_port, self._claim = claim_ports()
+        with self._spawn("init", "--hosts", ",".join(hosts), "--tls", "--dir", self.files,
+                         "--base-port", self.base_port) as init:  # fmt: skip
+            init.communicate(timeout=WAIT_S)
+        assert init.returncode == 0, (directory / "init.log").read_text()
+        password = (self.files / "password").read_text().strip()
+        self._operator = Access(self.app.cacert, "default", password)
+        self.nodes = [self._install(number, host) for number, host in enumerate(hosts, 1)]
+
+    def _spawn(self, command: str, *arguments: object) -> subprocess.Popen[bytes]:
+        with (self.directory / f"{command}.log").open("ab") as log:
+            return subprocess.Popen(
+                [sys.executable, "-m", "raftkv", command, *map(str, arguments)],
+                cwd=self.directory, env=node_environment() | self._environment,
+                stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log,
+            )  # fmt: skip
+
+    def _install(self, number: int, host: str) -> ClusterNode:
+        node = self.node_class(self, number, self.files / f"n{number}" / "node.toml")
+        text = node.config.read_text()
+        for written, here in (
+            ("/etc/raftkv", node.config.parent),
+            ("/var/lib/raftkv", node.data_dir),
+            ("0.0.0.0", host),
+            ("127.0.0.1", host),
+        ):
+            assert f'"{written}' in text, f"init no longer writes {written}"
+            text = text.replace(f'"{written}', f'"{here}')
+        node.config.write_text(text)
+        client, node.peer, node.admin = (f"{host}:{self.base_port + n}" for n in (0, 100, 200))
+        node.client = Endpoint(client, self._operator)
+        node.environment = dict(self._environment)
+        node.inside = PacketLinks.inside(number) if self._is_private else []
+        return node
+
+    def close(self) -> None:
+        with self._stack:
+            super().close()
+
+    def start(self) -> None:
+        super().start()
+        if not self._has_users:
+            self._add_users()
+            self._has_users = True
+
+    def _add_users(self) -> None:
+        def accepts(line: str) -> bool:
+            with contextlib.suppress(OSError):
+                return bool(self.wait_for_leader().call(*line.split()) == b"OK")
+            return False
+
+        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
+            self.wait_until(lambda line=line: accepts(line), line)
+        self.wait_until_converged()
+
+    # ------------------------------------------------------------ for applications
+
+    def entry(self, via: str | ClusterNode) -> Endpoint:
+        """Return the address for `app` of a node, or of one of `VIAS`."""
+        if via == "gateway":
+            return self._gateway
+        if isinstance(via, str):
+            leader = self.wait_for_leader()
+            via = {"leader": leader, "follower": self.others(leader)[0]}[via]
+        return Endpoint(via.client, self.app)
+
+    @cached_property
+    def entries(self) -> list[str]:
+        """The addresses for `profile.via`; the list changes with the leader, but not its length."""
+        if self.profile.via is None:
+            return [self.entry(node) for node in self.nodes]
+        if self.profile.via == "gateway":
+            return [self._gateway]
+        entries = self._entries_under(self.wait_for_leader())
+        closed = threading.Event()
+        thread = threading.Thread(target=self._follow_leader, args=(entries, closed), daemon=True)
+        thread.start()
+        self._stack.callback(thread.join)
+        self._stack.callback(closed.set)
+        return entries
+
+    def _entries_under(self, leader: ClusterNode) -> list[str]:
+        nodes = [leader] if self.profile.via == "leader" else self.others(leader)
+        return [self.entry(node) for node in nodes]
+
+    def _follow_leader(self, entries: list[str], closed: threading.Event) -> None:
+        term = 0
+        while not closed.wait(_ROLES_POLL_S):
+            for node in self.nodes:
+                status = node.status()
+                if status and status["role"] == "leader" and status["term"] >= term:
+                    term = status["term"]
+                    entries[:] = self._entries_under(node)
+
+    @cached_property
+    def _gateway(self) -> Endpoint:
+        password = self.directory / "gateway-password"
+        password.touch(0o600)
+        password.write_text("GATEWAY_PASSWORD\n")
+        process = self._spawn(
+            "gateway", "--json", "--nodes", ",".join(self.addresses), "--listen", "127.0.0.1:0",
+            "--cacert", self.app.cacert, "--user", "gateway", "--password-file", password,
+        )  # fmt: skip
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        line = process.stdout.readline()
+        assert line, (self.directory / "gateway.log").read_text()
+        return Endpoint(json.loads(line)["url"].partition("://")[2], self.app)
