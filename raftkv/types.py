@@ -262,6 +262,7 @@ class PeerStatus:
 
     Attributes:
         silent_ms: Time since its last response, at most the time since this node became leader.
+        applied_index: What it reported as applied about a second ago; 0 if unknown.
     """
 
     id: NodeId
@@ -269,6 +270,7 @@ class PeerStatus:
     match_index: Index
     voter: bool
     silent_ms: int = 0
+    applied_index: Index = Index(0)
 
 
 # A wall clock that differs from log time by more than this triggers a warning.
@@ -320,8 +322,10 @@ class Status:
 
     Attributes:
         commit_index: Last index that this node knows to be committed.
-        leader_commit_index: The commit index that the leader reported about a second ago, or 0. A
-            node that waits for a snapshot has no other way to learn of commits.
+        leader_commit_index: The commit index that the leader last named, or 0. It may be beyond
+            this node's log.
+        is_behind: Whether this node has yet to catch up; see `replica.cluster.catch_up`.
+        apply_lag_ms: For how long the oldest unapplied entry is known to be committed.
         durable_index: Last index synced to this node's disk. It can trail the applied index, since
             a commit needs only a majority's disks.
         keys_expiring: Number of keys with a TTL.
@@ -412,6 +416,8 @@ class Status:
     backup_warning: str = ""
     archive_warning: str = ""
     settings_warning: str = ""
+    is_behind: bool = False
+    apply_lag_ms: int = 0
 
     @property
     def leader(self) -> Member | None:
@@ -483,6 +489,16 @@ class Status:
         )
 
     @property
+    def lag_warning(self) -> str:
+        """A warning if this node has too much to apply to take over; otherwise empty."""
+        if not self.is_behind or not self.lag_entries:
+            return ""
+        return (
+            f"behind: {self.lag_entries} committed entries are not applied yet; stop no other node "
+            "until it has caught up"
+        )
+
+    @property
     def warnings_by_kind(self) -> dict[str, str]:
         """Each kind of warning with its text, which is empty while all is well."""
         return {
@@ -498,11 +514,12 @@ class Status:
             "archive": self.archive_warning,
             "settings": self.settings_warning,
             "pin": self.pin_warning,
+            "lag": self.lag_warning,
         }
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Problems that need attention but do not by themselves make the node unready."""
+        """Problems that need attention. Most leave the node ready."""
         return tuple(filter(None, self.warnings_by_kind.values()))
 
     @property

@@ -54,7 +54,10 @@ groups:
 
       - alert: RaftkvFollowerBehind
         expr: |
-          raftkv_peer_match_index < ignoring (peer) group_left raftkv_commit_index offset 1m
+          (
+            raftkv_peer_match_index < ignoring (peer) group_left raftkv_commit_index offset 1m
+            or raftkv_peer_applied_index < ignoring (peer) group_left raftkv_applied_index offset 1m
+          )
           and raftkv_peer_connected == 1
         for: 2m
         labels: {severity: warning}

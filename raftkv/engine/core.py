@@ -166,6 +166,11 @@ class RaftCore:
         return self._engine.commit_index
 
     @property
+    def named_commit_index(self) -> int:
+        """Highest commit index that a leader has sent since the start, or 0."""
+        return self._engine.named_commit_index
+
+    @property
     def log(self) -> RaftLog:
         """The Raft log. Callers must not modify it."""
         return self._engine.log
@@ -302,12 +307,16 @@ class RaftCore:
         """Start a leadership transfer, which the following steps perform.
 
         Args:
-            target: A voter, or None for the voter with the longest log.
+            target: A voter, or None for the voter that could serve soonest.
 
         Returns:
             The chosen target.
         """
         return self._engine.begin_transfer(target)
+
+    def successor_rank(self, node_id: NodeId) -> tuple[int, ...]:
+        """Return a key that is greatest for the peer that could serve soonest as the leader."""
+        return self._engine.successor_rank(node_id)
 
     def hello(self) -> PeerHello:
         """Return this node's state for the handshake of a new link."""
@@ -362,6 +371,7 @@ class RaftCore:
                         id=member.id,
                         connected=state.connected,
                         match_index=match,
+                        applied_index=state.applied_index,
                         voter=engine.is_named(member.id, state),
                         silent_ms=engine.silent_ms(state) if engine.is_leader else 0,
                     )

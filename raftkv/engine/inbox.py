@@ -11,6 +11,7 @@ from raftkv.engine.ready import (
     EntriesRead,
     Inbound,
     LogRegression,
+    PeerApplied,
     PeerBusy,
     PeerDown,
     PeerMessage,
@@ -45,6 +46,9 @@ def take(engine: SnapshotOverrides, item: Inbound) -> None:
     if type(item) is PeerSending:
         engine.on_sending(item.node)
         return
+    if type(item) is PeerApplied:
+        engine.on_peer_applied(item)
+        return
     engine.members_changed()
     if type(item) is PeerUp:
         _peer_up(engine, item)
@@ -71,6 +75,7 @@ def _peer_up(engine: SnapshotOverrides, item: PeerUp) -> None:
     state.hello = item.hello
     state.admitted = state.admitted or item.hello.admitted
     state.full = False
+    state.applied_index, state.keeps_up = Index(0), False
     match = engine.match_indexes[state.node]
     if item.hello.last_index < match:
         # The peer's log has shrunk: a power failure lost writes that were not synced. Forget what

@@ -198,6 +198,14 @@ class PeerSending(NamedTuple):
     node: NodeId
 
 
+class PeerApplied(NamedTuple):
+    """Engine input: a member's applied index, and whether that is close to the commit index."""
+
+    node: NodeId
+    applied_index: Index
+    keeps_up: bool
+
+
 class Synced(Struct, frozen=True):
     """Engine input: every WAL write up to `sequence` is durable."""
 
@@ -248,6 +256,7 @@ Inbound = (
     | PeerMessage
     | PeerBusy
     | PeerSending
+    | PeerApplied
     | Synced
     | DiskSpace
     | SnapshotTaken

@@ -11,6 +11,7 @@ neither holds proposals back nor gives up.
 from __future__ import annotations
 
 from raftkv.engine.messages import TimeoutNow
+from raftkv.engine.ready import PeerApplied
 from raftkv.engine.syncobj_election import ElectionOverrides
 from raftkv.types import NodeId
 
@@ -35,13 +36,33 @@ class TransferOverrides(ElectionOverrides):
             return f"{target} is not a connected voter"
         return "" if candidates else "no other voter is connected"
 
+    def on_peer_applied(self, item: PeerApplied) -> None:
+        """Record how far a peer has applied the log."""
+        state = self.peers.get(item.node)
+        if state is not None:
+            state.applied_index, state.keeps_up = item.applied_index, item.keeps_up
+
+    def successor_rank(self, node_id: NodeId) -> tuple[int, ...]:
+        """Return a key that is greatest for the peer that could serve soonest as the leader.
+
+        Reports differ in age, so applied indexes only order the peers that do not keep up.
+        """
+        state = self.peers.get(node_id)
+        if state is None:
+            return ()
+        return (
+            self._hears(state) and not state.full,
+            state.keeps_up,
+            0 if state.keeps_up else state.applied_index,
+            # A peer reports nothing during a long command.
+            state.busy_until_ms - self.now_ms <= self.settings.election_timeout_max_ms,
+            self.match_indexes[state.node],
+        )
+
     def begin_transfer(self, target: NodeId | None) -> NodeId:
-        """Start a transfer to `target`, or by default to the voter with the longest log."""
+        """Start a transfer to `target`, or by default to the voter that could serve soonest."""
         if target is None:
-            candidates = self.transfer_candidates()
-            target = max(
-                candidates, key=lambda node_id: self.match_indexes[self.peers[node_id].node]
-            )
+            target = max(self.transfer_candidates(), key=self.successor_rank)
         self.transfer_target = target
         self._transfer_deadline_ms = self.now_ms + self.settings.election_timeout_max_ms
         self.broadcast_requested = True

@@ -116,11 +116,15 @@ class ReadOverrides(MembershipOverrides):
     def election_due_ms(self) -> int:
         """Return when to start an election, but not before a newly started node may vote.
 
-        A witness lets the data voters go first, unless it has had to refuse one of them.
+        A witness lets the data voters go first, unless it has had to refuse one of them. A node
+        with committed entries to apply could not serve yet, so it also lets the others go first,
+        but only for a time: its log may be the only complete one.
         """
         deadline_ms = int(self._SyncObj__raftElectionDeadline * 1000) + 1 + self.leader_hold_ms
         if self.is_witness and self.counted_ms <= self.leader_contact_ms:
             deadline_ms += self.settings.election_timeout_max_ms
+        if self.apply_backlog:
+            deadline_ms += 2 * self.settings.election_timeout_max_ms
         return max(deadline_ms, self.started_ms + self.start_refusal_ms)
 
     def lease_end_ms(self) -> int:

@@ -116,6 +116,8 @@ class PeerState:
         reading: First index being read from the WAL for it, or 0.
         wall_offset_ms: Its last reported wall clock minus this node's boot clock, or None.
         busy_until_ms: End of the time that it announced as busy; its silence counts from here.
+        applied_index: What it last reported as applied over the current link, or 0.
+        keeps_up: That index was close to the commit index.
     """
 
     node: PeerNode
@@ -132,6 +134,8 @@ class PeerState:
     reading: int = 0
     wall_offset_ms: int | None = None
     busy_until_ms: int = -(1 << 62)
+    applied_index: Index = Index(0)
+    keeps_up: bool = False
 
     def forget_inflight(self) -> None:
         self.inflight.clear()

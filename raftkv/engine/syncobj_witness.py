@@ -33,6 +33,7 @@ class WitnessOverrides(TransferOverrides):
     data_quorum_index = Index(0)
     compactable_index = Index(0)
     _announce_due_ms = 0
+    _choice_term = _choice_due_ms = 0
 
     # ------------------------------------------------------------------ leader
 
@@ -136,10 +137,17 @@ class WitnessOverrides(TransferOverrides):
         )
 
     def hand_over(self) -> None:
-        """Transfer leadership to a data voter as soon as one has this witness's whole log."""
+        """Transfer leadership to a data voter that has this witness's whole log.
+
+        If a better successor still lacks entries, it gets an election timeout to receive them.
+        """
         if self.transfer_target is not None:
             return
-        for node_id in self.transfer_candidates():
+        if self._choice_term != self.term:
+            self._choice_term = self.term
+            self._choice_due_ms = self.now_ms + self.settings.election_timeout_min_ms
+        ranked = sorted(self.transfer_candidates(), key=self.successor_rank, reverse=True)
+        for node_id in ranked[:1] if self.now_ms < self._choice_due_ms else ranked:
             if self.match_indexes[self.peers[node_id].node] == self.log.last_index:
                 self.begin_transfer(node_id)
                 return

@@ -92,8 +92,10 @@ def unready_reasons(
         reasons.append(f"no leader: the witness {witness} is bringing a data voter up to date")
     if status.member_role is MemberRole.WITNESS and not allow_witness:
         reasons.append("witness: it holds no data; check its health with /readyz?allow_witness")
-    if status.lag_entries > lag_entries_max:
+    if status.lag_warning or status.lag_entries > lag_entries_max:
         reasons.append(f"behind: {status.lag_entries} committed entries are not applied yet")
+    elif status.is_behind and not reasons:
+        reasons.append("behind: waiting for the leader's commit index")
     return reasons
 
 

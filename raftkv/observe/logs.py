@@ -52,6 +52,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "admin_accept_failed": logging.ERROR,
     "answer_failed": logging.ERROR,
     "archive_behind": logging.WARNING,
+    "node_behind": logging.WARNING,
     "backup_overdue": logging.WARNING,
     "certificate_expires": logging.WARNING,
     "client_accept_failed": logging.ERROR,

@@ -56,6 +56,10 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
         "Entries committed and not yet applied",
         lambda status: status.lag_entries,
     ),
+    "raftkv_apply_lag_seconds": (
+        "Time for which the oldest unapplied entry is known to be committed",
+        lambda status: status.apply_lag_ms / 1000,
+    ),
     "raftkv_archive_lag_seconds": (
         "Time since the last moment that `backup follow` reported as archived; +Inf if none",
         lambda status: status.archive_lag_ms / 1000 if status.archive_time_ms else math.inf,
@@ -155,6 +159,10 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     ),
     "raftkv_info": ("Always 1; the labels identify the node", ("node", "cluster", "version")),
     "raftkv_member_role": ("1 for this member's role in the cluster, 0 for the others", ("role",)),
+    "raftkv_peer_applied_index": (
+        "Last index the peer reported as applied (leader only; not for witnesses)",
+        ("peer",),
+    ),
     "raftkv_peer_connected": ("1 while a link to the peer is up", ("peer",)),
     "raftkv_peer_lag_entries": ("Entries the peer has not acknowledged (leader only)", ("peer",)),
     "raftkv_peer_match_index": ("Last index the peer acknowledged (leader only)", ("peer",)),
@@ -165,7 +173,7 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_role": ("1 for this node's current role, 0 for the others", ("role",)),
     "raftkv_warning": (
         "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
-        "peer, clock, backup, archive, settings, pin, certificate or password",
+        "peer, clock, backup, archive, settings, pin, lag, certificate or password",
         ("kind",),
     ),
 }
@@ -306,13 +314,17 @@ def _labelled(name: str) -> GaugeMetricFamily:
 def _peer_families(status: Status) -> Iterator[Metric]:
     connected = _labelled("raftkv_peer_connected")
     match = _labelled("raftkv_peer_match_index")
+    applied = _labelled("raftkv_peer_applied_index")
     lag = _labelled("raftkv_peer_lag_entries")
     for peer in status.peers:
         connected.add_metric([peer.id], float(peer.connected))
         if status.role is Role.LEADER:
             match.add_metric([peer.id], float(peer.match_index))
             lag.add_metric([peer.id], float(max(0, status.last_index - peer.match_index)))
+            if peer.applied_index:
+                applied.add_metric([peer.id], float(peer.applied_index))
     yield connected
+    yield applied
     yield match
     yield lag
 

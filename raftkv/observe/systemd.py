@@ -22,6 +22,8 @@ from raftkv.seams import Observer
 
 # Time between two messages, unless the watchdog needs them more often.
 INTERVAL_S: Final = 1.0
+# The same while the start waits for the end of the replay.
+_REPLAY_INTERVAL_S: Final = 0.1
 
 
 class Notifier:
@@ -65,14 +67,23 @@ class Notifier:
             done.set()
             thread.join()
 
-    def serving(self, describe: Callable[[], str]) -> None:
-        """Report that the node has started; then keep feeding the watchdog and the status line."""
+    def serving(
+        self, describe: Callable[[], str], is_replaying: Callable[[], bool] = lambda: False
+    ) -> None:
+        """Report the start once the node has applied its own log; then keep feeding the watchdog.
+
+        Each pass of the event loop applies entries, so a replay that reaches this makes progress.
+        """
         if not self._name:
             return
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(self._interval_s, self.serving, describe)
+        waits = not self._is_ready_sent and is_replaying()
+        delay_s = min(self._interval_s, _REPLAY_INTERVAL_S) if waits else self._interval_s
+        self._timer = loop.call_later(delay_s, self.serving, describe, is_replaying)
         lines = ["WATCHDOG=1", f"STATUS={' '.join(describe().split())}"]
-        if self._is_ready_sent:
+        if waits:
+            self._send(f"EXTEND_TIMEOUT_USEC={int(STALL_S * 1e6)}", *lines)
+        elif self._is_ready_sent:
             self._send(*lines)
         else:
             self._is_ready_sent = self._send("READY=1", *lines)

@@ -47,6 +47,7 @@ from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
+from raftkv.replica.cluster.catch_up import CatchUp
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership, PendingChange
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
@@ -223,6 +224,7 @@ class Replica(ReadLevels):
         config, core, observer = self._config, self._core, self._observer
         self._admission = Admission(self._disk, identity, self._wal, observer)
         self._leader_transfer = LeaderTransfer(core, config.timing.request_timeout_ms)
+        self._catch_up = CatchUp(core, config.timing.heartbeat_ms)
         self._membership = Membership(core, observer, config.timing.request_timeout_ms)
         own = next((member for member in config.members if member.id == config.node.id), None)
         self._address_check = AddressCheck(own, observer)
@@ -355,6 +357,7 @@ class Replica(ReadLevels):
         self._version_upgrade.linked(node, hello)
         self._time_keeper.note_old(hello.last_index)
         self._address_check.linked(node, hello)
+        self._corruption_check.report_soon()
         self._inbox.add(PeerUp(node, hello))
         self._wake()
 
@@ -431,7 +434,10 @@ class Replica(ReadLevels):
             if self.stopped is None:
                 self._snapshots.receive(node, message)
         elif kind == PEER_STATE:
-            self._corruption_check.received(node, body)
+            report = self._corruption_check.received(node, body)
+            if not report.is_answer:
+                indexes = report.commit_index, report.applied_index
+                self._inbox.add(self._catch_up.reported(node, *indexes, self._clock.now_ms()))
             self._upkeep_ms = 0
             self._wake()
         else:
@@ -729,6 +735,7 @@ class Replica(ReadLevels):
         if (
             now_ms >= self._upkeep_ms
             or ready.leader_changed
+            or (self._catch_up.is_behind and ready.committed and not self._core.has_backlog())
             or self._snapshots.snapshotter.is_busy
             or self._snapshots.checkpoints.is_hashing
         ):
@@ -769,6 +776,8 @@ class Replica(ReadLevels):
         for node in self._version_upgrade.take_outdated(store.cluster_version):
             self._network.drop(node, RefusalReason.TOO_OLD.text)
         self._membership.check_role()
+        if self._catch_up.turn(store.applied_index, now_ms):
+            self._corruption_check.report_soon()
         if core.is_witness:
             # Its log is also compacted between snapshots, and it has no hashes to compare.
             self._snapshots.snapshotter.cut_wal()

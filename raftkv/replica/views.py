@@ -16,6 +16,7 @@ from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
+from raftkv.replica.cluster.catch_up import CatchUp
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
@@ -41,6 +42,7 @@ class ReplicaViews:
     _corruption_check: CorruptionCheck
     _batches: Batches
     _applier: Applier
+    _catch_up: CatchUp
     _snapshots: SnapshotManager
     _durability: Durability
     _leader_transfer: LeaderTransfer
@@ -200,6 +202,8 @@ class ReplicaViews:
             space=self._space,
             saving=self._snapshots.snapshotter.saving(self.store.revision),
             leader_commit_index=self._corruption_check.commit_index_of(self._core.leader_id),
+            is_behind=self._catch_up.is_behind,
+            apply_lag_ms=self._catch_up.lag_ms(self.store.applied_index, self._clock.now_ms()),
             clock_error_ms=self._time_keeper.error_ms(self._clock.now_ms()),
             waits_to_be_added=self._membership.waits_to_be_added,
             address_warning=self._address_check.warning,

@@ -97,6 +97,7 @@ class AddressCheck:
                 core.match_index,
                 now_ms,
                 commit_index=core.commit_index,
+                rank=core.successor_rank,
             )
             if successor is not None:
                 leader_transfer.begin(successor, _IgnoredOutcome())
@@ -108,6 +109,7 @@ class AddressCheck:
         now_ms: int,
         *,
         commit_index: int = 0,
+        rank: Callable[[NodeId], tuple[int, ...]] = lambda _: (),
     ) -> NodeId | None:
         """Return the voter to transfer leadership to now, or None.
 
@@ -116,6 +118,7 @@ class AddressCheck:
             match_index: Returns a member's match index.
             now_ms: Monotonic time.
             commit_index: A member with a shorter log cannot take over immediately.
+            rank: Orders the others, before the length of their logs does.
         """
         if not self.warning:
             return None
@@ -130,7 +133,7 @@ class AddressCheck:
             return None
         self._due_ms = now_ms + self._pause_ms
         self._pause_ms = min(2 * self._pause_ms, RETRY_MS_MAX)
-        return max(voters, key=match_index)
+        return max(voters, key=lambda voter: (rank(voter), match_index(voter)))
 
     def _difference(self, committed: Configuration) -> str:
         own = self._own

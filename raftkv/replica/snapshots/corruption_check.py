@@ -63,6 +63,11 @@ class StateReport(
     wants_checkpoint: bool
     is_answer: bool
 
+    @property
+    def applied_index(self) -> int:
+        """The applied index. A node without a hash has had nothing to apply since it loaded."""
+        return self.index or self.commit_index
+
 
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[StateReport] = msgspec.msgpack.Decoder(StateReport)
@@ -292,8 +297,8 @@ class CorruptionCheck:
             self._snapshot_hashes_changed = False
             self._compare_all("image", self._snapshot_hashes, index, configuration)
 
-    def received(self, node: NodeId, body: bytes) -> None:
-        """Record a peer's report.
+    def received(self, node: NodeId, body: bytes) -> StateReport:
+        """Record a peer's report, and return it.
 
         Raises:
             ProtocolError: `body` is not a valid report.
@@ -306,7 +311,7 @@ class CorruptionCheck:
             self._snapshot_hashes.received(node, report.image_index, report.image_hash)
             self._snapshot_hashes_changed = True
         if report.is_answer:
-            return
+            return report
         if report.wants_checkpoint:
             self._asking.add(node)
         else:
@@ -316,6 +321,11 @@ class CorruptionCheck:
             # The peer is behind, and missed this node's report for that checkpoint.
             answer = self._report(0, (report.image_index, mine), is_answer=True)
             self._network.send(node, PEER_STATE, answer)
+        return report
+
+    def report_soon(self) -> None:
+        """Send a report in the next `turn`, because the peers should know the applied index."""
+        self._urgent = True
 
     def _newest_snapshot_hash(self) -> tuple[int, bytes]:
         """Return this node's newest checkpoint and its hash, or 0 and an empty hash."""

@@ -138,6 +138,8 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_archive_lag_ms": status.archive_lag_ms,
         "raft_archive_warning": status.archive_warning,
         "raft_settings_warning": status.settings_warning,
+        "raft_apply_lag_ms": status.apply_lag_ms,
+        "raft_lag_warning": status.lag_warning,
     }
 
 

@@ -50,7 +50,13 @@ LEADER = Status(
     disk_full=False,
     admitted=True,
     peers=(
-        PeerStatus(id=NodeId("n2"), connected=True, match_index=Index(118), voter=True),
+        PeerStatus(
+            id=NodeId("n2"),
+            connected=True,
+            match_index=Index(118),
+            voter=True,
+            applied_index=Index(80),
+        ),
         PeerStatus(id=NodeId("n3"), connected=False, match_index=Index(0), voter=False),
     ),
 )

@@ -23,7 +23,14 @@ from tests.support.sim.clients.sessions import SessionClients
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.clients.workload import Workload
 from tests.support.sim.cluster import Cluster, Violation
-from tests.support.sim.faults import encryption_keys, guard, hardware, slow_links, stalls
+from tests.support.sim.faults import (
+    encryption_keys,
+    guard,
+    hardware,
+    slow_appliers,
+    slow_links,
+    stalls,
+)
 from tests.support.sim.faults.encryption_keys import hand_out_keys
 from tests.support.sim.faults.hardware import HardwareNemesis
 from tests.support.sim.faults.membership import MembershipNemesis
@@ -81,15 +88,15 @@ def fault_kinds() -> list[str]:
         disk.TORN_WRITE,
         "memory_limit",
     ]
-    kinds += [*stalls.KINDS, *slow_links.KINDS, *guard.KINDS]
+    kinds += [*stalls.KINDS, *slow_links.KINDS, *slow_appliers.KINDS, *guard.KINDS]
     return kinds + [f"crash_before_{kind}" for kind in EFFECTS]
 
 
-def replay_command(seed: int, duration_ms: float) -> str:
+def replay_command(seed: int, duration_ms: float, *, slow: bool = False) -> str:
     """Return the command line that replays a seed."""
     return (
         f"python -m tests.support.sim.run --seed {seed} --duration-ms {duration_ms:.0f} --verbose"
-    )
+    ) + " --slow" * slow
 
 
 def run_seed(
@@ -99,6 +106,7 @@ def run_seed(
     verbose: bool = False,
     core_class: type[RaftCore] = RaftCore,
     history: Path | None = None,
+    slow: bool = False,
 ) -> Report:
     """Run one cluster under faults and check it.
 
@@ -108,6 +116,7 @@ def run_seed(
         verbose: Print every event of every node.
         core_class: The nodes' core class, possibly with a planted bug.
         history: Where to save the client history if the run completes.
+        slow: Make slow appliers and slow links frequent, whatever the seed.
 
     Raises:
         Violation: An invariant failed; the message names the seed.
@@ -128,16 +137,22 @@ def run_seed(
     limits = guard.RandomGuard(seed)
     try:
         with limits.installed():
-            return _run(cluster, seed, duration_ms, history, limits)
+            return _run(cluster, seed, duration_ms, history, limits, slow=slow)
     except Violation as error:
         raise Violation(
-            f"{error.detail} (replay: {replay_command(seed, duration_ms)})",
+            f"{error.detail} (replay: {replay_command(seed, duration_ms, slow=slow)})",
             invariant=error.invariant,
         ) from error
 
 
 def _run(
-    cluster: Cluster, seed: int, duration_ms: float, history: Path | None, limits: guard.RandomGuard
+    cluster: Cluster,
+    seed: int,
+    duration_ms: float,
+    history: Path | None,
+    limits: guard.RandomGuard,
+    *,
+    slow: bool,
 ) -> Report:
     started_s = time.process_time()
     cluster.start()
@@ -149,7 +164,8 @@ def _run(
     changes = MembershipNemesis(cluster, pause_ms=nemesis.mix.changes_pause_ms)
     machines = HardwareNemesis(cluster)
     long_commands = StallNemesis(cluster)
-    links = slow_links.SlowLinkNemesis(cluster)
+    links = slow_links.SlowLinkNemesis(cluster, forced=slow)
+    appliers = slow_appliers.SlowApplierNemesis(cluster, forced=slow)
     readers = Readers(cluster)
     watchers = Watchers(cluster)
     past_readers = PastReaders(cluster)
@@ -162,6 +178,7 @@ def _run(
     changes.stop()
     long_commands.stop()
     links.stop()
+    appliers.stop()
     limits.stop()
     for _ in range(2):
         machines.stop()
@@ -190,7 +207,7 @@ def _run(
         workload.history().save(history)
     result = workload.judge()
     faults = nemesis.fired + changes.fired + machines.fired + cluster.noted + readers.counts
-    faults += long_commands.fired + links.fired + limits.fired
+    faults += long_commands.fired + links.fired + appliers.fired + limits.fired
     faults += watchers.counts
     faults += past_readers.counts
     faults += sessions.counts
@@ -248,6 +265,7 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds")
     parser.add_argument("--first", type=int, default=0, help="first seed")
     parser.add_argument("--duration-ms", type=float, default=DURATION_MS)
+    parser.add_argument("--slow", action="store_true", help="force slow appliers and slow links")
     parser.add_argument("--verbose", action="store_true")
     parser.add_argument(
         "--history", type=Path, metavar="FILE.jsonl",
@@ -270,6 +288,7 @@ def main() -> int:
                 duration_ms=options.duration_ms,
                 verbose=options.verbose,
                 history=options.history,
+                slow=options.slow,
             )
         except BaseException as error:
             if isinstance(error, KeyboardInterrupt):

@@ -19,6 +19,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from tests.support.sim.checks.invariants import Violation
@@ -149,10 +150,10 @@ class Totals:
         return found
 
 
-def run_one(seed: int) -> Report | Broken:
+def run_one(seed: int, *, slow: bool = False) -> Report | Broken:
     """Run one seed in this process."""
     try:
-        report = run_seed(seed)
+        report = run_seed(seed, slow=slow)
     except Violation as error:
         return Broken(seed, error.invariant, str(error))
     except Exception as error:
@@ -168,23 +169,26 @@ def _prepare() -> None:
     gc.disable()
 
 
-def outcomes(seeds: range, jobs: int) -> Iterator[Report | Broken]:
+def outcomes(seeds: range, jobs: int, *, slow: bool = False) -> Iterator[Report | Broken]:
     """Run seeds in `jobs` processes, and yield their outcomes in order."""
+    run = partial(run_one, slow=slow)
     if jobs == 1:
         gc.disable()
         try:
-            yield from map(run_one, seeds)
+            yield from map(run, seeds)
         finally:
             gc.enable()
         return
-    yield from spread(run_one, seeds, jobs, _prepare)
+    yield from spread(run, seeds, jobs, _prepare)
 
 
-def sweep(seeds: range, jobs: int, *, totals: Totals | None = None, loud: bool = False) -> Totals:
+def sweep(
+    seeds: range, jobs: int, *, totals: Totals | None = None, loud: bool = False, slow: bool = False
+) -> Totals:
     """Run seeds and add their statistics to `totals`."""
     totals = totals or Totals()
     started_s = said_s = time.monotonic()
-    for done, outcome in enumerate(outcomes(seeds, jobs), 1):
+    for done, outcome in enumerate(outcomes(seeds, jobs, slow=slow), 1):
         if isinstance(outcome, Broken):
             totals.broken.append(outcome)
             if loud:
@@ -267,6 +271,7 @@ def main() -> int:
         action="store_true",
         help="the last seed first, which a run that was cut off had not reached",
     )
+    parser.add_argument("--slow", action="store_true", help="force slow appliers and slow links")
     parser.add_argument("--jobs", type=int, default=2, help="processes (%(default)s)")
     parser.add_argument("--report", type=Path, metavar="FILE.md", help="write the table there too")
     options = parser.parse_args()
@@ -274,7 +279,7 @@ def main() -> int:
     if options.backwards:
         seeds = seeds[::-1]
     started_s = time.monotonic()
-    totals = sweep(seeds, options.jobs, loud=True)
+    totals = sweep(seeds, options.jobs, loud=True, slow=options.slow)
     rows = rows_of(totals, fault_kinds(), time.monotonic() - started_s)
     failures = totals.shortcomings(fault_kinds(), Goals(), len(seeds), command_names())
     print(text_table(rows))
@@ -282,7 +287,7 @@ def main() -> int:
         print(f"NOT ENOUGH: {failure}")
     for one in totals.broken:
         print(f"VIOLATION, seed {one.seed}, {one.invariant}: replay with")
-        print(f"    {replay_command(one.seed, DURATION_MS)}")
+        print(f"    {replay_command(one.seed, DURATION_MS, slow=options.slow)}")
     if options.report:
         options.report.write_text(markdown(totals, rows, failures), encoding="utf-8")
     if totals.broken or failures:

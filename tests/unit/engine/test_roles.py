@@ -10,7 +10,13 @@ import pytest
 from raftkv.engine import messages
 from raftkv.engine.configuration import decode_configuration, encode_configuration
 from raftkv.engine.core import RaftCore
-from raftkv.engine.ready import ChangeRequest, DiskSpace, SnapshotReceived, SnapshotTaken
+from raftkv.engine.ready import (
+    ChangeRequest,
+    DiskSpace,
+    PeerApplied,
+    SnapshotReceived,
+    SnapshotTaken,
+)
 from raftkv.errors import ProtocolError
 from raftkv.types import ChangeKind, MemberRole, MembershipChange
 from tests.support.engine.harness import SETTINGS, Cluster, Node, members, named, snapshot_meta
@@ -424,3 +430,16 @@ def test_leadership_is_never_transferred_to_a_witness():
     cluster.isolate("B")
     cluster.step("A")
     assert leader.transfer_refusal(None) == "no other voter is connected"
+
+
+@pytest.mark.parametrize(("stuck", "successor"), [(False, "B"), (True, "A")])
+def test_a_witness_prefers_the_voter_that_keeps_up_but_not_for_ever(stuck, successor):
+    cluster = led("ABW")
+    index = write(cluster)
+    cluster.step("W", [PeerApplied("A", 1, keeps_up=False), PeerApplied("B", index, keeps_up=True)])
+    hold = {("W", "B")} if stuck else set()
+    cluster.inject("A", "W", messages.TimeoutNow(cluster["W"].core.term))
+    cluster.settle(hold)
+    assert cluster.leaders() == ["W" if stuck else "B"]
+    cluster.beat(hold, n=SETTINGS.election_timeout_min_ms // SETTINGS.heartbeat_ms + 1)
+    assert cluster.leaders() == [successor]

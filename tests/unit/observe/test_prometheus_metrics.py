@@ -39,13 +39,14 @@ def node_metrics(shown=LEADER, events=None, groups=()) -> NodeMetrics:
 
 def test_numbers_of_a_status() -> None:
     shown = status(
-        disk_full=True, log_memory_bytes=4096, log_memory_entries=8, dataset_bytes=700,
+        apply_lag_ms=1500, disk_full=True, log_memory_bytes=4096, log_memory_entries=8, dataset_bytes=700,
         dataset_bytes_max=900, leases=6, clock_error_ms=-2500,
     )  # fmt: skip
     samples = scrape(node_metrics(shown))
     expected = {
         "raftkv_admitted": 1,
         "raftkv_applied_index": 90,
+        "raftkv_apply_lag_seconds": 1.5,
         "raftkv_apply_lag_entries": 10,
         "raftkv_archive_lag_seconds": float("inf"),
         "raftkv_backup_age_seconds": float("inf"),
@@ -97,6 +98,8 @@ def test_labelled_numbers() -> None:
     n2, n3 = (("peer", "n2"),), (("peer", "n3"),)
     assert (samples["raftkv_peer_connected", n2], samples["raftkv_peer_connected", n3]) == (1, 0)
     assert samples["raftkv_peer_match_index", n2] == 118
+    assert samples["raftkv_peer_applied_index", n2] == 80
+    assert ("raftkv_peer_applied_index", n3) not in samples
     assert samples["raftkv_peer_lag_entries", n2] == 2
     shown = {name for name, _ in samples}
     assert LABELLED_METRICS.keys() <= shown

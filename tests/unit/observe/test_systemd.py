@@ -42,6 +42,18 @@ async def test_start_and_stop_are_reported(manager, watchdog_us):
 
 
 @pytest.mark.asyncio
+async def test_the_start_is_reported_only_after_the_replay(manager):
+    notifier, replaying = notifier_for(manager.name), [False, True, True]
+    notifier.serving(lambda: "behind", replaying.pop)
+    async with asyncio.timeout(10):
+        while replaying:
+            await asyncio.sleep(0.001)
+    notifier.stopping()
+    sent = [("EXTEND_TIMEOUT_USEC" in one, "READY" in one) for one in manager.take()]
+    assert sent[:3] == [(True, False), (True, False), (False, True)]
+
+
+@pytest.mark.asyncio
 async def test_only_a_running_event_loop_feeds_the_watchdog(manager):
     notifier = notifier_for(manager.name)
     notifier.serving(lambda: "leader")
