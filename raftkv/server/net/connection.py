@@ -202,7 +202,7 @@ class ClientConnection(asyncio.Protocol):
         stream = self.stream
         size = len(data)
         if size >= self._throttled_from or stream.replies.queue:
-            if not is_admitted and not self._admit(data):
+            if stream.ending or (not is_admitted and not self._admit(data)):
                 return
             if self._parser.carried and self._parser.held_bytes >= _LARGE_REQUEST_BYTES:
                 service.replica.expect_large()
@@ -395,7 +395,8 @@ class ClientConnection(asyncio.Protocol):
             self.writable
             and not self.is_paused
             and not self._is_delayed
-            and not stream.ending
+            # A blocked client may wait for ever, so its disconnect must be noticed.
+            and (not stream.ending or (stream.blocked is not None and not stream.quitting))
             and self.service.replica.accepting
             and (
                 not stream.is_stopped or (stream.waits_long and self._held_bytes <= _HELD_BYTES_MAX)

@@ -277,6 +277,26 @@ class TestEnd:
         assert client.replies() == []
         assert ask(node, "RPUSH l 1", "LLEN l") == [1, 1]
 
+    def test_a_disconnect_is_noticed_after_a_protocol_error(self) -> None:
+        node = Node()
+        client = wait(node, "BLPOP l 0")
+        client.connection.data_received(b"*1\r\n$x\r\n")
+        assert client.connection.buffers().is_read
+        client.connection.eof_received()
+        settle(node)
+        assert client.transport.closed
+        assert ask(node, "RPUSH l 1", "LLEN l") == [1, 1]
+
+    def test_an_ending_connection_executes_nothing_that_it_reads_while_blocked(self) -> None:
+        node = Node()
+        client = wait(node, "BLPOP l 0")
+        client.connection.stream.finish()
+        client.connection.data_received(b"SET k v\r\n")
+        assert ask(node, "RPUSH l 1") == [1]
+        settle(node)
+        assert client.transport.closed
+        assert ask(node, "LLEN l", "EXISTS k") == [0, 0]
+
     def test_an_element_on_its_way_to_a_closed_connection_is_gone(self) -> None:
         node = Node()
         client = wait(node, "BLPOP l 0")
