@@ -44,6 +44,8 @@ _READER_BYTES: Final = 100
 _CLIENTS_PER_TURN: Final = 64
 # Limit: keys evicted per replica iteration while over the memory limit.
 _EVICTIONS_PER_TURN: Final = 256
+# Limit: registrations checked per tick for clients that have left.
+_SWEPT_PER_TICK: Final = 2048
 
 
 class Tracking:
@@ -84,6 +86,8 @@ class Tracking:
         self.clients: dict[TrackedConnection, TrackedClient] = {}
         self._readers: OrderedDict[bytes, dict[TrackedClient, None]] = OrderedDict()
         self._bytes = 0
+        self._unswept: list[bytes] = []
+        self._is_sweep_due = False
         self._prefixes = WatchIndex()
         self._broadcasts: dict[Watch, TrackedClient] = {}
         self._starting: list[tuple[TrackedClient, Completion]] = []
@@ -131,11 +135,12 @@ class Tracking:
         self._wake()
 
     def end(self, connection: TrackedConnection) -> None:
-        """Turn tracking off; the client's registered keys are dropped when they next change."""
+        """Turn tracking off; the client's registered keys are dropped during the next ticks."""
         client = self.clients.pop(connection, None)
         if client is None:
             return
         client.leave()
+        self._is_sweep_due = True
         connection.session.is_tracking = False
         connection.set_hook(HookOrder.TRACKING, None)
         self._used()
@@ -153,6 +158,28 @@ class Tracking:
         if client not in readers:
             readers[client] = None
             self._bytes += _READER_BYTES
+
+    def _sweep(self) -> None:
+        """Drop some registrations of clients that have left, whose keys may never change."""
+        if self._is_sweep_due and not self._unswept:
+            # The order does not matter, and the plain dictionary is much faster to copy.
+            self._is_sweep_due, self._unswept = False, list(dict.keys(self._readers))
+        checked = 0
+        while self._unswept and checked < _SWEPT_PER_TICK:
+            key = self._unswept.pop()
+            readers = self._readers.get(key, ())
+            checked += 1 + len(readers)
+            if ended := [client for client in readers if client.has_ended]:
+                self._unregister(key, ended)
+
+    def _unregister(self, key: bytes, clients: list[TrackedClient]) -> None:
+        readers = self._readers[key]
+        for client in clients:
+            del readers[client]
+        self._bytes -= _READER_BYTES * len(clients)
+        if not readers:
+            del self._readers[key]
+            self._bytes -= len(key) + _KEY_BYTES
 
     def listener_for(self, script: Command) -> CallListener | None:
         """Return a callback that registers the keys a script reads, if its caller tracks keys."""
@@ -196,16 +223,11 @@ class Tracking:
 
     def _invalidate_readers(self, key: bytes) -> None:
         readers = self._readers[key]
-        for client in list(readers):
+        for client in readers:
             if not client.has_ended:
                 self._invalidate(client, key)
-                if not client.is_settled:
-                    continue  # A pending read may return the old or the new value.
-            del readers[client]
-            self._bytes -= _READER_BYTES
-        if not readers:
-            del self._readers[key]
-            self._bytes -= len(key) + _KEY_BYTES
+        # A pending read may return the old or the new value, so its client stays registered.
+        self._unregister(key, [one for one in readers if one.has_ended or one.is_settled])
 
     def _invalidate(self, client: TrackedClient, key: bytes) -> None:
         client.note(key)
@@ -271,6 +293,7 @@ class Tracking:
         if self.clients and self._is_behind():
             self.changes_missed()
         self._scripts.tick()
+        self._sweep()
         for client in list(self._unsure):
             if client.has_ended or not client.has_read:
                 del self._unsure[client]
