@@ -16,7 +16,6 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from ctypes import PYFUNCTYPE, py_object, pythonapi
-from functools import cache
 from typing import Final
 
 from raftkv.kv.store import KvStore
@@ -107,7 +106,7 @@ class FullCollector:
             tables = self._store().tables()
             while pending or position < len(tables):
                 if pending:
-                    step = [one for one in pending[-_OBJECTS_PER_STEP:] if _is_data(type(one))]
+                    step = [one for one in pending[-_OBJECTS_PER_STEP:] if _is_data(one)]
                     del pending[-_OBJECTS_PER_STEP:]
                 else:
                     step = [tables[position]]
@@ -147,9 +146,9 @@ def _queue_referents(objects: list[object], pending: list[object]) -> int:
     return len(referents)
 
 
-@cache
-def _is_data(kind: type) -> bool:
-    """Whether instances are data, unlike the classes and functions that data may refer to."""
+def _is_data(one: object) -> bool:
+    """Whether an object is data, unlike the classes and functions that data may refer to."""
+    kind = type(one)
     return kind in (tuple, list, dict, set, frozenset) or kind.__module__.startswith("raftkv.kv.")
 
 
