@@ -100,7 +100,10 @@ class Probe:
                 # asyncio's message gives the address instead of the reason.
                 failure = OSError(error.errno, os.strerror(error.errno)) if error.errno else error
             self.close()
-        raise failure
+        try:
+            raise failure
+        finally:
+            del failure  # Its traceback refers to this frame: a cycle.
 
     async def _check_cluster(self) -> None:
         login = self._login if time.monotonic() >= self._login_due_s else None

@@ -239,6 +239,8 @@ class AdminServer:
         except web.HTTPException as error:
             if error.status < 400:
                 raise
+            # The request keeps the router's error, whose frames keep the request (ADR 22).
+            error.__traceback__ = None
             if error.status == web.HTTPForbidden.status_code:
                 address = request.remote or ""
                 self._observer.event(

@@ -139,7 +139,8 @@ class AdminLogins:
         service.logins.begin(Login(address, user, password, on_checked, is_abandoned))
         outcome = await checked
         if isinstance(outcome, CommandError):
-            raise outcome
+            # A copy: the traceback of `outcome` would refer to this frame, a cycle (ADR 22).
+            raise CommandError(outcome.message)
         session = ClientSession(service.config)
         service.accounts.log_in(session, user, outcome)
         access = AdminLogin(service.accounts, session, service.logins.record_of(user, password))

@@ -104,7 +104,10 @@ class Dialer:
         self._stopped = False
         self._wanted = asyncio.Event()
         self._wanted.set()
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        task = asyncio.get_running_loop().create_task(self._run())
+        # Not kept once cancelled: its exception refers to this object, a cycle (ADR 22).
+        self._running = {task}
+        task.add_done_callback(self._running.discard)
 
     @property
     def may_be_admitted(self) -> bool:
@@ -157,13 +160,15 @@ class Dialer:
         """Stop dialing. The caller closes the link, if there is one."""
         self._stopped = True
         self._link_ended.set()
-        self._task.cancel()
+        for task in self._running:
+            task.cancel()
         if self._resolver is not None:
             self._resolver.close()
 
     async def wait_stopped(self) -> None:
         """Wait for the task to end after `stop`."""
-        await asyncio.wait((self._task,))
+        if self._running:
+            await asyncio.wait(self._running)
 
     async def _run(self) -> None:
         while True:

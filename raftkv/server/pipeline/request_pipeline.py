@@ -658,9 +658,17 @@ class RequestPipeline:
     def part(self) -> None:
         """Detach from a closed connection, to break the reference cycle with it.
 
-        The garbage collector only examines very young objects (ADR 22).
+        The garbage collector rarely examines older objects (ADR 22).
         """
         self.client = ClosedSink(self.client.origin)
+        self._drop_leftovers()
+
+    def _drop_leftovers(self) -> None:
+        """Once a closed connection has nothing in flight, drop what refers back to its pipeline."""
+        replies = self.replies
+        if self.is_closed and not (replies.reads_pending or replies.writes_pending):
+            replies.forget()
+            self.local_commands = None
 
     def break_off(self, error: Exception) -> None:
         """Log an internal error and disconnect, without affecting other pipelines."""
@@ -682,6 +690,7 @@ class RequestPipeline:
     def _end_if_done(self) -> None:
         if self._backlog:
             return
+        self._drop_leftovers()
         if self.farewell:
             self.replies.add(self.farewell)
             self.farewell = b""
