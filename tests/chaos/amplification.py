@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.production import add_profile_options, asks_for_profile
 from tests.support.cluster.wire import Wire, encode, split_address
 from tests.support.sweep.cases import Words
 from tests.support.sweep.large_states import REPEATS, RESET, STATES, requests_for
@@ -201,7 +202,12 @@ def main() -> int:
     parser.add_argument("--only", default="", help="regular expression for 'state: COMMAND'")
     parser.add_argument("--every", type=int, default=1, help="take only each Nth command")
     parser.add_argument("--worst", type=int, default=20, help="cases to repeat at the defaults")
+    add_profile_options(parser)
     options = parser.parse_args()
+    if asks_for_profile(options):
+        parser.error(
+            "the production profile does not apply: it measures only the cost of execution"
+        )
     outcomes: list[Outcome] = []
     with started(*SMALL_LIMITS) as target:
         for name, state in STATES.items():

@@ -164,7 +164,7 @@ def run(script: Script) -> str:
         cluster.start()
         fill(cluster, prefix="base", count=6000, value_bytes=500)
         wait_for_snapshots(cluster)
-        load = Load(cluster.addresses, writers=2, random_source=script.random, think_s=0.05)
+        load = Load(cluster.entries, writers=2, random_source=script.random, think_s=0.05)
         rot = BitRot(script, cluster, load)
         recorder = HistoryRecorder(script, cluster)
         with load, recorder:

@@ -22,7 +22,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv import Client, DefiniteError, IndefiniteError, RequestError
-from tests.support.chaos.script import Script
+from tests.support.chaos.script import FINDS_THE_LEADER, Script
 from tests.support.cluster.processes import Cluster
 
 DEADLINE_S = 30.0
@@ -140,7 +140,7 @@ def run(script: Script) -> str:
     with script.cluster(*settings) as cluster:
         cluster.start()
         cluster.wait_until_settled()
-        with Client(cluster.addresses, deadline_s=DEADLINE_S) as client:
+        with Client(cluster.urls, deadline_s=DEADLINE_S) as client:
             work = Incrementers(client, arguments.threads)
             started_s, kills = time.monotonic(), 0
             work.start()
@@ -171,7 +171,7 @@ def run(script: Script) -> str:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    script = Script(__doc__, default_duration_s=60.0)
+    script = Script(__doc__, default_duration_s=60.0, no_via=FINDS_THE_LEADER)
     script.parser.add_argument(
         "--calls", type=int, default=20_000, metavar="N", help="minimum number of calls (20000)"
     )

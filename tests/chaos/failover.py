@@ -79,7 +79,7 @@ def run(script: Script) -> str:
     with script.cluster() as cluster:
         cluster.start()
         load = Load(
-            cluster.addresses, clients=arguments.clients, dice=script.random,
+            cluster.entries, clients=arguments.clients, dice=script.random,
             think_s=arguments.think_ms / 1000,
         )  # fmt: skip
         kills: list[tuple[float, timeline_page.FaultSpan]] = []

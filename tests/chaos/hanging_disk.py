@@ -104,8 +104,8 @@ class Trial:
         self._cluster = cluster
         self._client = client
         self._faulty, *self._healthy = cluster.nodes
-        self.own = CountedLoad([self._faulty.client], INCR, _CONNECTIONS)
-        self.others = CountedLoad([one.client for one in self._healthy], INCR, _CONNECTIONS)
+        self.own = CountedLoad([cluster.entry(self._faulty)], INCR, _CONNECTIONS)
+        self.others = CountedLoad([cluster.entry(one) for one in self._healthy], INCR, _CONNECTIONS)
 
     def phase(self, name: str, seconds: float, begin: Callable[[], None] = lambda: None) -> float:
         """Call `begin` under load, and print the figures; return the longest pause."""
@@ -153,7 +153,7 @@ def run_fault(script: Script, cluster: Cluster, disk: Any, name: str) -> str:
     script.say(f"{name}: the disk of {faulty.id}")
     stalls = faulty.log_text().count("disk_stalled")
     with contextlib.ExitStack() as stack:
-        client = stack.enter_context(Client(cluster.addresses, deadline_s=WAIT_S))
+        client = stack.enter_context(Client(cluster.urls, deadline_s=WAIT_S))
         trial = Trial(script, cluster, client)
         for load in trial.loads:
             stack.callback(load.close)
@@ -196,7 +196,7 @@ def run(script: Script) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    script = Script(__doc__, default_duration_s=6.0)
+    script = Script(__doc__, default_duration_s=6.0, no_via="it compares the clients of each node")
     script.parser.add_argument(
         "--faults", nargs="+", choices=FAULTS, default=list(FAULTS)[:-1], metavar="FAULT",
         help="some of the faults above (all but frozen)",

@@ -104,9 +104,7 @@ def run(script: Script) -> str:
     settings = (*SMALL_LOG, *SMALL_SEGMENTS) if script.arguments.small_log else ()
     with script.cluster(*settings) as cluster:
         cluster.start()
-        load = Load(
-            cluster.addresses, writers=script.arguments.clients, random_source=script.random
-        )
+        load = Load(cluster.entries, writers=script.arguments.clients, random_source=script.random)
         storm = Storm(script, cluster, load)
         started_s = time.monotonic()
         end_s = started_s + script.arguments.duration

@@ -31,7 +31,7 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.support.chaos.script import Script
+from tests.support.chaos.script import FINDS_THE_LEADER, Script
 from tests.support.cluster.processes import Cluster, node_environment
 from tests.support.repo import ROOT
 
@@ -80,7 +80,7 @@ class Holders:
         log = self._directory / f"holder{len(self._logs)}.jsonl"
         log.touch()
         self._logs.append(log)
-        words = [",".join(self._cluster.addresses), LOCK, str(TTL_S), str(self._resource), str(log)]
+        words = [",".join(self._cluster.urls), LOCK, str(TTL_S), str(self._resource), str(log)]
         program = [sys.executable, str(HELPERS / "lock_holder.py"), *words]
         return subprocess.Popen(program, env=node_environment())
 
@@ -268,7 +268,7 @@ def run(script: Script) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    script = Script(__doc__, default_duration_s=60.0)
+    script = Script(__doc__, default_duration_s=60.0, no_via=FINDS_THE_LEADER)
     script.parser.add_argument(
         "--holders", type=int, default=4, metavar="N", help="competing processes (4)"
     )

@@ -150,7 +150,7 @@ def run(script: Script) -> str:
         cluster.start()
         kept: dict[str, float] = {}
         for number, kind in zip(range(script.arguments.rounds), itertools.cycle(SURVIVORS)):
-            with TimedLoad(cluster.addresses, f"round{number}") as load:
+            with TimedLoad(cluster.entries, f"round{number}") as load:
                 survivor = destroy(script, cluster, load, kind)
             plan = raftkv(cluster, "recover", str(survivor.data_dir))["plan"]
             raftkv(cluster, "recover", str(survivor.data_dir), "--token", plan["token"])

@@ -38,7 +38,7 @@ from tests.support.chaos.counted_load import (
 )
 from tests.support.chaos.script import Script
 from tests.support.cluster.processes import Cluster, ClusterNode, run_raftkv
-from tests.support.cluster.wire import encode
+from tests.support.cluster.wire import encode, url_of
 
 _MB = 1_000_000
 _PEAK_CONNECTIONS = 50
@@ -117,7 +117,7 @@ def questions_for(cluster: Cluster, target: ClusterNode) -> dict[str, Callable[[
 
 def status_command(cluster: Cluster) -> str:
     begun_s = time.monotonic()
-    nodes = ",".join(cluster.addresses)
+    nodes = ",".join(map(url_of, cluster.addresses))
     result = run_raftkv("status", "--nodes", nodes, directory=cluster.directory)
     return f"exit code {result.returncode} after {time.monotonic() - begun_s:.1f} s"
 
@@ -148,7 +148,7 @@ class Trial:
 
     @contextlib.contextmanager
     def _load(self, connections: int) -> Iterator[CountedLoad]:
-        addresses = [node.client for node in self._targets()]
+        addresses = [self._cluster.entry(node) for node in self._targets()]
         self.loads.append(CountedLoad(addresses, self._shape.operation, connections))
         with contextlib.closing(self.loads[-1]) as load:
             yield load
@@ -226,7 +226,7 @@ def run_shape(script: Script, name: str) -> str:
     shape, directory = SHAPES[name], script.directory / name
     directory.mkdir()
     overrides = ["writes.on_follower=proxy"] if shape.through_followers else []
-    with Cluster(directory, size=script.arguments.nodes, overrides=overrides) as cluster:
+    with script.cluster(*overrides, directory=directory) as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
         for node in cluster.nodes:
@@ -259,7 +259,7 @@ def run(script: Script) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    script = Script(__doc__, default_duration_s=10.0)
+    script = Script(__doc__, default_duration_s=10.0, no_via="each shape chooses its nodes")
     parser = script.parser
     parser.add_argument("--shapes", nargs="+", choices=SHAPES, default=list(SHAPES),
                         metavar="SHAPE", help=f"some of {', '.join(SHAPES)} (all)")  # fmt: skip

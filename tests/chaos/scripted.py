@@ -30,6 +30,7 @@ from redis.retry import Retry
 
 from tests.support.chaos.script import Script
 from tests.support.cluster.processes import Cluster
+from tests.support.cluster.wire import url_of
 
 _PERMITS = 200
 _GRANT = """
@@ -52,7 +53,7 @@ class Shared:
     """
 
     def __init__(self, addresses: Sequence[str]) -> None:
-        self.addresses = [address.rpartition(":") for address in addresses]
+        self.addresses = addresses
         self.limit = 0
         self.granted: Counter[int] = Counter()
         self.unknown: Counter[int] = Counter()
@@ -63,10 +64,10 @@ class Shared:
         self.holder: tuple[int, float] | None = None
 
     def client(self, dice: random.Random) -> redis.Redis:
-        host, _, port = dice.choice(self.addresses)
+        url = url_of(dice.choice(self.addresses))
         # Disable retries: a request that the library resends would be counted only once.
         once = Retry(NoBackoff(), 0)
-        return redis.Redis(host, int(port), socket_timeout=6, socket_connect_timeout=1, retry=once)
+        return redis.Redis.from_url(url, socket_timeout=6, socket_connect_timeout=1, retry=once)
 
     def ask(self, client: redis.Redis) -> None:
         """Take a permit from the current limit, or move to the next limit."""
@@ -133,7 +134,7 @@ def run(script: Script) -> str:
     with script.cluster("writes.on_follower=proxy") as cluster:
         cluster.start()
         cluster.wait_until_upgraded()
-        shared = Shared(cluster.addresses)
+        shared = Shared(cluster.entries)
         threads = [
             threading.Thread(target=shared.work, args=(number, script.random.getrandbits(32)))
             for number in range(arguments.threads)

@@ -113,7 +113,7 @@ def run(script: Script) -> str:
     with script.cluster(*SMALL_LOG, *SMALL_SEGMENTS, *SMALL_CHUNKS) as cluster:
         cluster.start()
         load = Load(
-            cluster.addresses, writers=script.arguments.clients, random_source=script.random,
+            cluster.entries, writers=script.arguments.clients, random_source=script.random,
             think_s=0.02,
         )  # fmt: skip
         catch_up = CatchUp(script, cluster, load)

@@ -51,7 +51,6 @@ def run(name: str, tmp_path: Path, *options: str) -> tuple[int, str]:
         ("power_cut", 4),
         ("clock_jumps", 4),
         ("floods", 3),
-        ("restarts", 8),
         ("membership", 8),
         ("snapshots", 8),
     ],
@@ -60,6 +59,13 @@ def test_promises_hold(name: str, duration_s: int, tmp_path: Path) -> None:
     code, last = run(name, tmp_path, "--duration", str(duration_s))
     assert code == 0, last
     assert last.startswith(f"ok {name}")
+
+
+def test_promises_hold_in_restarts_on_the_production_profile(tmp_path: Path) -> None:
+    profile = "--delay-ms 2 --mbit 100 --via gateway"
+    code, last = run("restarts", tmp_path, "--duration", "8", *profile.split())
+    assert code == 0, last
+    assert last.startswith(f"ok restarts --seed 1 {profile}")
 
 
 def test_all_at_once(tmp_path: Path) -> None:

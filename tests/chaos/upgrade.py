@@ -33,6 +33,7 @@ from tests.support.releases import FIRST_FORMATS, RELEASES, check_out
 # Newest first.
 EARLIER = [release.commit for release in (*reversed(RELEASES.values()), FIRST_FORMATS)]
 WITHOUT_SCRIPTS = (RELEASES["0.1.0"].commit, FIRST_FORMATS.commit)
+WITHOUT_PROFILE = (RELEASES["0.2.0"].commit, *WITHOUT_SCRIPTS)
 # These read everything that this version writes, so a node can be rolled back at any time.
 WITH_SAME_FORMATS = [
     release.commit
@@ -58,12 +59,6 @@ class Upgrade:
         self._load = load
         self._old = {"PYTHONPATH": str(source)}
 
-    def start_old(self) -> None:
-        """Start all nodes in the earlier version."""
-        for node in self._cluster.nodes:
-            node.environment = dict(self._old)
-        self._cluster.start()
-
     def add_scripts(self) -> None:
         """Add clients that write through Lua, as soon as the earlier version accepts it."""
         cluster = self._cluster
@@ -71,7 +66,7 @@ class Upgrade:
             lambda: cluster.wait_for_leader().call("EVAL", "return 1", 0) == 1, "scripts run"
         )
         leader = cluster.wait_for_leader().client
-        add_script_writers(self._load, cluster.addresses, leader, self._script.random)
+        add_script_writers(self._load, cluster.entries, leader, self._script.random)
 
     def course(self, recorder: HistoryRecorder) -> None:
         """Upgrade the nodes one by one, passing through every mix of versions."""
@@ -197,11 +192,17 @@ class Upgrade:
 def run(script: Script) -> str:
     """Upgrade one cluster and return the summary."""
     commit = script.arguments.earlier
+    if script.profile and commit in WITHOUT_PROFILE:
+        script.parser.error(
+            f"the production profile does not apply: {commit} cannot read its files"
+        )
     source = check_out(commit, script.directory / "earlier")
     with script.cluster(*SMALL_LOG, *SMALL_SEGMENTS) as cluster:
-        load = Load(cluster.addresses, writers=3, random_source=script.random, think_s=0.02)
+        for node in cluster.nodes:
+            node.environment = {"PYTHONPATH": str(source)}
+        cluster.start()
+        load = Load(cluster.entries, writers=3, random_source=script.random, think_s=0.02)
         upgrade = Upgrade(script, cluster, load, source)
-        upgrade.start_old()
         if commit not in WITHOUT_SCRIPTS:
             upgrade.add_scripts()
         recorder = HistoryRecorder(script, cluster)

@@ -23,7 +23,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv import Change, Client, CompactedError, RequestError
-from tests.support.chaos.script import Script
+from tests.support.chaos.script import FINDS_THE_LEADER, Script
 from tests.support.cluster.processes import SMALL_SEGMENTS, Cluster, ClusterNode
 
 HISTORY = ("limits.history_revisions=200000", "limits.history_bytes_max=268435456")
@@ -111,7 +111,7 @@ class Marathon:
         self.spectators: dict[str, Spectator] = {}
         self._script = script
         self._cluster = cluster
-        self._client = Client(cluster.addresses, deadline_s=WAIT_S)
+        self._client = Client(cluster.urls, deadline_s=WAIT_S)
 
     def watch(self, name: str, first: int, node: ClusterNode | None = None) -> None:
         client = self._client if node is None else self._client.node(node.client)
@@ -200,7 +200,7 @@ def run(script: Script) -> str:
 def _race(script: Script, cluster: Cluster, marathon: Marathon) -> str:
     goal: int = script.arguments.events
     kills: int = script.arguments.kills
-    writers = Writers(cluster.addresses)
+    writers = Writers(cluster.urls)
     started_s = time.monotonic()
     marathon.watch("anywhere", 1)
     for number in range(1, kills + 1):
@@ -237,7 +237,7 @@ def revision_of(cluster: Cluster) -> int:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    script = Script(__doc__, default_duration_s=0.0)
+    script = Script(__doc__, default_duration_s=0.0, no_via=FINDS_THE_LEADER)
     script.parser.add_argument(
         "--events",
         type=int,

@@ -97,7 +97,7 @@ def run(script: Script) -> str:
         leaders = 0
         # Use a thread: on a slow machine, the lock may expire during a leader change.
         with ThreadPoolExecutor(1) as second:
-            freed = second.submit(when_free, cluster.addresses, asked_s, taken_s + 2 * ttl_s)
+            freed = second.submit(when_free, cluster.entries, asked_s, taken_s + 2 * ttl_s)
             while leaders < LEADERS and time.monotonic() < asked_s:
                 change_leader(script, cluster, leaders)
                 leaders += 1

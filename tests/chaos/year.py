@@ -269,7 +269,11 @@ def run(script: Script) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    script = Script(__doc__, default_duration_s=0.0)
+    script = Script(
+        __doc__,
+        default_duration_s=0.0,
+        no_production="it founds and restores clusters with files of its own",
+    )
     script.parser.add_argument("--steps", type=int, default=200, metavar="N",
                                help="number of accidents (200)")  # fmt: skip
     return script.main(run, arguments)

@@ -8,16 +8,18 @@ exceed the acknowledgements only by the operations whose outcome is unknown.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import selectors
 import socket
+import ssl
 import struct
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from tests.support.cluster.wire import Wire, encode, split_address
+from tests.support.cluster.wire import Wire, access_of, encode, split_address
 
 _BLOCK_BYTES = 64 * 1024
 _ROUND_S = 0.01
@@ -93,6 +95,16 @@ class _Connection:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.socket.setblocking(False)
+        # Set until the login is confirmed.
+        self._access = access = access_of(address)
+        self._login = access.login if access else b""
+        self._refused_bytes = 0
+        if access:
+            self.socket = access.context.wrap_socket(
+                self.socket,
+                server_hostname=split_address(address)[0],
+                do_handshake_on_connect=False,
+            )
         self.socket.connect_ex(split_address(address))
         self.sent_bytes = self.replies = self.done = self.unknown = 0
         self.marks: deque[tuple[int, float]] = deque()
@@ -109,16 +121,40 @@ class _Connection:
 
     def send_until(self, goal: int, figures: Figures, now_s: float) -> None:
         """Send operations until `goal` have been sent in all, or the socket is full."""
+        if self._login:
+            with contextlib.suppress(OSError):
+                self._login = self._login[self.socket.send(self._login) :]
+        if self._access:
+            return
         before = self.sent
-        while (missing := goal * self.size - self.sent_bytes) > 0:
+        while (missing := max(goal * self.size - self.sent_bytes, self._refused_bytes)) > 0:
             start = self.sent_bytes % self.size
             try:
                 self.sent_bytes += self.socket.send(self.block[start : start + missing])
+                self._refused_bytes = 0
+            except ssl.SSLWantWriteError:
+                # TLS requires the same bytes again.
+                self._refused_bytes = missing
+                break
             except OSError:
                 break  # Full, or closed, which the next read reports.
         if self.sent > before:
             figures.sent += self.sent - before
             self.marks.append((self.sent, now_s))
+
+    def receive(self) -> bytes | None:
+        """Return replies to operations: None if there are none yet, and empty at the end."""
+        try:
+            data = self.socket.recv(1 << 18)
+            if self._access is None:
+                return data
+            self._access.check_login(b"OK" if data == b"+OK\r\n" else data[1:].decode())
+            self._access = None
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            pass
+        except OSError:
+            return b""
+        return None
 
     def take(self, data: bytes, figures: Figures, now_s: float) -> None:
         """Count the replies that are now complete."""
@@ -210,10 +246,9 @@ class CountedLoad:
         self._selector.register(one.socket, selectors.EVENT_READ, one)
 
     def _read(self, one: _Connection, figures: Figures, now_s: float) -> bool:
-        try:
-            data = one.socket.recv(1 << 18)
-        except OSError:
-            data = b""
+        data = one.receive()
+        if data is None:
+            return True
         if data:
             one.take(data, figures, now_s)
             return True

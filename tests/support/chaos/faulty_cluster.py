@@ -23,6 +23,7 @@ from tests.support.chaos.network import PacketLinks, node_address
 from tests.support.chaos.synced_state import BALLAST, clear_directory, cut_power, forget_platter
 from tests.support.cluster.fork_server import ForkServer
 from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire
 
 _CLIENT_PORT, _PEER_PORT, _ADMIN_PORT = 7001, 7101, 7201
@@ -187,3 +188,10 @@ class FaultyCluster(Cluster):
         for node in self.nodes:
             if os.path.ismount(node.data_dir):
                 subprocess.run(["cp", "-r", str(node.data_dir), str(target)], check=False)
+
+
+class FaultyProductionCluster(ProductionCluster, FaultyCluster):
+    """The same on the production profile."""
+
+    node_class = FaultyNode
+    needs_links = True

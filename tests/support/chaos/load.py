@@ -30,6 +30,7 @@ from typing import Any
 import hiredis
 import uvloop
 
+from tests.support.cluster.wire import Endpoint, access_of
 from tests.support.linearizability.history import Operation, Outcome, Value, value_of
 from tests.support.linearizability.retirement import KeyRetirement
 
@@ -37,6 +38,7 @@ PLANTS = ("stale-read", "lost-write", "double-apply")
 # With `--plant`, one in this many eligible results is falsified.
 _PLANT_EVERY = 25
 CONNECT_TIMEOUT_S = 0.5
+LOGIN_TIMEOUT_S = 2.0
 BACK_OFF_S = 0.01
 # Client timeouts, from the shortest failover to longer than any server deadline.
 PATIENCE_S = (0.4, 0.8, 1.5, 5.0)
@@ -133,8 +135,18 @@ class Connection:
     @classmethod
     async def open(cls, address: str) -> Connection:
         host, _, port = address.rpartition(":")
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            return cls(*await asyncio.open_connection(host, int(port)))
+        access = access_of(address)
+        async with asyncio.timeout(LOGIN_TIMEOUT_S if access else CONNECT_TIMEOUT_S):
+            context = access and access.context
+            connection = cls(*await asyncio.open_connection(host, int(port), ssl=context))
+            if access:
+                try:
+                    connection.send(access.login)
+                    access.check_login(await connection.read())
+                except BaseException:
+                    connection.close()
+                    raise
+            return connection
 
     def send(self, data: bytes) -> None:
         self._writer.write(data)
@@ -153,7 +165,8 @@ class Connection:
         return reply
 
     def close(self) -> None:
-        self._writer.close()
+        # Closing TLS in order would wait for a node that may be frozen.
+        self._writer.transport.abort()
 
 
 class Recorder:
@@ -314,7 +327,8 @@ class Client:
 
     def _follow(self, reply: hiredis.ReplyError) -> None:
         words = str(reply).split(" ")
-        self._drop(words[2] if words[0] == "MOVED" and len(words) == 3 else None)
+        is_moved = words[0] == "MOVED" and len(words) == 3
+        self._drop(Endpoint(words[2], access_of(self._address)) if is_moved else None)
 
 
 class Load:

@@ -237,7 +237,9 @@ def pause_leader(field: Field) -> Iterator[None]:
     """
     leader = field.leader
     number = field.strikes_by_name.total()
-    probes = [field.load.probe(f"probe{number}.{part}", leader.client) for part in (1, 2)]
+    probes = [
+        field.load.probe(f"probe{number}.{part}", field.cluster.entry(leader)) for part in (1, 2)
+    ]
     early, late = (probe if probe.connect() else None for probe in probes)
     field.strikes()
     if leader.is_running:

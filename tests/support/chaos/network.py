@@ -151,9 +151,12 @@ class PacketLinks(Links):
 
     def close(self) -> None:
         """Remove the network, so that another can be built."""
+        if not self._numbers:
+            return
         self.restore()
         self.set_baseline()
         self._ip(*(f"link del v{number}\nnetns del n{number}" for number in self._numbers))
+        self._numbers = range(0)
         if self._shaper is not None:
             self._shaper.kill()
             self._shaper.communicate()

@@ -19,7 +19,17 @@ import traceback
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
+from tests.support.chaos import network
 from tests.support.cluster.processes import Cluster
+from tests.support.cluster.production import (
+    ProductionCluster,
+    Profile,
+    add_profile_options,
+    asks_for_profile,
+    profile_of,
+)
+
+FINDS_THE_LEADER = "our Python client finds the leader itself"
 
 
 class Script:
@@ -28,16 +38,26 @@ class Script:
     Args:
         description: The script's docstring, shown by --help.
         default_duration_s: Default for --duration.
+        no_production: Why the script refuses the production profile, if it does.
+        no_via: Why it refuses --via, if it does.
 
     Attributes:
         parser: The argument parser; scripts may add options.
         arguments: Parsed options.
         random: Seeded by --seed.
         directory: Holds data and logs; deleted after a successful run.
-        title: Name and seed.
+        profile: The production profile, if the options ask for it.
+        title: Name, seed and profile.
     """
 
-    def __init__(self, description: str | None, *, default_duration_s: float) -> None:
+    def __init__(
+        self,
+        description: str | None,
+        *,
+        default_duration_s: float,
+        no_production: str = "",
+        no_via: str = "",
+    ) -> None:
         self.parser = argparse.ArgumentParser(
             description=description, formatter_class=argparse.RawDescriptionHelpFormatter
         )
@@ -53,6 +73,10 @@ class Script:
                                  help="parent of the temporary directory")  # fmt: skip
         self.parser.add_argument("--keep", action="store_true",
                                  help="keep data and logs after a successful run")  # fmt: skip
+        add_profile_options(self.parser)
+        self._no_production = no_production
+        self._no_via = no_via
+        self.profile: Profile | None = None
         self.arguments = argparse.Namespace()
         self.random = random.Random()
         self._started_s = 0.0
@@ -71,24 +95,37 @@ class Script:
     def say(self, text: str) -> None:
         print(f"{self.elapsed_s:7.1f} s  {text}", flush=True)
 
-    @contextlib.contextmanager
-    def cluster(self, *overrides: str) -> Iterator[Cluster]:
-        """Yield an unstarted cluster, and end its processes afterwards."""
-        with Cluster(self.directory, size=self.arguments.nodes, overrides=overrides) as cluster:
-            yield cluster
+    def cluster(self, *overrides: str, directory: Path | None = None) -> Cluster:
+        """Return an unstarted cluster, for a `with` block."""
+        directory, size = directory or self.directory, self.arguments.nodes
+        if self.profile:
+            return ProductionCluster(directory, self.profile, size=size, overrides=overrides)
+        return Cluster(directory, size=size, overrides=overrides)
+
+    def _choose_profile(self) -> None:
+        if not asks_for_profile(self.arguments):
+            return
+        if self._no_production:
+            self.parser.error(f"the production profile does not apply: {self._no_production}")
+        if self._no_via and self.arguments.via:
+            self.parser.error(f"--via does not apply: {self._no_via}")
+        self.profile = profile_of(self.arguments)
 
     def main(self, run: Callable[[Script], str], arguments: Sequence[str] | None) -> int:
         """Parse the options, call `run`, print its summary, and return the exit code."""
         self.arguments = self.parser.parse_args(arguments)
         if not 3 <= self.arguments.nodes <= 5:
             self.parser.error(f"--nodes must be 3 to 5, not {self.arguments.nodes}")
+        self._choose_profile()
+        if self.profile and self.profile.is_shaped and arguments is None:
+            network.enter()
         seed = self.arguments.seed
         if seed is None:
             seed = random.SystemRandom().getrandbits(32)
         self.random = random.Random(seed)
         name = Path(sys.modules[run.__module__].__file__ or "chaos").stem
         self.directory = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=self.arguments.dir))
-        self.title = f"{name} --seed {seed}"
+        self.title = f"{name} --seed {seed} {self.profile or ''}".rstrip()
         self._started_s = time.monotonic()
         self.say(f"{self.title} in {self.directory}")
         try:

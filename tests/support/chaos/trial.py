@@ -21,12 +21,13 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import pairwise
 from typing import NoReturn
 
 from tests.support.chaos import network, timeline_page
 from tests.support.chaos.context import EXIT_REFUSED, Field
-from tests.support.chaos.faulty_cluster import FaultyCluster
+from tests.support.chaos.faulty_cluster import FaultyCluster, FaultyProductionCluster
 from tests.support.chaos.load import PLANTS, Load, is_read, now_us
 from tests.support.chaos.nemeses import NEMESES
 from tests.support.chaos.retries import ask_leader
@@ -184,12 +185,17 @@ class Trial:
         arguments = script.arguments
         directory = script.directory
         overrides = (*SMALL_LOG, *SMALL_SEGMENTS, *SMALL_CHUNKS, *arguments.overrides)
-        with FaultyCluster(directory, size=arguments.nodes, overrides=overrides) as cluster:
+        create = (
+            partial(FaultyProductionCluster, profile=script.profile)
+            if script.profile
+            else FaultyCluster
+        )
+        with create(directory, size=arguments.nodes, overrides=overrides) as cluster:
             self._set_sync_delay(cluster)
             cluster.start()
             self._write_bulk(cluster)
             load = Load(
-                cluster.addresses, clients=arguments.clients, dice=script.random,
+                cluster.entries, clients=arguments.clients, dice=script.random,
                 think_s=arguments.think_ms / 1000, plant=arguments.plant,
             )  # fmt: skip
             field = Field(cluster, load, script.random, script.say)

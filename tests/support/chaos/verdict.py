@@ -112,7 +112,7 @@ class HistoryRecorder:
         self._cluster = cluster
         self._fault_spans: list[timeline_page.FaultSpan] = []
         self._load = Load(
-            cluster.addresses, clients=clients, dice=random.Random(script.random.getrandbits(64)),
+            cluster.entries, clients=clients, dice=random.Random(script.random.getrandbits(64)),
             think_s=0.01,
         )  # fmt: skip
 

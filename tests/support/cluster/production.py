@@ -13,8 +13,10 @@ shaped: clients and the gateway are close to every node.
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import json
+import math
 import re
 import subprocess
 import sys
@@ -60,8 +62,40 @@ class Profile:
     def is_shaped(self) -> bool:
         return bool(self.delay_ms or self.mbit)
 
+    def __str__(self) -> str:
+        chosen = {"--delay-ms": self.delay_ms, "--mbit": self.mbit, "--via": self.via}
+        given = [f"{name} {value}".removesuffix(".0") for name, value in chosen.items() if value]
+        return " ".join(given) or "--production"
+
 
 UNSHAPED = Profile()
+
+
+def _amount(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if 0 <= float(text) < math.inf:
+            return float(text)
+    raise argparse.ArgumentTypeError(f"must be a number, 0 or more, not {text}")
+
+
+def add_profile_options(parser: argparse.ArgumentParser, *, delay_ms: float = 0.0) -> None:
+    """Add the options that `profile_of` reads."""
+    add = parser.add_argument_group("production profile", "Each option selects it.").add_argument
+    add("--production", action="store_true",
+        help="the files of `init --hosts --tls`, and clients that log in as `app`")  # fmt: skip
+    add("--delay-ms", type=_amount, default=delay_ms, metavar="MS",
+        help=f"round-trip time between nodes ({delay_ms:g})")  # fmt: skip
+    add("--mbit", type=_amount, default=0.0, metavar="N",
+        help="bandwidth between nodes, in Mbit/s each way (no limit)")  # fmt: skip
+    add("--via", choices=VIAS, help="where clients connect")
+
+
+def profile_of(options: argparse.Namespace) -> Profile:
+    return Profile(options.delay_ms, options.mbit, options.via)
+
+
+def asks_for_profile(options: argparse.Namespace) -> bool:
+    return options.production or profile_of(options) != UNSHAPED
 
 
 class ProductionCluster(Cluster):
@@ -97,6 +131,7 @@ class ProductionCluster(Cluster):
             self.links.set_baseline(round_trip_ms=profile.delay_ms, mbit=profile.mbit)
         hosts = [node_address(n) if self._is_private else f"127.0.0.{n + 1}" for n in numbers]
         self.base_port, self._claim = claim_ports()
+        self._stack.enter_context(self._claim)
         with self._spawn("init", "--hosts", ",".join(hosts), "--tls", "--dir", self.files,
                          "--base-port", self.base_port) as init:  # fmt: skip
             init.communicate(timeout=WAIT_S)

@@ -27,7 +27,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.support.cluster.wire import ReplyError, Wire, encode
+from tests.support.cluster.wire import Endpoint, ReplyError, Wire, access_of, encode
 
 HOT_KEYS = 12
 PIPELINE_MAX = 12
@@ -248,7 +248,7 @@ class Writer:
         self._target = self._random.choice(self._addresses)
         for reply in replies:
             if isinstance(reply, ReplyError) and str(reply).startswith("MOVED"):
-                self._target = str(reply).split()[2]
+                self._target = Endpoint(str(reply).split()[2], access_of(self._target))
 
     def _read_one(self) -> None:
         """Read a previously written key while nothing else is in flight."""
