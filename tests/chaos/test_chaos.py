@@ -15,6 +15,7 @@ from tests.chaos import (
     kill_storm,
     locks,
     lost_majority,
+    rolling_restart,
     scripted,
     snapshot_catchup,
     upgrade,
@@ -49,6 +50,11 @@ def test_kill_storm_of_five_nodes_that_take_snapshots(
 
 def test_lost_majority(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code = lost_majority.main(f"--dir {tmp_path} --rounds 2".split())
+    assert_ok(code, capsys.readouterr().out)
+
+
+def test_rolling_restart(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    code = rolling_restart.main(f"--dir {tmp_path} --store-mb 1 --unions 10 --clients 4".split())
     assert_ok(code, capsys.readouterr().out)
 
 
