@@ -398,6 +398,16 @@ class Limits:
             "The default is 0 if `snapshot_log_bytes` is set.",
         ),
     ] = 100
+    snapshot_replay_ms: Annotated[
+        int,
+        Number(
+            100,
+            86_400_000,
+            "ms",
+            "A snapshot is also due once the log after the last one took this long to apply, or "
+            "40 ms for each MB of the data and its history if that is more.",
+        ),
+    ] = 3000
     snapshot_keep_log_bytes: Annotated[
         int,
         Number(

@@ -251,6 +251,16 @@ class TimingConfig:
             "least 2.5 times `command_timeout_ms`, and 80 % of systemd's `WatchdogSec`.",
         ),
     ] = 240_000
+    shutdown_snapshot_ms: Annotated[
+        int,
+        Number(
+            0,
+            3_600_000,
+            "ms",
+            "Time from a stop signal within which a node may write a snapshot that shortens its "
+            "next start; 0 for none. Keep it 3 s below the supervisor's grace period.",
+        ),
+    ] = 12_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -92,6 +92,7 @@ class Applier:
     def _apply(self, ready: Ready, store: KvStore, listener: ReplicaListener | None) -> None:
         corruption_check = self._corruption_check
         stamped, version, skipped = 0, store.cluster_version, self._admission.identity.skipped
+        begun_ms = self._clock.now_ms()
         for entry in ready.committed:
             self._snapshotter.note_applied(len(entry.payload))
             if entry.kind != KIND_COMMANDS:
@@ -108,10 +109,17 @@ class Applier:
             self.applied_term = entry.term
             corruption_check.note_applied(entry.index, store.state_hash)
             if store.at_checkpoint:
+                # A snapshot that starts here covers the time so far.
+                now_ms = self._clock.now_ms()
+                self._snapshotter.note_apply_time(now_ms - begun_ms)
+                begun_ms = now_ms
                 self._reach_checkpoint(entry, store)
+        now_ms = self._clock.now_ms()
+        if now_ms != begun_ms:
+            self._snapshotter.note_apply_time(now_ms - begun_ms)
         self._core.pace_applying(slowly=store.is_expiring)
         if stamped:
-            self._time_keeper.note(stamped, store.log_time_ms, self._clock.now_ms())
+            self._time_keeper.note(stamped, store.log_time_ms, now_ms)
         while self._batches.errors:
             self._observer.event("answer_failed", detail=self._batches.errors.pop(0))
 

@@ -9,11 +9,13 @@ everything except the jobs runs on one thread.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import itertools
 import math
 import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -137,6 +139,40 @@ class ThreadWorker:
             except queue.Empty:
                 self._when_idle()
         return self._jobs.get()
+
+
+async def run_jobs(
+    jobs: Iterable[Callable[[], object]], deadline_s: float, interrupt: asyncio.Event
+) -> str:
+    """Run optional blocking jobs in order on a thread, producing each while the previous one runs.
+
+    Args:
+        jobs: The jobs.
+        deadline_s: Time on the loop's clock at which to give up, even if a job hangs.
+        interrupt: Gives up once it is set.
+
+    Returns:
+        Why they were not completed; empty if they were.
+    """
+    outcomes: asyncio.Queue[object] = asyncio.Queue()
+    outcomes.put_nowait(None)
+    try:
+        with contextlib.ExitStack() as stack:
+            worker = ThreadWorker(asyncio.get_running_loop(), "raftkv-jobs")
+            stack.callback(worker.stop)
+            async with asyncio.timeout_at(deadline_s):
+                for job in itertools.chain(jobs, [None]):
+                    if isinstance(outcome := await outcomes.get(), BaseException):
+                        raise outcome
+                    if job is not None:
+                        if interrupt.is_set():
+                            return "interrupted"
+                        worker.submit(job, outcomes.put_nowait)
+    except TimeoutError:
+        return "out of time"
+    except Exception as error:
+        return str(error) or repr(error)
+    return ""
 
 
 class SyncWorker(ThreadWorker):

@@ -5,6 +5,8 @@ with the snapshot, apply the committed entries that do not fit in memory, and cr
 Everything is verified before it is used, and damage stops the node with the file and position. A
 new directory gets an identity, which is durable before anything else is written.
 
+A usable shutdown snapshot is loaded in place of the newest one (`replica.snapshots.shutdown`).
+
 Recovery blocks, and runs before the node serves any client.
 """
 
@@ -21,19 +23,20 @@ from raftkv.engine.ready import (
     RecoveredLog,
     SnapshotRecord,
 )
-from raftkv.errors import IdentityRefusedError, ProtocolError
+from raftkv.errors import ConfigError, DamagedDataError, IdentityRefusedError, ProtocolError
 from raftkv.kv.snapshot_loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
+from raftkv.replica.snapshots.interval import UNKNOWN_REPLAY_MS
 from raftkv.replica.writes.apply import replay_entry
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import Clock, Disk, Observer
 from raftkv.storage.damage import damaged
 from raftkv.storage.identity import Identity, load_identity, save_identity
 from raftkv.storage.replacement import check_finished
-from raftkv.storage.snapshots import SnapshotStore, snapshot_name
+from raftkv.storage.snapshots import SHUTDOWN_NAME, SnapshotStore, snapshot_name
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import DIRECTORY
 from raftkv.types import Configuration, Index, SnapshotMeta, WriteSequence
@@ -75,6 +78,8 @@ class Recovered:
     snapshot_revision: int
     # Bytes of the entries after the snapshot that recovery has already applied.
     applied_bytes: int
+    # The time that this took.
+    replay_ms: int
 
 
 def engine_settings(config: Config) -> EngineSettings:
@@ -126,7 +131,9 @@ def recover(
         keeps_reserve=config.limits.disk_reserve_bytes_max > 0,
     )
     newest = snapshots.newest()
-    store = KvStore() if newest is None else load_store(disk, snapshots, newest)
+    loaded, store = _take_shutdown_snapshot(disk, snapshots, identity, observer) or _load_newest(
+        disk, snapshots
+    )
     segment_bytes = config.limits.wal_segment_bytes
     if identity.witness:
         store = WitnessStore.of(store)
@@ -144,7 +151,18 @@ def recover(
         identity = replace(identity, wal_created=True)
         save_identity(disk, identity)
     log = _join(disk, wal, log, newest)
+    if loaded is not None and loaded != newest:
+        if log.term_at(loaded.index) == loaded.term:
+            observer.event("shutdown_snapshot_loaded", index=loaded.index)
+        else:
+            observer.event("shutdown_snapshot_ignored", reason="the log lacks its last entry")
+            store.retire()
+            while store.free_slice():
+                pass
+            loaded, store = _load_newest(disk, snapshots)
+    begun_ms = clock.now_ms()
     log, applied_bytes = _apply_evicted(disk, wal, log, store, identity)
+    replay_ms = clock.now_ms() - begun_ms if loaded == newest else UNKNOWN_REPLAY_MS
     settings = engine_settings(config)
     if identity.witness:
         inflight_bytes_max = min(settings.inflight_bytes_max, WITNESS_INFLIGHT_BYTES_MAX)
@@ -156,9 +174,9 @@ def recover(
             "", tuple(sorted(config.members, key=lambda member: member.id))
         ),
         recovered=log,
-        snapshot=newest,
+        snapshot=loaded,
         # A founding that was interrupted before the pin was set must not go on.
-        admitted=identity.admitted and (not pin or newest is not None or _has_configuration(log)),
+        admitted=identity.admitted and (not pin or loaded is not None or _has_configuration(log)),
         settings=settings,
         random=random,
         new_cluster_id="" if pin else f"{random.getrandbits(128):032x}",
@@ -188,27 +206,61 @@ def recover(
         snapshot_index=newest.index if newest else Index(0),
         snapshot_revision=newest.revision if newest else 0,
         applied_bytes=applied_bytes,
+        replay_ms=replay_ms,
     )
 
 
-def load_store(disk: Disk, snapshots: SnapshotStore, meta: SnapshotMeta) -> KvStore:
+def _load_newest(disk: Disk, snapshots: SnapshotStore) -> tuple[SnapshotMeta | None, KvStore]:
+    newest = snapshots.newest()
+    return newest, KvStore() if newest is None else load_store(disk, snapshots, newest)
+
+
+def _take_shutdown_snapshot(
+    disk: Disk, snapshots: SnapshotStore, identity: Identity, observer: Observer
+) -> tuple[SnapshotMeta, KvStore] | None:
+    """Load the shutdown snapshot if there is one that fits, and delete it in any case."""
+    if not disk.exists(SHUTDOWN_NAME):
+        return None
+    newest = snapshots.newest()
+    covered = newest.index if newest else 0
+    try:
+        meta = snapshots.meta(SHUTDOWN_NAME)
+        # `recover`, `wal skip` or an older release may have used the directory since.
+        if (
+            meta.index > covered
+            and meta.configuration.cluster_id == identity.cluster_id
+            and not identity.witness
+            and not any(covered < index <= meta.index for index, _ in identity.skipped)
+        ):
+            return meta, load_store(disk, snapshots, meta, SHUTDOWN_NAME)
+        reason = "it is outdated"
+    except (ConfigError, DamagedDataError):
+        reason = "it is incomplete or unreadable"
+    finally:
+        disk.remove(SHUTDOWN_NAME)
+    observer.event("shutdown_snapshot_ignored", reason=reason)
+    return None
+
+
+def load_store(disk: Disk, snapshots: SnapshotStore, meta: SnapshotMeta, name: str = "") -> KvStore:
     """Load a snapshot, and check that its data matches its header.
 
     Raises:
         DamagedDataError: A checksum or the hash of the data does not match.
     """
     loader = SnapshotLoader()
-    reader = snapshots.reader(meta)
+    name = name or snapshot_name(meta)
+    reader = snapshots.reader(name)
     try:
         for piece in reader:
             loader.feed(piece)
         store = loader.finish()
     except ProtocolError as error:
-        raise damaged(disk, snapshot_name(meta), 0, f"invalid snapshot data: {error}") from None
+        raise damaged(disk, name, 0, f"invalid snapshot data: {error}") from None
     finally:
         reader.close()
     if loader.image_hash != meta.image_hash or store.applied_index != meta.index:
-        raise damaged(disk, snapshot_name(meta), 0, "snapshot data does not match its header")
+        raise damaged(disk, name, 0, "snapshot data does not match its header")
     return store
 
 

@@ -19,6 +19,7 @@ from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import Stopped
 from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.reads.linearizable import Read, Reads
+from raftkv.replica.snapshots import shutdown
 from raftkv.replica.tracing import Tracer
 from raftkv.replica.views import ReplicaViews
 from raftkv.replica.writes.proposals import Batches
@@ -141,6 +142,10 @@ class ReplicaRequests(ReplicaViews):
             return
         self._snapshots.snapshotter.request(completion)
         self._wake()
+
+    def shutdown_snapshot(self) -> shutdown.Jobs | None:
+        """Return the jobs that write a snapshot after the last turn; None if none is wanted."""
+        return None if self.stopped is not None else self._snapshots.at_shutdown(self.store)
 
     @property
     def snapshot_limits(self) -> Limits:

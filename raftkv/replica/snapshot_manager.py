@@ -13,11 +13,13 @@ from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Inbound, SnapshotReceived, SnapshotTaken
 from raftkv.kv.store import KvStore
+from raftkv.replica.log.disk_reserve import store_bytes
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.recovery import Recovered
-from raftkv.replica.snapshots import transfer
+from raftkv.replica.snapshots import shutdown, transfer
 from raftkv.replica.snapshots.checkpoints import Checkpoints
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
+from raftkv.replica.snapshots.interval import shortens_restart
 from raftkv.replica.snapshots.keyless import KeylessSnapshots
 from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.replica.writes.witness_store import WitnessStore
@@ -64,6 +66,7 @@ class SnapshotManager:
         """
         self._core: RaftCore = recovered.core
         self._clock = clock
+        self._files = recovered.snapshots
         self._corruption_check = corruption_check
         self._step_now = step_now
         self._discard = discard
@@ -96,6 +99,7 @@ class SnapshotManager:
             space=space,
             wake=wake,
             log_bytes=recovered.applied_bytes,
+            replay_ms=recovered.replay_ms,
             snapshot_index=recovered.snapshot_index,
             snapshot_revision=recovered.snapshot_revision,
             wall_ms=clock.wall_ms,
@@ -125,6 +129,13 @@ class SnapshotManager:
         witnesses = tuple(filter(core.is_witness_peer, peers))
         self.sender.turn(tuple(node for node in peers if node not in witnesses), core.term, now_ms)
         self._witness_sender.turn(self._keyless.prepare(witnesses, store), core.term, now_ms)
+
+    def at_shutdown(self, store: KvStore) -> shutdown.Jobs | None:
+        """Return the jobs that write a shutdown snapshot; None if the replay would be short."""
+        limits, replay_ms = self.snapshotter.limits, self.snapshotter.replay_ms
+        if self._core.is_witness or not shortens_restart(limits, store_bytes(store), replay_ms):
+            return None
+        return shutdown.writing_jobs(self._core, store, self._files)
 
     def stop_sending(self) -> None:
         """End every transfer."""

@@ -1,7 +1,8 @@
 """Writing, reading, sending and receiving snapshot files.
 
 The `snapshots/` directory holds complete files named by index and term, at most one file being
-written, and at most one being received. The snapshot data is opaque here.
+written, at most one being received, and between a stop and the next start perhaps a shutdown
+snapshot. The snapshot data is opaque here.
 
 Invariants: a file gets a snapshot's name only when it is complete, durable and verified by reading
 it back; only `prune` removes an older snapshot, and only after that; opening the store removes the
@@ -44,6 +45,7 @@ from raftkv.types import SnapshotMeta
 DIRECTORY = "snapshots"
 CHUNK_BYTES = 256 * 1024
 _WRITING_NAME = f"{DIRECTORY}/writing"
+SHUTDOWN_NAME = f"{DIRECTORY}/shutdown"
 _SNAPSHOT_PATTERN = re.compile(r"[0-9]{20}-[0-9]{10,}\.snapshot")
 _CONTENT_ID_PATTERN = re.compile(r"[0-9a-f]{32}")
 _PART_SUFFIX = ".part"
@@ -174,7 +176,7 @@ class SnapshotStore:
         """Read the header and footer; return the metadata and the raw footer frame."""
         with _ReportDamage(self._disk, name):
             meta, footer_frame = _read_ends(file)
-            if snapshot_name(meta) != name:
+            if name not in (snapshot_name(meta), SHUTDOWN_NAME):
                 raise SnapshotFormatError(0, f"this is {snapshot_name(meta)} under another name")
         return meta, footer_frame
 
@@ -200,6 +202,11 @@ class SnapshotStore:
         _require_space(self._disk, expected_bytes)
         reserve = self.reserve if self._disk.free_bytes() < self.reserve.size() else None
         return SnapshotWriter(self._disk, meta, self._chunk_bytes, reserve)
+
+    def shutdown_writer(self, meta: SnapshotMeta, expected_bytes: int) -> SnapshotWriter:
+        """Like `writer`, for `SHUTDOWN_NAME`. It never uses the reserve."""
+        _require_space(self._disk, expected_bytes)
+        return SnapshotWriter(self._disk, meta, self._chunk_bytes, name=SHUTDOWN_NAME)
 
     # ----------------------------------------------------------- receiving
 
@@ -330,14 +337,20 @@ class SnapshotWriter:
     """Writes one snapshot to a temporary file; created by `SnapshotStore.writer`."""
 
     def __init__(
-        self, disk: Disk, meta: SnapshotMeta, chunk_bytes: int, reserve: DiskReserve | None = None
+        self,
+        disk: Disk,
+        meta: SnapshotMeta,
+        chunk_bytes: int,
+        reserve: DiskReserve | None = None,
+        name: str = _WRITING_NAME,
     ) -> None:
+        self._name = name
         self._disk = disk
         self._meta = meta
         self._chunk_bytes = chunk_bytes
         # Set if this file is being written into the reserve's space.
-        self._reserve = reserve if reserve and reserve.lend_as(_WRITING_NAME) else None
-        self._file = begin_file(disk, _WRITING_NAME, create=self._reserve is None)
+        self._reserve = reserve if reserve and reserve.lend_as(name) else None
+        self._file = begin_file(disk, name, create=self._reserve is None)
         self._syncs = IncrementalSync(self._file)
         self._open = True
         self._digest = hashlib.blake2b(digest_size=DIGEST_SIZE)
@@ -376,6 +389,25 @@ class SnapshotWriter:
             DamagedDataError: The data read back differs from what was written.
             ValueError: `meta` describes another snapshot.
         """
+        self._complete(meta)
+        yield None
+        with _ReportDamage(self._disk, self._name):
+            for _ in walk(self._file, self._file.size()):
+                yield None
+            found, _ = _read_ends(self._file)
+        self._open = False
+        self._file.close()
+        self._disk.rename(self._name, snapshot_name(found))
+        self._disk.sync_directory(DIRECTORY)
+        yield found
+
+    def close(self, meta: SnapshotMeta) -> None:
+        """Like `finish`, but neither verify nor rename the file. Blocks."""
+        self._complete(meta)
+        self._open = False
+        self._file.close()
+
+    def _complete(self, meta: SnapshotMeta) -> None:
         if dataclasses.replace(meta, image_hash=self._meta.image_hash) != self._meta:
             raise ValueError(
                 "the metadata differs from the metadata that this snapshot was started with"
@@ -398,16 +430,6 @@ class SnapshotWriter:
         except DiskFullError:
             self.abort()
             raise
-        yield None
-        with _ReportDamage(self._disk, _WRITING_NAME):
-            for _ in walk(self._file, self._file.size()):
-                yield None
-            found, _ = _read_ends(self._file)
-        self._open = False
-        self._file.close()
-        self._disk.rename(_WRITING_NAME, snapshot_name(found))
-        self._disk.sync_directory(DIRECTORY)
-        yield found
 
     def abort(self) -> None:
         """Discard the file. Does nothing after `finish` or an earlier `abort`."""
@@ -415,9 +437,9 @@ class SnapshotWriter:
             self._open = False
             self._file.close()
             if self._reserve is not None:
-                self._reserve.take_back(_WRITING_NAME)
+                self._reserve.take_back(self._name)
             else:
-                self._disk.remove(_WRITING_NAME)
+                self._disk.remove(self._name)
 
     def _put_chunk(self) -> None:
         pieces = self._pending

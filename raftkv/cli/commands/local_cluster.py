@@ -48,7 +48,7 @@ DIRECTORY_DEFAULT = Path("raftkv-data")
 # The smallest cluster that survives the loss of a node.
 NODES = 3
 # A node stops by itself within 5 s of SIGTERM.
-STOP_S_MAX = 8.0
+STOP_S_MAX = 15.0
 _POLL_S = 0.05
 _LOG_TAIL_BYTES = 8192
 # Holds the current `--set` overrides, so that a restarted node gets them too.

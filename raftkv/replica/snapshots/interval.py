@@ -3,6 +3,8 @@
 A snapshot costs as much as the store holds, so the log between two of them grows with the store.
 That keeps the cost of a write constant. The interval is never below `limits.snapshot_log_bytes`;
 above it, it is bounded by the time to replay the log and by the free disk space.
+
+A few bytes of log may take seconds to apply, so there is also an interval of measured apply time.
 """
 
 from __future__ import annotations
@@ -16,6 +18,12 @@ from raftkv.config.schema import Limits
 # as at least this many bytes for each.
 REVISION_BYTES = 100
 ENTRY_BYTES = 1000
+# About how much of a store is written or loaded in a millisecond of processor time.
+SNAPSHOT_BYTES_PER_MS = 100_000
+# Applying may take this multiple of the cost of a snapshot before one is due.
+REPLAY_SHARE = 4
+# Stands for the apply time of a log that a shutdown snapshot let the node skip.
+UNKNOWN_REPLAY_MS = 1 << 40
 
 
 class UncoveredLog(NamedTuple):
@@ -24,6 +32,16 @@ class UncoveredLog(NamedTuple):
     size_bytes: int
     entries: int
     revisions: int
+
+
+def interval_ms(limits: Limits, store_bytes: int) -> int:
+    """Return the apply time after which a snapshot is due."""
+    return max(limits.snapshot_replay_ms, REPLAY_SHARE * store_bytes // SNAPSHOT_BYTES_PER_MS)
+
+
+def shortens_restart(limits: Limits, store_bytes: int, replay_ms: int) -> bool:
+    """Whether a log that took `replay_ms` to apply is worth a snapshot at shutdown."""
+    return replay_ms >= max(limits.snapshot_replay_ms, store_bytes // SNAPSHOT_BYTES_PER_MS) // 2
 
 
 def interval_bytes(

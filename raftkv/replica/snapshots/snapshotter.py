@@ -33,7 +33,7 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_reserve import ReserveSize, store_bytes
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
-from raftkv.replica.snapshots.interval import UncoveredLog, interval_bytes
+from raftkv.replica.snapshots.interval import UncoveredLog, interval_bytes, interval_ms
 from raftkv.seams import DISK_FULL, STATES_DIFFER, Completion, Failure, Observer, Worker
 from raftkv.storage.snapshots import SnapshotStore, SnapshotWriter
 from raftkv.types import Configuration, Index, SnapshotMeta, SnapshotStats, Term
@@ -143,6 +143,7 @@ class Snapshotter:
         took_pieces: Whether the last call to `turn` encoded snapshot data.
         wants_checkpoint: Whether a snapshot needs a checkpoint, to start at or to be confirmed by.
         snapshot_index: Index of the newest snapshot; 0 if there is none.
+        replay_ms: Time that the log after that snapshot took to apply.
     """
 
     def __init__(
@@ -161,6 +162,7 @@ class Snapshotter:
         space: DiskSpaceGuard,
         wake: Callable[[], None],
         log_bytes: int,
+        replay_ms: int,
         snapshot_index: Index,
         snapshot_revision: int,
         wall_ms: Callable[[], int],
@@ -187,6 +189,8 @@ class Snapshotter:
         self._log_bytes = log_bytes
         self._uncovered_bytes = log_bytes
         self._interval_bytes = limits.snapshot_log_bytes
+        self._log_ms = self.replay_ms = replay_ms
+        self._interval_ms = limits.snapshot_replay_ms
         self._measure_ms = 0
         self._due_ms: int | None = None
         self.took_pieces = self.wants_checkpoint = False
@@ -199,6 +203,16 @@ class Snapshotter:
         """Count bytes of applied entries since the last snapshot."""
         self._log_bytes += size
         self._uncovered_bytes += size
+
+    def note_apply_time(self, duration_ms: int) -> None:
+        """Count time spent applying entries, which a restart would spend again."""
+        self._log_ms += duration_ms
+        self.replay_ms += duration_ms
+
+    @property
+    def _intervals(self) -> float:
+        """The log since the last attempt, in intervals of bytes or of time, whichever is more."""
+        return max(self._log_bytes / self._interval_bytes, self._log_ms / self._interval_ms)
 
     def saving(self, revision: int) -> SnapshotStats:
         """Return the snapshot status, given the store's current revision."""
@@ -213,7 +227,7 @@ class Snapshotter:
         """Restart the counters after a snapshot from the leader was installed."""
         self._note_saved(meta, self._saved.duration_ms)
         self.snapshot_index = meta.index
-        self._log_bytes = self._uncovered_bytes = 0
+        self._log_bytes = self._uncovered_bytes = self._log_ms = self.replay_ms = 0
         self._background.submit(self._snapshots.prune, self._pruned)
 
     def request(self, completion: Completion) -> None:
@@ -239,8 +253,8 @@ class Snapshotter:
             return
         is_short = self._space.missing_bytes > 0 and self._frees_log_space(store, now_ms)
         # In the middle of a chunked command, a snapshot would add load and save half a value.
-        due_bytes = self._interval_bytes * (OVERDUE_SHARE if store.has_incomplete_command else 1)
-        is_due = self._requests or is_short or self._log_bytes >= due_bytes
+        due_intervals = OVERDUE_SHARE if store.has_incomplete_command else 1
+        is_due = self._requests or is_short or self._intervals >= due_intervals
         if not is_due:
             self._due_ms = None
             self._keep_reserve(store, now_ms)
@@ -266,6 +280,7 @@ class Snapshotter:
             entries=store.applied_index - self.snapshot_index,
             revisions=store.revision - self._saved_revision,
         )
+        self._interval_ms = interval_ms(self.limits, store_bytes(store))
         self._interval_bytes = interval_bytes(
             self.limits, store_bytes(store), log, self._snapshots.free_bytes
         )
@@ -304,7 +319,7 @@ class Snapshotter:
             Whether a snapshot of this index has started, so that its hash will be reported.
         """
         self._measure(store, now_ms)
-        is_due = self._requests or 2 * self._log_bytes >= self._interval_bytes
+        is_due = self._requests or 2 * self._intervals >= 1
         is_due = is_due or self._due_ms is not None
         if self._attempt is None and not self._is_clearing and is_due:
             self._start(store, now_ms, at_checkpoint=True)
@@ -318,7 +333,7 @@ class Snapshotter:
         term = self._core.log.term_at(index)
         if term is None:
             raise AssertionError(f"applied entry {index} is not in the log")
-        self._log_bytes = 0
+        self._log_bytes = self._log_ms = 0
         state_snapshot = store.start_snapshot()
         meta = snapshot_meta(state_snapshot, Term(term), self._core.configuration_at(index))
         try:
@@ -355,7 +370,7 @@ class Snapshotter:
                 self._write_pieces(attempt, now_ms)
 
     def _is_pressed(self, attempt: _Attempt) -> bool:
-        is_overdue = self._log_bytes >= OVERDUE_SHARE * self._interval_bytes
+        is_overdue = self._intervals >= OVERDUE_SHARE
         return is_overdue or attempt.state_snapshot.retains_too_much
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
@@ -480,7 +495,7 @@ class Snapshotter:
         waiting, self._waiting = self._waiting, []
         if taken.index > self.snapshot_index:
             self.snapshot_index = taken.index
-            self._uncovered_bytes = self._log_bytes
+            self._uncovered_bytes, self.replay_ms = self._log_bytes, self._log_ms
             self._deliver(SnapshotTaken(taken, self._keep_from(taken.index)))
         self._observer.event("snapshot_taken", index=taken.index, keys=taken.keys)
         self._prune()

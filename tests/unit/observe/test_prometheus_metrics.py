@@ -39,8 +39,8 @@ def node_metrics(shown=LEADER, events=None, groups=()) -> NodeMetrics:
 
 def test_numbers_of_a_status() -> None:
     shown = status(
-        apply_lag_ms=1500, disk_full=True, log_memory_bytes=4096, log_memory_entries=8, dataset_bytes=700,
-        dataset_bytes_max=900, leases=6, clock_error_ms=-2500,
+        disk_full=True, log_memory_bytes=4096, log_memory_entries=8, dataset_bytes=700,
+        dataset_bytes_max=900, leases=6, clock_error_ms=-2500, apply_lag_ms=1500,
     )  # fmt: skip
     samples = scrape(node_metrics(shown))
     expected = {

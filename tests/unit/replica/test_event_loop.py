@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler
+from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler, run_jobs
 
 
 class FakeReplica:
@@ -339,3 +339,20 @@ def test_the_boot_clock_never_goes_back() -> None:
     readings = [clock.now_ms() for _ in range(1000)]
     assert readings == sorted(readings)
     assert clock.wall_ms() > 1_600_000_000_000
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("reason", ["", "interrupted", "out of time", "division by zero"])
+async def test_optional_jobs_end_at_a_signal_a_deadline_or_an_error(reason: str) -> None:
+    loop, interrupt, ran = asyncio.get_running_loop(), asyncio.Event(), []
+    hang = threading.Event()
+    first = {
+        "": lambda: None,
+        "interrupted": lambda: loop.call_soon_threadsafe(interrupt.set),
+        "out of time": hang.wait,
+        "division by zero": lambda: 1 / 0,
+    }[reason]
+    deadline_s = loop.time() + (0 if reason == "out of time" else 60)
+    assert await run_jobs([first, lambda: ran.append(1)], deadline_s, interrupt) == reason
+    hang.set()
+    assert ran == ([] if reason else [1])

@@ -6,14 +6,29 @@ Uses its own random generator, so the choice of the other faults does not depend
 
 from __future__ import annotations
 
+import contextlib
 import random
 from collections import Counter
 
+from raftkv.errors import StorageError
 from tests.support.sim.cluster import Cluster, SimNode
 from tests.support.sim.faults.stalls import stall
 
 SLOW_APPLIER = "slow_applier"
-KINDS = (SLOW_APPLIER,)
+SHUTDOWN_SNAPSHOT = "shutdown_snapshot"
+KINDS = (SLOW_APPLIER, SHUTDOWN_SNAPSHOT)
+
+
+def stop_with_snapshot(node: SimNode, *, power_cut: bool = False) -> None:
+    """End a node's process after its shutdown snapshot, if it wants one. Its log is not synced."""
+
+    def write() -> None:
+        with contextlib.suppress(StorageError):
+            for job in node.replica.shutdown_snapshot() or ():
+                job()
+
+    node.guarded(write)
+    node.crash(power_cut=power_cut)
 
 
 class SlowAppliers:
@@ -24,7 +39,7 @@ class SlowAppliers:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self.entry_ms: dict[str, float] = {}
+        self.entry_ms: dict[str, int] = {}
         self._applied: dict[str, int] = {}
         cluster.turn_listeners.append(self._turned)
 
@@ -39,6 +54,7 @@ class SlowAppliers:
             and node.frozen_for_ms < 5
         ):
             replica._core.pace_applying(slowly=True)
+            replica._snapshots.snapshotter.note_apply_time(entry_ms)
             stall(node, entry_ms, applying=True)
 
 
@@ -76,4 +92,14 @@ class SlowApplierNemesis:
         for name in names if dice.random() < 0.15 else dice.sample(names, min(1, len(names))):
             self.fired[SLOW_APPLIER] += 1
             self._slow[name] = dice.choice([20, 60, 150])
-        self._cluster.world.after(dice.uniform(1000, 6000), self._rest)
+        self._cluster.world.after(dice.uniform(1000, 6000), self._end)
+
+    def _end(self) -> None:
+        """Restart one of the slow nodes if its log is now worth a shutdown snapshot."""
+        for name in list(self._slow)[:1]:
+            node = self._cluster.nodes[name]
+            if node.alive and node.replica.shutdown_snapshot() is not None:
+                self.fired[SHUTDOWN_SNAPSHOT] += 1
+                stop_with_snapshot(node, power_cut=self._dice.random() < 0.3)
+                node.start()
+        self._rest()
