@@ -331,7 +331,8 @@ class RequestDispatcher:
         if spec.kind == _SLICED:
             self._read_sliced(pipeline, single, linearizable=True)
         else:
-            self._replica.read([command], pipeline.begin_alone(_run_of(pipeline, single)))
+            pipeline.begin_alone(run := _run_of(pipeline, single))
+            self._replica.read([command], pipeline.timed(run))
             pipeline.wait(requests, position + 1)
         return 0
 
@@ -372,15 +373,16 @@ class RequestDispatcher:
             self._read_sliced(pipeline, single, linearizable=False)
             return
         run = Run(pipeline, requests, position, position + 1)
-        self._replica.read_in_turn(command, pipeline.begin_alone(run))
+        pipeline.begin_alone(run)
+        self._replica.read_in_turn(command, pipeline.timed(run))
         pipeline.wait(requests, position + 1)
 
     def _read_sliced(
         self, pipeline: RequestPipeline, single: Single, *, linearizable: bool
     ) -> None:
         requests, position, _, command = single
-        slot = pipeline.begin_alone(SlicedRun(pipeline, requests, position, position + 1))
-        self._replica.read_sliced(command, slot, linearizable=linearizable)
+        pipeline.begin_alone(run := SlicedRun(pipeline, requests, position, position + 1))
+        self._replica.read_sliced(command, pipeline.timed(run), linearizable=linearizable)
         pipeline.wait(requests, position + 1)
 
     def _refuse_growth(self, pipeline: RequestPipeline, single: Single) -> int:

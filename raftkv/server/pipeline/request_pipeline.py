@@ -340,17 +340,20 @@ class RequestPipeline:
         self.replies.expect(run)
         return self.timed(run)
 
-    def begin_alone(self, run: Run) -> Completion:
-        """Like `begin`, but make all later requests wait until this group has finished."""
+    def begin_alone(self, run: Run) -> None:
+        """Reserve reply positions for a group of requests, which all later ones wait for."""
         self.block_later_requests(run)
-        return self.begin(run)
+        self.replies.expect(run)
 
     def block_later_requests(self, run: Run) -> None:
         """Make all later requests wait until the already started group `run` has finished."""
         run.exclusive = self._exclusive = True
 
     def timed(self, run: Run) -> Completion:
-        """Wrap a group of requests so that they fail at their original deadline."""
+        """Wrap a group of requests so that they fail at their original deadline.
+
+        From then on, only the wrapper may complete them.
+        """
         return self.context.holding.timed(run) if self.waiting_since_ms else run
 
     def wait(self, requests: list[list[bytes]], position: int) -> None:
