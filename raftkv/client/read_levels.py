@@ -194,8 +194,7 @@ def _try(
         exchanged = yield Exchange(address, payload, len(args), reply_s_max, reusable)
         if exchanged.fate is ExchangeStatus.TIMED_OUT and session is not None:
             break  # The node may still be catching up to the token.
-        is_down = exchanged.fate in (ExchangeStatus.UNREACHABLE, ExchangeStatus.TIMED_OUT)
-        route.note(address, exchanged.detail if is_down else "", clock())
+        retry_policy.note_liveness(route, address, exchanged, len(requests), clock())
         if exchanged.fate is ExchangeStatus.COMPLETE or clock() >= end_s:
             break
     replies = list(exchanged.replies)

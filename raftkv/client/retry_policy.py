@@ -353,8 +353,7 @@ def _converse(
             # The previous error is more informative than this attempt's timeout.
             return results
         if exchanged.fate is not ExchangeStatus.TIMED_OUT or waited_s >= CONNECT_S_MAX:
-            is_down = exchanged.fate in (ExchangeStatus.UNREACHABLE, ExchangeStatus.TIMED_OUT)
-            route.note(address, exchanged.detail if is_down else "", clock())
+            note_liveness(route, address, exchanged, len(rest), clock())
         tried = True
         first = _record(results, first, rest, exchanged)
         moved = None if route.pinned else _redirect(results, first, exchanged.fate)
@@ -379,6 +378,20 @@ def _converse(
         yield Pause(min(back_off_s(pauses, rand()), max(0.0, end_s - clock())))
         pauses += 1
         free_tries = FREE_TRIES_AFTER_PAUSE
+
+
+def note_liveness(
+    route: Route, address: str, exchanged: ExchangeResult, request_count: int, now_s: float
+) -> None:
+    """Record what a round trip has shown about whether its node is up.
+
+    A pipeline that times out may only be long. If its node hangs, the next connection shows that.
+    """
+    is_late = exchanged.fate is ExchangeStatus.TIMED_OUT
+    if exchanged.fate is ExchangeStatus.UNREACHABLE or (is_late and request_count == 1):
+        route.note(address, exchanged.detail, now_s)
+    elif exchanged.replies or not is_late:
+        route.note(address, "", now_s)
 
 
 def _is_without_leader(

@@ -456,3 +456,13 @@ def test_what_is_learned_on_a_pinned_route_is_known_to_the_whole_client() -> Non
     retry_policy.accept_handshake(route.pin(A), A, [{}, slots((b"c", 3), (b"a", 1))])
     assert route.addresses == (A, C)
     assert route.choose(0.0) == C
+
+
+@pytest.mark.parametrize("replies", [(), (b"v",)])
+def test_a_slow_pipeline_reports_no_node_as_down(replies: tuple[bytes, ...]) -> None:
+    talk = Talk(*[GET] * 9)
+    while talk.wait().results is None:
+        talk.now_s += talk.exchange.reply_s_max
+        talk.reply(*replies, fate=ExchangeStatus.TIMED_OUT, detail="no reply in time")
+    assert str(talk.results[-1]) == "no reply in time"
+    assert talk.route.down(talk.now_s) == {}
