@@ -118,9 +118,9 @@ class ReplicaRequests(ReplicaViews):
         """Evaluate one read on this node's store immediately."""
         return self.store.execute(command)
 
-    def read_in_turn(self, command: Command, completion: Completion) -> None:
-        """Evaluate one read on this node's store, after the clients that already wait."""
-        self._read_turns.serve(self.store, Read([command], completion, sliced=False))
+    def read_in_turn(self, commands: Sequence[Command], completion: Completion) -> None:
+        """Evaluate reads on this node's store, after the clients that already wait."""
+        self._read_turns.serve(self.store, Read(commands, completion, sliced=False))
 
     def await_keys(self, keys: Collection[bytes]) -> None:
         """Watch `keys` for blocked clients, recording when a collection is created or removed."""

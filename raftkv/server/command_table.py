@@ -19,7 +19,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.audited_commands import nested_audited_commands
 from raftkv.kv.catalog.acl_categories import categories_of
 from raftkv.kv.catalog.arguments import Parser, RunParser
-from raftkv.kv.catalog.key_specs import ONCE_ARGS
+from raftkv.kv.catalog.key_specs import ONCE_ARGS, block_position
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS, Row
 
@@ -45,7 +45,8 @@ class Kind(enum.IntEnum):
 
 
 # Plain integers, like `CommandSpec.kind`: looking up an enum member is slow.
-_DATA_KINDS = (int(Kind.READ), int(Kind.WRITE), int(Kind.BLOCKING))
+_BLOCKING = int(Kind.BLOCKING)
+_DATA_KINDS = (int(Kind.READ), int(Kind.WRITE), _BLOCKING)
 # These are checked against maxmemory when applied: growth depends on inner commands or options.
 _GROWING_PERHAPS = frozenset(("outside", "may_grow"))
 _KINDS = {
@@ -194,6 +195,10 @@ class CommandSpec:
         self.internal_form = copy(self)
         self.internal_form.kind = int(Kind.WRITE)
         self.internal_form.parse = parser
+
+    def may_block(self, arguments: list[bytes]) -> bool:
+        """Whether a request may wait for data; a stream read does so only with BLOCK."""
+        return self.kind == _BLOCKING and (self.group != "stream" or block_position(arguments) > 0)
 
     def refuse_arity(self) -> CommandError:
         """Return Redis' error for a wrong number of arguments."""

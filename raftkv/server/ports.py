@@ -164,8 +164,8 @@ class ReplicaControl(Protocol):
         """Evaluate one read on this node's store, at once."""
         ...
 
-    def read_in_turn(self, command: Command, completion: Completion) -> None:
-        """Evaluate one read on this node's store, after the clients that already wait."""
+    def read_in_turn(self, commands: Sequence[Command], completion: Completion) -> None:
+        """Evaluate reads on this node's store, after the clients that already wait."""
         ...
 
     def staleness_ms(self) -> int | None:

@@ -38,6 +38,7 @@ from raftkv.server.command_table import CommandSpec, check_allowed_in_transactio
 from raftkv.types import NullArray
 
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
+QUEUED: Final = b"+QUEUED\r\n"
 # Queued, but executed by this node after the transaction.
 _PUBLISHING: Final = frozenset(("publish", "spublish"))
 _REPORTING: Final = frozenset(
@@ -221,6 +222,25 @@ class AuditedRequest(TransactionRequest):
     noted: list[list[bytes]]
 
 
+class AnsweredRequest(list[bytes]):
+    """Keeps the reply to MULTI or to a queued command in its place while EXEC is rerouted."""
+
+    __slots__ = ("reply",)
+
+    def __init__(self, reply: bytes) -> None:
+        super().__init__([b""])
+        self.reply = reply
+
+
+def before_exec(replies: list[bytes]) -> list[list[bytes]]:
+    """Return placeholders for the replies before an EXEC, if all belong to its transaction.
+
+    A whole transaction leaves its connection unchanged, so earlier requests can still be rerouted.
+    """
+    expected = [OK_BYTES] + [QUEUED] * (len(replies) - 1)
+    return [*map(AnsweredRequest, replies)] if replies == expected else []
+
+
 def request_of(
     queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
 ) -> list[bytes]:
@@ -320,6 +340,9 @@ class LocalCommands:
         self._bytes_max = bytes_max
         # By id(request); the request is kept so that its id is not reused.
         self._pending: dict[int, tuple[list[bytes], _Insertions, Executor]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._pending)
 
     def separate(
         self,

@@ -28,6 +28,7 @@ from raftkv.resp.encoder import (
     is_bulky,
 )
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
+from raftkv.server.clients.multi import TransactionRequest, before_exec
 from raftkv.server.clients.runs import Run
 
 # Limit: bytes of immediate replies that may wait for earlier requests.
@@ -63,6 +64,7 @@ class ReplyQueue:
         has_unknown: The outcome of some request is unknown.
         returned: A run that was definitely not proposed, and all requests that were in the queue,
             to be rerouted. The queue is then empty.
+        exec_waits: The request after those in `queue` is an EXEC that has not started.
         has_messages: Some push messages have not been sent yet.
     """
 
@@ -72,6 +74,7 @@ class ReplyQueue:
         "_pipeline_max",
         "_ready_bytes",
         "_report",
+        "exec_waits",
         "goes_on",
         "has_messages",
         "has_paused",
@@ -109,7 +112,7 @@ class ReplyQueue:
         self._ready_bytes = 0  # size plus fixed cost of the immediate replies in `ready`
         self.unanswered = self.waiting_bytes = 0
         self.reads_pending = self.writes_pending = 0
-        self.has_unknown = self.has_paused = False
+        self.has_unknown = self.has_paused = self.exec_waits = False
         self.returned: tuple[Run, list[list[bytes]]] | None = None
         self._messages: list[bytes] = []  # push messages that wait for the current reply to end
         self.has_messages = False
@@ -159,6 +162,11 @@ class ReplyQueue:
             self.writes_pending += 1
         else:
             self.reads_pending += 1
+
+    def reserve(self, run: Run) -> None:
+        """Like `expect`, for requests that neither read nor write the store."""
+        self.queue.append(run)
+        self.unanswered += run.end - run.first
 
     def withdraw(self, run: Run) -> None:
         """Undo the last `expect`, for requests that were not started after all."""
@@ -347,8 +355,10 @@ class ReplyQueue:
         """Reroute requests rejected with NOT_LEADER, or fail them if that would reorder them."""
         requests: list[list[bytes]] = []
         messages: list[bytes] = []
+        answers: list[bytes] = []
         for later in self.queue:
             if later.__class__ is bytes:
+                answers.append(later)
                 continue
             if not later.finished:
                 return False
@@ -357,11 +367,16 @@ class ReplyQueue:
                 messages += later.replies
                 continue
             if later.failure is not None and later.failure.reason == NOT_LEADER.reason:
+                if isinstance(later.requests[later.first], TransactionRequest):
+                    requests += before_exec(answers)
                 requests += later.requests[later.first : later.end]
+            answers = []
+        if self.exec_waits:
+            requests += before_exec(answers)
         # Reroute only if no later request was executed or answered; otherwise reject this run.
         if len(requests) == self.unanswered and not self.has_unknown:
             self.queue.clear()
-            self.unanswered = 0
+            self.unanswered = self.waiting_bytes = 0
             ready += messages
             self.returned = (run, requests)
             return False

@@ -2,7 +2,7 @@
 
 A follower may deny a request only because it has not yet applied a grant. So before it reports a
 denial, it catches up to the leader's read index and checks again. If no leader responds, the local
-ACL state decides.
+ACL state decides. It also catches up after a client has changed its own user.
 
 A request that is denied only because the login is provisional waits as it would for a leader.
 
@@ -16,7 +16,8 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.apply.exactly_once import ONCE_HEAD
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import NOT_LEADER, Failure
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.auth.provisional import UNCONFIRMED
@@ -26,6 +27,13 @@ from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
 _ANY_READ: Final = (int(Opcode.ACL_USERS),)
+_ONCE: Final = int(Opcode.ONCE)
+_USER_CHANGES: Final = (int(Opcode.ACL_SETUSER), int(Opcode.ACL_DELUSER))
+
+
+def changes_users(command: Command) -> bool:
+    """Whether a command changes the ACL, so that later requests cannot be checked before it."""
+    return command[ONCE_HEAD if command[0] == _ONCE else 0] in _USER_CHANGES
 
 
 class _Confirmation:
@@ -90,11 +98,17 @@ class AclCheck:
         ):
             pipeline.rechecked_request = None
             return False
-        run = Run(pipeline, [arguments], 0, 1)
-        pipeline.begin_alone(run)
-        replica.read_by_index((_ANY_READ,), _Confirmation(pipeline, run))
-        pipeline.wait(requests, position + 1)
+        self.catch_up(pipeline, requests, position)
         return True
+
+    def catch_up(
+        self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int
+    ) -> None:
+        """Continue at `position` once this follower has applied the leader's read index."""
+        run = Run(pipeline, [requests[position]], 0, 1)
+        pipeline.begin_alone(run)
+        self._context.replica.read_by_index((_ANY_READ,), _Confirmation(pipeline, run))
+        pipeline.wait(requests, position + 1)
 
     def note(self, pipeline: RequestPipeline, error: CommandError, context: str) -> None:
         """Record a denial in the ACL log of the client's own node.

@@ -30,10 +30,13 @@ from raftkv.server.auth.accounts import OPERATOR
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
 from raftkv.server.blocking.requests import blocking_pop, with_last_ids
+from raftkv.server.clients.deferred_publishes import DeferredPublishes
 from raftkv.server.clients.flush_queue import Flushable
 from raftkv.server.clients.memory_budget import OVERLOADED
 from raftkv.server.clients.multi import (
     ABORTED,
+    QUEUED,
+    AnsweredRequest,
     AuditedRequest,
     LocalCommands,
     Transaction,
@@ -49,7 +52,7 @@ from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.runs import AclCheckedRun, DeferredResult, Run, SlicedRun
 from raftkv.server.cluster.topology import redis_address
 from raftkv.server.command_table import ArgumentError, CommandSpec, Kind
-from raftkv.server.pipeline.acl_check import AclCheck
+from raftkv.server.pipeline.acl_check import AclCheck, changes_users
 from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
@@ -66,11 +69,10 @@ _WATCH = int(Kind.WATCH)
 _BLOCKING = int(Kind.BLOCKING)
 # Commands whose result affects all later requests are forwarded alone.
 _FORWARDED_ALONE = (_WATCH, _BLOCKING)
-_NEVER_APPENDED = (_LOCAL, *_FORWARDED_ALONE)
+_NEVER_APPENDED = (_LOCAL, _WATCH)
 
 SHUTTING_DOWN_REPLY = encode_error("NOTAPPLIED shutting down")
 OVERLOADED_REPLY = encode_error(OVERLOADED)
-_QUEUED: Final = b"+QUEUED\r\n"
 # Limit: commands that are queued together. This bounds the work that is repeated when a group
 # exceeds a size limit and its commands are queued one by one.
 _QUEUED_TOGETHER_MAX: Final = 32
@@ -141,7 +143,7 @@ class RequestDispatcher:
             forwards: Sends requests to the leader.
             blocked: Manages clients that block on keys.
             redirected_clients: Closes redirected clients after a leader change.
-            publish: Executes a PUBLISH that was queued in a transaction.
+            publish: Executes a PUBLISH that was deferred, or queued in a transaction.
             user_changes: Hashes the passwords in ACL SETUSER requests.
             slow_requests: Feeds SLOWLOG.
             command_context: Returns the context that a command handler receives for a client.
@@ -170,6 +172,7 @@ class RequestDispatcher:
             Route.FORWARD: self._forward,
             Route.REDIRECT: self._redirect,
             Route.WAIT: self._wait,
+            Route.DEFER: self._defer,
             Route.HOLD: self._hold,
             Route.REFUSE_GROWTH: self._refuse_growth,
             Route.REFUSE_LEADERLESS: _refuse_with(NO_LEADER_REPLY),
@@ -183,10 +186,18 @@ class RequestDispatcher:
         if pipeline.replies.is_full:
             pipeline.wait(requests, position)
             return 0
+        if pipeline.has_stale_user:
+            pipeline.has_stale_user = False
+            if not self._replica.is_leader and self._replica.can_read_by_index:
+                self._acl_check.catch_up(pipeline, requests, position)
+                return 0
         transaction = pipeline.transaction
         if transaction is not None and transaction.queue is not None:
             return self._handle_in_multi(pipeline, transaction, requests, position)
         arguments = requests[position]
+        if type(arguments) is AnsweredRequest:
+            pipeline.replies.add(arguments.reply)
+            return 1
         try:
             spec, command = self._parse(pipeline, arguments)
         except UnpreparedError:
@@ -304,6 +315,18 @@ class RequestDispatcher:
             pipeline.replies.add(reply, slow=GUARD.must_yield)
         return int(not pipeline.quitting)
 
+    def _defer(self, pipeline: RequestPipeline, single: Single) -> int:
+        requests, position, spec, _ = single
+        deferred = pipeline.publishes or DeferredPublishes(self._publish)
+        run, replies = Run(pipeline, [requests[position]], 0, 1), pipeline.replies
+        if not deferred.add(run, replies, self._replica.store.scripts):
+            return self._wait(pipeline, single)
+        spec.calls += 1
+        pipeline.publishes = deferred
+        if not replies.reads_pending and not replies.writes_pending:
+            pipeline.flush_soon()
+        return 1
+
     def _propose(self, pipeline: RequestPipeline, single: Single) -> int:
         """Propose a write that cannot be grouped with others, such as a blocking pop."""
         requests, position, spec, command = single
@@ -321,19 +344,17 @@ class RequestDispatcher:
                 return 0
         run = _run_of(pipeline, single)
         run.logged = True
+        if changes_users(command):
+            pipeline.block_later_requests(run)
+            pipeline.wait(requests, position + 1)
         pipeline.propose(pipeline.for_log([command]), pipeline.begin(run))
-        return 1
+        return int(not run.exclusive)
 
     def _read(self, pipeline: RequestPipeline, single: Single) -> int:
         """Read linearizably on the leader; later requests wait for the result."""
-        requests, position, spec, command = single
+        _, _, spec, _ = single
         spec.calls += 1
-        if spec.kind == _SLICED:
-            self._read_sliced(pipeline, single, linearizable=True)
-        else:
-            pipeline.begin_alone(run := _run_of(pipeline, single))
-            self._replica.read([command], pipeline.timed(run))
-            pipeline.wait(requests, position + 1)
+        self._read_alone(pipeline, single, needs_round=not pipeline.is_covered)
         return 0
 
     def _read_local(self, pipeline: RequestPipeline, single: Single) -> int:
@@ -347,7 +368,7 @@ class RequestDispatcher:
             if is_bound:
                 value = replica.local_refusal(session.bound_ms, session.floor_index)
             if value is None:
-                self._read_later(pipeline, single)
+                self._read_alone(pipeline, single, needs_round=False)
                 return 0
         elif is_bound:
             value = replica.read_local(command, session.bound_ms, session.floor_index)
@@ -366,23 +387,18 @@ class RequestDispatcher:
         pipeline.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
         return 1
 
-    def _read_later(self, pipeline: RequestPipeline, single: Single) -> None:
+    def _read_alone(self, pipeline: RequestPipeline, single: Single, *, needs_round: bool) -> None:
         """Read the local store in turns with other clients; later requests wait."""
         requests, position, spec, command = single
+        pipeline.begin_alone(run := _run_of(pipeline, single))
+        if needs_round:
+            pipeline.covering_read = run
         if spec.kind == _SLICED:
-            self._read_sliced(pipeline, single, linearizable=False)
-            return
-        run = Run(pipeline, requests, position, position + 1)
-        pipeline.begin_alone(run)
-        self._replica.read_in_turn(command, pipeline.timed(run))
-        pipeline.wait(requests, position + 1)
-
-    def _read_sliced(
-        self, pipeline: RequestPipeline, single: Single, *, linearizable: bool
-    ) -> None:
-        requests, position, _, command = single
-        pipeline.begin_alone(run := SlicedRun(pipeline, requests, position, position + 1))
-        self._replica.read_sliced(command, pipeline.timed(run), linearizable=linearizable)
+            self._replica.read_sliced(command, pipeline.timed(run), linearizable=needs_round)
+        elif needs_round:
+            self._replica.read([command], pipeline.timed(run))
+        else:
+            self._replica.read_in_turn([command], pipeline.timed(run))
         pipeline.wait(requests, position + 1)
 
     def _refuse_growth(self, pipeline: RequestPipeline, single: Single) -> int:
@@ -453,7 +469,9 @@ class RequestDispatcher:
         pipeline.replies.expect(run)
         if self._forwards.forward(run, leader.id, user_of(pipeline.session)):
             pipeline.was_forwarded = True
-            if spec.kind not in _FORWARDED_ALONE:
+            if changes_users(command):
+                pipeline.has_stale_user = pipeline.session.user in requests[position]
+            elif spec.kind not in _FORWARDED_ALONE:
                 return 1
             # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
             pipeline.block_later_requests(run)
@@ -479,6 +497,8 @@ class RequestDispatcher:
         end, end_max = first, min(len(requests), first + pipeline.replies.room)
         while not (
             spec.kind in _NEVER_APPENDED
+            or spec.may_block(requests[end])
+            or pipeline.overtakes_messages(requests[end])
             or _is_audited(spec, requests[end])
             or looks(spec, pipeline, self._leader_tracker)
         ) and group.count(requests[end], command):
@@ -592,7 +612,7 @@ class RequestDispatcher:
         except CommandError:
             return 0
         for _ in commands:
-            replies.add(_QUEUED)
+            replies.add(QUEUED)
         return len(commands)
 
     def _enqueue(
@@ -619,7 +639,7 @@ class RequestDispatcher:
             self._reply_moved(pipeline, arguments, leader)
             return
         transaction.enqueue([arguments], are_plain=False)
-        pipeline.replies.add(_QUEUED)
+        pipeline.replies.add(QUEUED)
 
     def _execute(
         self,
@@ -703,7 +723,7 @@ def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:
 def _run_of(pipeline: RequestPipeline, single: Single) -> Run:
     """Create the object that awaits one request's result, of the class that it needs.
 
-    Audited commands and WATCH need a subclass of `Run`.
+    Audited commands, incremental reads and WATCH need a subclass of `Run`.
     """
     requests, position, spec, _ = single
     if _is_audited(spec, requests[position]):
@@ -711,7 +731,7 @@ def _run_of(pipeline: RequestPipeline, single: Single) -> Run:
         return AuditedRun(pipeline, requests, position, note)
     if spec.kind == _WATCH and pipeline.transaction is not None:
         return WatchRun(pipeline, requests, position, pipeline.transaction)
-    return Run(pipeline, requests, position, position + 1)
+    return (SlicedRun if spec.kind == _SLICED else Run)(pipeline, requests, position, position + 1)
 
 
 def _refuse_with(reply: bytes) -> Callable[[RequestPipeline, Single], int]:

@@ -13,6 +13,7 @@ from typing import Final
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, session_of_user
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.exec_reads import LISTING_OPCODES
+from raftkv.kv.lua.dry_run import SCRIPTING_OPCODES, as_user, has_script
 from raftkv.server.clients.session import ClientSession
 
 _ONCE: Final = int(Opcode.ONCE)
@@ -26,6 +27,13 @@ _FOR_THE_OWNER: Final = frozenset(
 )
 # Number of fields per condition, by transaction opcode.
 _CONDITION_FIELDS: Final = {int(Opcode.EXEC): 2, int(Opcode.TXN): 4}
+
+
+def restrict_scripts(commands: list[Command], user: int) -> None:
+    """Limit every script in `commands` to the permissions of the user with this number."""
+    for position, command in enumerate(commands):
+        if command[0] in SCRIPTING_OPCODES and has_script(command):
+            commands[position] = as_user(command, user)
 
 
 def on_behalf_of(session: ClientSession, command: Command) -> Command:

@@ -9,6 +9,8 @@ wait (for an earlier read, a leader or buffer space) stay in the backlog, in ord
 Invariants:
 * Commands take effect in the order sent. A write is proposed only when no read of this pipeline is
   pending; a read after an unapplied write goes through the log with it.
+* A slow read's round also covers the requests that had arrived when it began: the store then has
+  every write that was acknowledged before they were sent.
 * Every request gets exactly one reply, or the pipeline ends.
 * After an UNKNOWN reply nothing more is executed, and the pipeline ends.
 
@@ -29,6 +31,7 @@ from raftkv.kv.catalog.opcodes import Command, ErrorReply
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import NOT_LEADER, Completion, Observer
 from raftkv.server.blocking.blocked_clients import BlockedRun
+from raftkv.server.clients.deferred_publishes import DeferredPublishes, may_publish
 from raftkv.server.clients.multi import (
     AuditedRequest,
     LocalCommands,
@@ -42,7 +45,7 @@ from raftkv.server.clients.runs import Run
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.command_table import INVALID_SPEC, ArgumentError, CommandSpec, Kind
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.ownership import on_behalf_of
+from raftkv.server.pipeline.ownership import on_behalf_of, restrict_scripts
 from raftkv.server.pipeline.reply_keys import remove_prefixes
 from raftkv.server.pipeline.router import Route
 
@@ -51,23 +54,19 @@ from raftkv.server.pipeline.router import Route
 _HTTP_NAMES = (b"post", b"host:")
 _READ = int(Kind.READ)
 _WRITE = int(Kind.WRITE)
+_ALONE = int(Kind.ALONE)
+_BLOCKING = int(Kind.BLOCKING)
 # The lookup table of a pipeline whose requests may not join runs.
 _NO_SPECS: Final[dict[bytes, CommandSpec]] = {}
 
 # Command groups in which some commands need their user recorded in the log.
 _KV_GROUPS: Final = frozenset(("kv", "sessions"))
-_SCRIPT_CONTAINERS: Final = frozenset(("kv|exec", "kv|once", "kv|eval", "kv|eval_ro"))
 
 # Up to this many reads before a write in the same input go through the log with it, instead of
 # delaying it by a read round. For more reads, the round is cheaper.
 _READS_LOGGED_MAX = 64
 
 EARLIER_UNKNOWN_REPLY = encode_error("NOTAPPLIED earlier command unknown")
-
-
-def _holds_scripts(spec: CommandSpec) -> bool:
-    """Whether a request may be or contain a script, which needs to know its user."""
-    return spec.group == "scripting" or spec.name in _SCRIPT_CONTAINERS
 
 
 class Dispatcher(Protocol):
@@ -104,6 +103,10 @@ class RequestPipeline:
         was_forwarded: Some request of this pipeline was forwarded to another node.
         shared_route: The route of the pending requests, while more can share their round trip.
         local_commands: What this node executes of in-flight transactions; None until needed.
+        publishes: Its PUBLISH requests that wait for earlier requests, if any.
+        covering_read: The pending read whose round began after the whole backlog had arrived.
+        is_covered: That read has succeeded, so the reads of the backlog need no round.
+        has_stale_user: The client has changed its own user through another node.
         dirty: The pipeline is in the flush queue.
         propose: Proposes commands to the log.
         rechecked_request: A denied request that is being rechecked; a second denial is final.
@@ -123,14 +126,18 @@ class RequestPipeline:
         "client",
         "clock",
         "context",
+        "covering_read",
         "dirty",
         "ending",
         "farewell",
+        "has_stale_user",
+        "is_covered",
         "is_held",
         "is_patient",
         "is_stopped",
         "local_commands",
         "propose",
+        "publishes",
         "quitting",
         "rechecked_request",
         "replies",
@@ -163,6 +170,9 @@ class RequestPipeline:
         self.was_forwarded = False
         self.shared_route: Route | None = None
         self.local_commands: LocalCommands | None = None
+        self.publishes: DeferredPublishes | None = None
+        self.covering_read: Run | None = None
+        self.is_covered = self.has_stale_user = False
         self.dirty = False
         self.rechecked_request: list[bytes] | None = None
         self._dispatcher = dispatcher
@@ -195,6 +205,7 @@ class RequestPipeline:
             return
         if self._backlog or self.is_stopped:
             self._backlog += requests
+            self.covering_read, self.is_covered = None, False
         elif self.replies.has_unknown:
             for _ in requests:
                 self.replies.add(EARLIER_UNKNOWN_REPLY)
@@ -229,7 +240,7 @@ class RequestPipeline:
         replies = self.replies
         session = self.session
         end = min(len(requests), first + self._pipeline_max - replies.unanswered)
-        if session.acl_checker is not None:
+        if session.acl_checker is not None or self.publishes is not None:
             end = self._end_of_allowed(session.acl_checker, requests, first, end)
         position = first
         logged = replies.writes_pending > 0
@@ -248,7 +259,7 @@ class RequestPipeline:
                     or session.acl_checker is not None
                 )
             kind = spec.kind
-            if kind == _WRITE:
+            if kind == _WRITE or (kind > _WRITE and self._joins_log(spec, arguments, logged)):
                 if not logged:
                     if replies.reads_pending or len(commands) > _READS_LOGGED_MAX:
                         break
@@ -279,24 +290,42 @@ class RequestPipeline:
         if logged:
             run.logged = True
             replies.expect(run)
+            if session.acl_checker is not None:
+                restrict_scripts(commands, session.user_number)
             self.propose(self.for_log(commands) if needs_user else commands, slot)
-        elif session.lease_reads and not replies.reads_pending:
-            # A lease read must not overtake a read that waits for quorum confirmation.
-            replies.expect(run)
-            self._replica.read_leased(commands, slot)
         else:
             replies.expect(run)
-            self._replica.read(commands, slot)
+            may_skip_round = session.lease_reads or self.is_covered
+            (self._read_without_round if may_skip_round else self._replica.read)(commands, slot)
         return run.end
 
+    def _read_without_round(self, commands: Sequence[Command], slot: Completion) -> None:
+        """Read under an earlier round or the leader's lease, if possible."""
+        if self.is_covered:
+            self._replica.read_in_turn(commands, slot)
+        elif self.replies.reads_pending == 1:
+            self._replica.read_leased(commands, slot)
+        else:
+            # A lease read must not overtake a read that waits for quorum confirmation.
+            self._replica.read(commands, slot)
+
+    def _joins_log(self, spec: CommandSpec, arguments: list[bytes], logged: bool) -> bool:
+        """Whether a request that is no plain read or write can go through the log with a run."""
+        if spec.kind == _ALONE:
+            # The result of SCAN differs between nodes.
+            version = self._replica.store.cluster_version
+            return logged and spec.name != "scan" and version >= cluster_version.VERSION_5
+        return spec.kind == _BLOCKING and not spec.may_block(arguments)
+
     def _end_of_allowed(
-        self, acl_checker: AclChecker, requests: list[list[bytes]], first: int, end: int
+        self, acl_checker: AclChecker | None, requests: list[list[bytes]], first: int, end: int
     ) -> int:
         """Return the position of the first request that cannot be grouped, or `end`.
 
-        That is a request which the ACL denies, or which has a script that needs to know the user.
+        The search also ends where a run would, so that a long pipeline is not checked repeatedly.
         """
-        key_prefixes = acl_checker.key_prefixes
+        key_prefixes = {} if acl_checker is None else acl_checker.key_prefixes
+        logged = self.replies.writes_pending > 0
         for position in range(first, end):
             arguments = requests[position]
             allowed = key_prefixes.get(arguments[0])
@@ -305,13 +334,18 @@ class RequestPipeline:
             spec = self._specs.get(arguments[0])
             if spec is None or not spec.low <= len(arguments) <= spec.high:
                 spec = self._find_unusual(arguments)
+            if spec.kind == _ALONE:
+                logged = logged or self._has_write(requests[first:position])
             if (
-                spec is INVALID_SPEC
-                or _holds_scripts(spec)
-                or acl_checker.refusal(arguments) is not None
+                not (spec.kind in (_READ, _WRITE) or self._joins_log(spec, arguments, logged))
+                or (acl_checker is not None and acl_checker.refusal(arguments) is not None)
+                or self.overtakes_messages(arguments)
             ):
                 return position
         return end
+
+    def _has_write(self, requests: list[list[bytes]]) -> bool:
+        return any(self._find_unusual(arguments).kind != _READ for arguments in requests)
 
     def _find_unusual(self, arguments: list[bytes]) -> CommandSpec:
         """Look up a command with a mixed-case name or a subcommand.
@@ -334,6 +368,10 @@ class RequestPipeline:
         if self._replica.store.cluster_version < cluster_version.VERSION_4:
             return commands
         return [on_behalf_of(self.session, command) for command in commands]
+
+    def overtakes_messages(self, arguments: list[bytes]) -> bool:
+        """Whether a request has a script whose messages could overtake a deferred PUBLISH."""
+        return self.publishes is not None and may_publish(arguments, self._replica.store.scripts)
 
     def begin(self, run: Run) -> Completion:
         """Reserve reply positions for a group of requests; return the callback for its results."""
@@ -359,7 +397,8 @@ class RequestPipeline:
     def wait(self, requests: list[list[bytes]], position: int) -> None:
         """Defer the requests from `position` onward until an earlier request has finished."""
         if not self.quitting:
-            self._backlog = requests[position:]
+            self._backlog = backlog = requests[position:]
+            self.replies.exec_waits = bool(backlog) and isinstance(backlog[0], TransactionRequest)
             self.is_stopped = True
             self.client.intake_changed()
 
@@ -465,7 +504,9 @@ class RequestPipeline:
         """Record that a group of requests has completed or failed; `flush` writes the replies."""
         if run.database:
             remove_prefixes(run, self._replica.store.cluster_version)
-        if self.local_commands is not None:
+        if self.local_commands:
+            if self.publishes is not None:
+                self.publishes.release(before=run)
             self.local_commands.run_finished(run)
         replies = self.replies
         if run.logged:
@@ -476,6 +517,8 @@ class RequestPipeline:
             self._exclusive = False
             self._rerouting = run.failure is NOT_LEADER
             self.blocked = None
+            if run is self.covering_read:
+                self.covering_read, self.is_covered = None, run.failure is None
         failure = run.failure
         if failure is not None and not failure.definite:
             replies.has_unknown = True
@@ -524,6 +567,10 @@ class RequestPipeline:
         self.dirty = False
         replies = self.replies
         try:
+            if self.publishes is not None:
+                self.publishes.release()
+                if not self.publishes.waiting:
+                    self.publishes = None
             enough = self.is_stopped and replies.is_much
             if self._write_piece():
                 self._write()
@@ -590,7 +637,12 @@ class RequestPipeline:
     def _resume_all(self) -> None:
         """Execute as much of the backlog as possible."""
         while self.is_stopped and self._may_resume():
+            was_covered = self.is_covered
             self._resume()
+            if was_covered and self.dirty:
+                # A read has finished at once. Other clients and SLOWLOG come before the next.
+                self.flush_soon()
+                break
             enough = self.replies.is_much
             self._write()
             if enough:
@@ -609,9 +661,11 @@ class RequestPipeline:
     def _resume(self) -> None:
         """Retry the backlog once."""
         requests, self._backlog = self._backlog, []
-        self.is_stopped = False
+        self.is_stopped = self.replies.exec_waits = False
         if requests:
             self.take(requests)
+        if not self.is_stopped:
+            self.is_covered = False
         self.client.intake_changed()
         if not self.is_held:
             self.waiting_since_ms = 0

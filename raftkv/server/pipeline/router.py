@@ -39,6 +39,7 @@ class Route(enum.IntEnum):
     REFUSE_DRAINING = 11  # this node is shutting down
     REFUSE_RELAYED = 12  # forwarded here, but this node is not the leader
     REFUSE_LOCAL = 13  # forwarded here, but only the client's own node can execute it
+    DEFER = 14  # publish after the pipeline's earlier requests, while later ones go on
 
 
 class NodeState(Protocol):
@@ -124,7 +125,9 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
     if kind == _LOCAL:
         if session.is_relayed:
             return Route.REFUSE_LOCAL
-        return Route.WAIT if spec.ordered and pipeline.awaits_answers else Route.HERE
+        if spec.ordered and pipeline.awaits_answers:
+            return Route.DEFER if spec.name in ("publish", "spublish") else Route.WAIT
+        return Route.HERE
     if (session.stale_reads or session.readonly) and looks(spec, pipeline, node):
         return Route.WAIT if pipeline.awaits_answers else Route.LOOK
     if not node.leads:

@@ -230,8 +230,8 @@ class FakeReplica:
     def read_stale(self, command: Command) -> object:
         return self._execute(command)
 
-    def read_in_turn(self, command: Command, completion) -> None:
-        completion.resolve([self._execute(command)])
+    def read_in_turn(self, commands: Sequence[Command], completion) -> None:
+        completion.resolve([self._execute(command) for command in commands])
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Report each step of a client's completions, with a detail; None stops tracing."""

@@ -85,7 +85,7 @@ class TestSessions:
         cluster = with_users(cluster_version.VERSION_3)
         leader = cluster["n1"]
         pay = user(cluster, "pay", "KV SESSION OPEN", "KV ONCE 1 1 1 INCR pay:n")
-        assert [commands[0][:2] for _, commands in leader.replica.asked[-2:]] == [
+        assert [command[:2] for command in leader.replica.asked[-1][1]] == [
             (Opcode.SESSION_OPEN, 60_000), (Opcode.ONCE, 1)
         ]  # fmt: skip
         leader.shared.apply([(int(Opcode.SET_LEVEL), cluster_version.VERSION_4)])

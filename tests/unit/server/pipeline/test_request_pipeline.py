@@ -254,6 +254,8 @@ class TestSliced:
 
         replica.read_sliced = answer_at_once  # type: ignore[method-assign]
         client.send(pipeline(*["KEYS *"] * 3000))
+        for _ in range(3000):
+            replica.end_turn()
         assert client.replies() == [[]] * 3000
 
     def test_snapshot_holds_up_what_is_behind(self) -> None:
@@ -629,9 +631,7 @@ class TestClosing:
         node.replica.turn()
         assert client.replies() == [b"OK"]
         node.replica.turn()
-        assert client.replies() == [[b"a"]]
-        node.replica.turn()
-        assert client.replies() == [b"1", "ERR Protocol error: expected '$', got ':'"]
+        assert client.replies() == [[b"a"], b"1", "ERR Protocol error: expected '$', got ':'"]
         assert client.transport.closed
         assert node.service.statistics.protocol_errors == 1
         assert node.shared.store.key_count == 1
@@ -816,9 +816,10 @@ def test_scans_are_read_one_at_a_time() -> None:
     client = node.client()
     client.send(pipeline("SET k v", *["SCAN 0"] * 3, "GET k"))
     assert kinds(node) == [("propose", 1)]
-    for count in range(1, 4):
+    # The turn that confirms the first also starts the second.
+    for executed in (0, 2, 3):
         node.replica.turn()
-        assert kinds(node) == [("propose", 1)] + [("read", 1)] * count
+        assert (kinds(node), node.replica.executed) == ([("propose", 1), ("read", 1)], executed)
     node.replica.turn()
     node.replica.turn()
     assert client.replies() == [b"OK", *[[b"0", [b"k"]]] * 3, b"v"]

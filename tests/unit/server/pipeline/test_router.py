@@ -57,7 +57,8 @@ DECISIONS: list[tuple[str, dict[str, object], str, dict[str, bool], Route]] = [
     ("PING", LEADER, "", {}, Route.HERE),
     ("PING", ALONE, "", {"awaits_answers": True}, Route.HERE),
     ("PUBLISH c m", LEADER, "", {}, Route.HERE),
-    ("PUBLISH c m", LEADER, "", {"awaits_answers": True}, Route.WAIT),
+    ("PUBLISH c m", LEADER, "", {"awaits_answers": True}, Route.DEFER),
+    ("SUBSCRIBE c", LEADER, "", {"awaits_answers": True}, Route.WAIT),
     # On the leader, what is in no run.
     ("BLPOP l 0", LEADER, "", {}, Route.PROPOSE),
     ("SET a 1", LEADER, "", {}, Route.PROPOSE),

@@ -1,0 +1,137 @@
+"""Servers on the simulator's replicas, with the clients of `harness`.
+
+Commands take no simulated time, so the log entries and read rounds of a pipeline are the same on
+every machine. Nodes may crash, but get no new server if they restart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
+
+import hiredis
+
+from raftkv.config.schema import Limits, WritesConfig
+from raftkv.kv.catalog.cluster_version import NEWEST
+from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
+from raftkv.server.listener import TICK_S, ClientListener
+from raftkv.types import NodeId
+from tests.support.server.fake_replica import FakeObserver
+from tests.support.server.harness import Client
+from tests.support.sim.faults.versions import EVERY_SEEDS
+from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of
+from tests.support.sim.network import NodeNetwork
+from tests.support.sim.node import SimNode
+
+Request = str | Sequence[bytes]
+
+
+class _Links(NodeNetwork):
+    def queued_bytes(self, _node: NodeId) -> int:
+        return 0
+
+
+def _before(owner: object, method: str, call: Callable[..., object]) -> None:
+    original = getattr(owner, method)
+
+    def both(*arguments: Any) -> Any:
+        call(*arguments)
+        return original(*arguments)
+
+    setattr(owner, method, both)
+
+
+class Server:
+    """The front end of one simulated node.
+
+    Attributes:
+        read_rounds: Rounds that it has begun as the leader, or asked for as a follower.
+    """
+
+    def __init__(self, node: SimNode) -> None:
+        self.node, self.replica = node, node.replica
+        self.read_rounds = 0
+        self.observer = FakeObserver()
+        config = replace(node.config, writes=WritesConfig(on_follower="proxy"))
+        links = _Links(node.cluster.network, node)
+        self.listener = ClientListener(node.replica, links, config, node.clock, self.observer)
+        self.service = self.listener.service
+        self.service.flush_queue.call_soon = lambda call: self._later(0.00001, call)
+        self.service.flush_queue.call_later = self._later
+        node.receive = self._receive
+        _before(self.replica, "peer_up", lambda peer, _hello: self.listener.peer_up(peer))
+        _before(self.replica, "peer_down", self.listener.peer_down)
+        _before(self.replica._reads, "begin", self._count_round)
+        _before(self.replica._follower_reads._reads, "begin", self._count_round)
+        for peer in node.cluster.network.linked(node.name):
+            self.listener.peer_up(NodeId(peer))
+        self.service.leader_changed()
+        self._tick()
+
+    def _count_round(self, *_: object) -> None:
+        self.read_rounds += 1
+
+    def _later(self, seconds: float, call: Callable[[], None]) -> bool:
+        self.node.world.after(1000 * seconds, lambda: self.node.alive and call())
+        return True
+
+    def _tick(self) -> None:
+        self.service.tick()
+        self._later(TICK_S, self._tick)
+
+    def _receive(self, source: NodeId, kind: int, body: bytes) -> None:
+        if kind in (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_BUSY):
+            self.replica.receive(source, kind, body)
+        else:
+            self.listener.received(source, kind, body)
+
+
+class ServedCluster:
+    """Three simulated nodes with servers; followers proxy."""
+
+    def __init__(self, seed: int = 0, limits: Limits | None = None) -> None:
+        # Other seeds may start nodes of an older version.
+        self.sim = healthy(seed * EVERY_SEEDS, limits=limits or Limits())
+        nodes = self.sim.nodes.values()
+        self.sim.run_until(lambda: all(n.replica.store.cluster_version == NEWEST for n in nodes))
+        self.servers = {node.name: Server(node) for node in nodes}
+
+    def server(self, via: str) -> Server:
+        """Return the server of the `leader` or of a `follower`."""
+        return self.servers[{"leader": leader_of, "follower": follower_of}[via](self.sim).name]
+
+    def set_user(self, name: str, rules: str) -> None:
+        assert self.ask(self.client("leader"), f"ACL SETUSER {name} on nopass {rules}") == [b"OK"]
+        self.sim.run_until(self.sim.converged)
+
+    def client(self, via: str, user: str = "") -> Client:
+        client = Client(self.server(via))
+        if user:
+            assert self.ask(client, f"AUTH {user} any") == [b"OK"]
+        return client
+
+    def send(self, client: Client, *requests: Request) -> None:
+        words = (one.split() if isinstance(one, str) else one for one in requests)
+        client.send(b"".join(hiredis.pack_command(tuple(one)) for one in words))
+
+    def replies(self, client: Client) -> list[Any]:
+        """Wait until a client has all its replies, and return them."""
+        self.sim.run_until(lambda: client.connection.stream.is_idle)
+        assert not client.transport.aborted, client.node.observer.events
+        return client.replies()
+
+    def ask(self, client: Client, *requests: Request) -> list[Any]:
+        self.send(client, *requests)
+        return self.replies(client)
+
+    def cost(self, client: Client, *requests: Request) -> tuple[int, list[Any]]:
+        """Return the log entries and read rounds that a pipeline takes, and its replies."""
+        before = self._spent()
+        replies = self.ask(client, *requests)
+        assert len(replies) == len(requests)
+        return self._spent() - before, replies
+
+    def _spent(self) -> int:
+        rounds = sum(server.read_rounds for server in self.servers.values())
+        return rounds + self.server("leader").replica.store.applied_index
