@@ -18,6 +18,7 @@ from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import History
+from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.settings import Settings
 from raftkv.replica.writes.logged_users import LoggedUsers
 from raftkv.seams import Completion, Network
@@ -99,6 +100,11 @@ class Store(Protocol):
     @property
     def users(self) -> Users:
         """The ACL users."""
+        ...
+
+    @property
+    def scripts(self) -> ScriptCache:
+        """The cached scripts and function libraries."""
         ...
 
     @property

@@ -21,10 +21,28 @@ says who executes the command:
   unanswered writes on the same connection, the read joins them in the log.
 * `slices`: as `read`, in slices between which other clients are served. The connection's later
   requests wait.
-* `alone`: as `read`, one at a time per connection, because it takes milliseconds.
+* `alone`: as `read`, one at a time per connection, because it takes milliseconds. `SCAN` never
+  joins writes.
 * `watch`: as `read`, always linearizable.
 * `waits`: as `log`, but it may [block](#blocking-pops).
 * `here`: the node that the client is connected to.
+
+## Pipelines
+
+A pipeline takes a few round trips between the nodes, for any user and through any node. It may mix
+reads, writes, scripts, transactions and `PUBLISH`. Scripts take one more for every 20 ms that they
+run. These may take one each:
+
+| request | reason |
+|---|---|
+| a blocking pop, or a stream read with `BLOCK` | no request may overtake it |
+| `WATCH` | its result decides what a later `EXEC` sends |
+| `FLUSHALL`, `FLUSHDB`, `SWAPDB`, `KV FLUSHDB` and administration | they are audited one by one |
+| `KEYS`, `SCAN`, `KV RANGE` or `KV GET ... REV` after a write | they are too slow for the log |
+| a transaction with `KEYS` or `SCAN` | it fills its entry |
+| `PUBLISH` beside a script that has the word `publish` | their messages must keep their order |
+| on a follower, a request that the ACL denies | the follower first asks for newer rules |
+| on a follower, a read-only script with `CLIENT TRACKING` | it must run there, to track its keys |
 
 ## Transactions
 
@@ -322,7 +340,10 @@ Another node's count may be one network trip old. Cluster clients such as ioredi
 of all nodes, so a follower answers `NUMSUB` and `SHARDNUMSUB` with 0 after `READONLY`.
 
 * Publishing and subscribing wait for the connection's earlier replies, so a subscriber can read the
-  write that a message announces. Nothing is published after `UNKNOWN`, even from `MULTI`.
+  write that a message announces. Nothing is published after `UNKNOWN`, even from `MULTI`. A
+  `PUBLISH` that waits for a request which ends with `NOTAPPLIED` gets that error too.
+* Later writes do not wait for a `PUBLISH`, so their keyspace notifications may arrive before its
+  message. So may the messages of a script that assembles the name `PUBLISH` at run time.
 * Every node serves shard channels.
 * A pattern has at most 1024 bytes, a channel `limits.key_bytes_max`.
 
