@@ -1,6 +1,7 @@
 """However a connection is used and ended, it leaves no reference cycle and no item in a table.
 
-A new way to use a connection belongs in `USES`, a new way to end one in `ENDINGS`.
+A new way to use a connection belongs in `USES`, a new way to end one in `ENDINGS`. A table that
+grows on purpose needs a limit, and a line in `census.BOUNDED`.
 """
 
 from __future__ import annotations

@@ -36,6 +36,8 @@ BOUNDED = {
     "Logins._verified": "_VERIFIED_MAX",
     "RaftLog._entries": "snapshots",
     "RaftLog._sequences": "snapshots",
+    "Timeline._indexes": "POINTS_MAX",
+    "Timeline._times_ms": "POINTS_MAX",
     "_Hashes.reports": "REPORTS_MAX",
     "_Interval.sources": "ROWS_MAX",
 }
