@@ -184,3 +184,14 @@ def test_the_large_cases_are_answered() -> None:
     outcomes = list(large_commands.run_cases(large_commands.BareStore(), 20, lambda _: True))
     assert [(line, outcome.error) for _, line, outcome in outcomes if outcome.error] == []
     assert len(outcomes) > 200
+
+
+@pytest.mark.long
+def test_a_short_run_on_the_production_profile(tmp_path: Path) -> None:
+    options = "--delay-ms 0 --via gateway --rounds 1 --connections 4 --store-mb 1 --unions 2"
+    table = subprocess.check_output(
+        [sys.executable, "-m", "tests.tools.bench.production", "--dir", tmp_path, *options.split()],
+        cwd=ROOT, text=True, timeout=LIMIT_S,
+    )  # fmt: skip
+    for row in ("1,000 `SET`, our client", "gateway: pause", "start from a current snapshot"):
+        assert f"{row} | " in table

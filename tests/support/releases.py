@@ -37,3 +37,10 @@ def check_out(commit: str, directory: Path) -> Path:
     directory.mkdir(parents=True)
     subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
     return directory
+
+
+def source_tree(commit_or_path: str, directory: Path) -> Path:
+    """Return a path that has a raftkv package, or else check the commit out to a directory."""
+    if (Path(commit_or_path) / "raftkv").is_dir():
+        return Path(commit_or_path).resolve()
+    return check_out(commit_or_path, directory)

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
-from tests.support.releases import check_out
+from tests.support.releases import source_tree
 from tests.tools.bench.harness import report
 from tests.tools.bench.harness.contenders import Contender, Etcd, RaftKv, Redis, running
 from tests.tools.bench.harness.cost_workloads import SHAPES, WORKS, Shape, Timing, Work, checked
@@ -231,9 +231,7 @@ def _parse_options() -> argparse.Namespace:
 def _sources(against: str | None, directory: Path) -> list[Path | None]:
     if against is None:
         return [None]
-    if (Path(against) / "raftkv").is_dir():
-        return [None, Path(against).resolve()]
-    return [None, check_out(against, directory / "source")]
+    return [None, source_tree(against, directory / "source")]
 
 
 def _runnable(works: Sequence[Work]) -> list[Work]:
