@@ -235,7 +235,7 @@ class AdminServer:
     ) -> web.StreamResponse:
         """Convert HTTP errors to JSON, and log forbidden requests."""
         try:
-            return await handler(request)
+            return _without_traceback(await handler(request))
         except web.HTTPException as error:
             if error.status < 400:
                 raise
@@ -302,6 +302,13 @@ class AdminServer:
         document["draining"] = self._is_draining()
         document["details"] = dict(self._details())
         return _json(document)
+
+
+def _without_traceback(response: web.StreamResponse) -> web.StreamResponse:
+    """Break the cycle between a WebSocket and the frames of the error that ended it (ADR 22)."""
+    if isinstance(response, web.WebSocketResponse) and (error := response.exception()):
+        error.__traceback__ = error.__context__ = error.__cause__ = None
+    return response
 
 
 def _is_our_fault(record: logging.LogRecord) -> bool:

@@ -248,17 +248,20 @@ def use_and_end(site: Site, node: ClusterNode, connect, use: str, *, as_app: boo
         if as_app:
             ask(*LOGIN)
         ask("CLIENT", "SETNAME", "@")
-        numbers = ask("CLIENT", "ID")
+        infos = ask("CLIENT", "INFO")
         for line in use.split("; "):
             ask(*line.lstrip("!&").split(), mark=line[0])
-        for ending, client, number in zip(ENDINGS, clients.values(), numbers, strict=True):
+        for ending, client, info in zip(ENDINGS, clients.values(), infos, strict=True):
             last, node_closes = ENDINGS[ending]
             if last:
                 client.send(last)
             if ending == "reset":
                 reset(client.socket)
             elif ending == "kill":
-                assert site.call("CLIENT", "KILL", "ID", number, on=node) == 1
+                fields = dict(field.split("=") for field in info.decode().split())
+                # The gateway may have chosen another node.
+                host = {one.client: one for one in site.admins}.get(fields["laddr"], node)
+                assert site.call("CLIENT", "KILL", "ID", fields["id"], on=host) == 1
             if node_closes and "&" not in use:
                 with contextlib.suppress(ConnectionError, ssl.SSLError):
                     while client.socket.recv(65536):
