@@ -32,7 +32,7 @@ from tests.support.free_ports import free_port
 pytestmark = pytest.mark.slow
 
 # A table leaks if it grows in each of this many rounds; others only fill up or fluctuate.
-ROUNDS = 6
+ROUNDS = 10
 
 NUMBERS = itertools.count(1)
 PASSWORD = "a password"

@@ -24,6 +24,8 @@ MODULE = "tests.support.cluster.census"
 # Tables that outlast connections on purpose, and what limits them. The census leaves them out.
 BOUNDED = {
     "AclLog.entries": "acllog-max-len",
+    "Activity._current": "ROWS_MAX",
+    "Activity._report": "ROWS_MAX",
     "Backups._end_hashes": "END_HASHES_MAX",
     "Backups._readers": "SILENCE_MS_MAX",
     "DatabaseIndex._names": "the keys",
@@ -39,7 +41,6 @@ BOUNDED = {
     "Timeline._indexes": "POINTS_MAX",
     "Timeline._times_ms": "POINTS_MAX",
     "_Hashes.reports": "REPORTS_MAX",
-    "_Interval.sources": "ROWS_MAX",
 }
 _TABLES = (dict, list, set, frozenset, deque, tuple)
 _collect = gc.collect
