@@ -24,6 +24,9 @@ _KEYS_A_STEP = 20_000
 _SET_MEMBERS = 5000
 # Of all callers together; it lets pauses be measured to a few milliseconds.
 _WRITES_PER_S = 500
+# Callers start one by one, so that only the fault under test makes them all connect at once.
+_RAMP_S = 0.02
+_RESUME_LIMIT_S = 120.0
 
 
 def fill_store(cluster: ProductionCluster, megabytes: int, dice: random.Random) -> None:
@@ -79,6 +82,7 @@ class Callers:
     def __enter__(self) -> Callers:
         for thread in self._threads:
             thread.start()
+            time.sleep(_RAMP_S)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -101,11 +105,15 @@ class Callers:
     def wait_for_all(self) -> None:
         """Wait until each caller has completed a write that it began after now."""
         goals = [(times, len(times) + 2) for times in self._acknowledged_s.values()]
-        self._cluster.wait_until(
-            lambda: all(len(times) >= goal for times, goal in goals),
-            "all callers write",
-            PATIENCE_S,
-        )
+        try:
+            self._cluster.wait_until(
+                lambda: all(len(times) >= goal for times, goal in goals),
+                "all callers write",
+                _RESUME_LIMIT_S,
+            )
+        except AssertionError as error:
+            error.add_note(f"{len(self.errors)} errors of callers, the last: {self.errors[-3:]}")
+            raise
 
     def pause_s(self, since_s: float) -> float:
         """Return the longest time between any two acknowledgements that ended after a moment."""

@@ -129,7 +129,7 @@ class Script:
         self._started_s = time.monotonic()
         self.say(f"{self.title} in {self.directory}")
         try:
-            with _ended_by_sigterm():
+            with ended_by_sigterm():
                 summary = run(self)
         except Exception as error:
             traceback.print_exc()
@@ -146,7 +146,7 @@ class Script:
 
 
 @contextlib.contextmanager
-def _ended_by_sigterm() -> Iterator[None]:
+def ended_by_sigterm() -> Iterator[None]:
     """Turn SIGTERM into an exception, so that child processes are cleaned up."""
 
     def leave(number: int, frame: object) -> None:

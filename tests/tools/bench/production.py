@@ -27,6 +27,7 @@ from typing import Any, NamedTuple
 
 from raftkv import Client
 from tests.support.chaos import network, rolling
+from tests.support.chaos.script import ended_by_sigterm
 from tests.support.cluster.production import (
     VIAS,
     ProductionCluster,
@@ -216,4 +217,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with ended_by_sigterm():
+        main()
