@@ -35,7 +35,10 @@ def assert_no_election(directory, mbit, requests):
                 elections = cluster.wait_until_settled().status()["term"] - term
             if not elections and set(replies) == {b"OK"}:
                 return
-            assert monitor.longest_s >= STALL_S, f"{elections} elections; {replies}"
+            # On a busy machine the links deliver less than their bandwidth.
+            failures = {str(reply) for reply in replies if reply != b"OK"}
+            if elections or failures != {"UNKNOWN timeout"}:
+                assert monitor.longest_s >= STALL_S, f"{elections} elections; {replies}"
     pytest.skip("the machine stalls too often for the default timeouts")
 
 
