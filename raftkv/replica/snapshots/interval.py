@@ -41,7 +41,7 @@ def interval_ms(limits: Limits, store_bytes: int) -> int:
 
 def shortens_restart(limits: Limits, store_bytes: int, replay_ms: int) -> bool:
     """Whether a log that took `replay_ms` to apply is worth a snapshot at shutdown."""
-    return replay_ms >= max(limits.snapshot_replay_ms, store_bytes // SNAPSHOT_BYTES_PER_MS) // 2
+    return replay_ms >= max(limits.snapshot_replay_ms // 2, store_bytes // SNAPSHOT_BYTES_PER_MS)
 
 
 def interval_bytes(

@@ -43,7 +43,7 @@ def test_a_few_expensive_entries_make_a_snapshot_due(monkeypatch, when):
 
 def test_a_large_store_takes_snapshots_less_often():
     assert [interval_ms(LIMITS, size) for size in (4_000_000, 10**9)] == [3000, 40_000]
-    assert [shortens_restart(LIMITS, 10**9, ms) for ms in (4000, 5000)] == [False, True]
+    assert [shortens_restart(LIMITS, 10**9, ms) for ms in (9000, 10_000)] == [False, True]
 
 
 def with_log(replay_ms=2000):
