@@ -257,6 +257,8 @@ def test_a_snapshot_does_not_pause_when_the_next_one_is_overdue() -> None:
     limits = Limits(snapshot_log_bytes=1 << 30, snapshot_chunk_bytes=1 << 16)
     cluster, leader = led(limits)
     fill_pieces(cluster, leader, 20)
+    # At its usual speed, the disk alone may take nearly as long as the pauses.
+    leader.slow_disk = 0.5
     writing_ms, reading_ms = snapshot_ms(cluster, leader, log_bytes=2 << 30)
     pauses_ms = 19 * PIECE_INTERVAL_MS
     assert writing_ms < 0.5 * pauses_ms
