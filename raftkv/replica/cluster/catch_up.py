@@ -10,6 +10,7 @@ that slows all nodes alike makes none of them unready. Nothing here affects safe
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_right
 from typing import Final
 
@@ -29,8 +30,9 @@ class Timeline:
     """When a growing log index reached its values. Older points are thinned out."""
 
     def __init__(self) -> None:
-        self._indexes: list[int] = []
-        self._times_ms: list[int] = []
+        # Not lists: each int object would keep the arena that it shares with deleted keys.
+        self._indexes = array("Q")
+        self._times_ms = array("q")
 
     @property
     def last_index(self) -> int:
