@@ -150,7 +150,7 @@ class WatchHub:
         if watch.is_live:
             self._leave_index(watch)
         # Ended watches leave the deques lazily, unless they have become the majority.
-        if len(self._progress_queue) > 2 * self._count + 64:
+        if len(self._progress_queue) > 2 * self._count:
             self._progress_queue = deque(
                 other for other in self._progress_queue if not other.has_ended
             )
@@ -191,7 +191,8 @@ class WatchHub:
         if self._live or self._on_change is not None:
             left -= self._deliver_live(left)
         for _ in range(len(self._behind)):
-            if left <= 0 or self._cost_left <= 0:
+            # Ending a watch may remove other ended ones from the queue.
+            if left <= 0 or self._cost_left <= 0 or not self._behind:
                 break
             watch = self._behind.popleft()
             if not watch.has_ended:
@@ -364,6 +365,8 @@ class WatchHub:
         self._strings.tick(elapsed_ms)
         share = len(self._progress_queue) * elapsed_ms // PROGRESS_INTERVAL_MS + 1
         for _ in range(min(share, len(self._progress_queue))):
+            if not self._progress_queue:
+                break  # A message ended its client, and with it the last watches.
             watch = self._progress_queue.popleft()
             if watch.has_ended:
                 continue
