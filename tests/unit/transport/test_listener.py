@@ -212,3 +212,22 @@ def test_one_who_speaks_no_tls_is_named_once_or_let_in(certificates: Path) -> No
                 assert reasons == expected
 
     run(scenario())
+
+
+def test_clients_that_gave_up_waiting_cost_no_handshake(certificates: Path) -> None:
+    outgoing = ssl.MemoryBIO()
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), outgoing, False, "n")
+    with pytest.raises(ssl.SSLWantReadError):
+        client.do_handshake()
+    hello = outgoing.read()
+
+    async def scenario() -> None:
+        async with encrypted(certificates) as (listener, port, _observer):
+            for _ in range(20):
+                with socket.create_connection(("127.0.0.1", port)) as impatient:
+                    impatient.sendall(hello)
+            assert await greeting(port, certificates) == b"hello"
+            await until(lambda: listener.handshakes_failed_count == 20)
+            assert listener._tls().session_stats()["accept"] == 1
+
+    run(scenario())
