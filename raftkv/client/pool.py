@@ -10,10 +10,15 @@ belongs to a caller: a nested call from a signal handler needs none and so canno
 
 from __future__ import annotations
 
+import math
 import weakref
 from collections import deque
 from contextlib import suppress
-from typing import Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
+
+# Connections that a pool opens to one node at a time. Hundreds of simultaneous TLS handshakes would
+# all time out, and so would their retries.
+CONNECTING_MAX: Final = 8
 
 
 class _Notifiable(Protocol):
@@ -55,6 +60,18 @@ class Permits(Generic[WakeupT]):
             for wakeup in tuple(self.callers.values())[self._count - 1 : self._count]:
                 if wakeup is not None:
                     wakeup.notify()
+
+
+class ConnectPermits(Permits[WakeupT]):
+    """Limits the callers that are connecting to one node.
+
+    Attributes:
+        failure: When the last failed attempt ended, in monotonic seconds, and why.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(CONNECTING_MAX)
+        self.failure = (-math.inf, "")
 
 
 class IdleConnections(Generic[ConnectionT]):

@@ -49,7 +49,10 @@ from raftkv.errors import (
 )
 
 DEADLINE_S_DEFAULT = 10.0
+# Timeout to connect and log in. It doubles for a node each time that it expires during a call:
+# otherwise a crowd of clients could keep an overloaded node busy with attempts that they abandon.
 CONNECT_S_MAX = 1.0
+_SLOW_CONNECT_S_MAX = 4.0
 # A server replies within 4 s, so a read that takes longer is retried on another node.
 READ_REPLY_S_MAX = 5.0
 BACK_OFF_S_FIRST = 0.02
@@ -92,6 +95,7 @@ class Exchange(NamedTuple):
     Attributes:
         reply_s_max: Timeout for all replies, in seconds.
         reusable: Whether the connection may serve another call afterwards.
+        connect_s_max: How much of `reply_s_max` a new connection may take.
     """
 
     address: str
@@ -99,6 +103,7 @@ class Exchange(NamedTuple):
     reply_count: int
     reply_s_max: float
     reusable: bool
+    connect_s_max: float = CONNECT_S_MAX
 
 
 class Pause(NamedTuple):
@@ -320,10 +325,9 @@ def _converse(
     tried = False
     pauses = 0
     free_tries = FREE_TRIES_AT_FIRST
-    waits_s = 0.0
-    for request in requests:
-        waits_s += request.waits_s
+    waits_s = sum([request.waits_s for request in requests])
     reached_s = clock()
+    slow_connects: dict[str, float] = {}
     while True:
         now_s = clock()
         remaining_s = end_s - now_s
@@ -339,12 +343,15 @@ def _converse(
         reply_s_max = remaining_s
         if all(request.repeatable for request in rest):
             reply_s_max = min(remaining_s, READ_REPLY_S_MAX + waits_s)
+        reach_left_s = reached_s + reach_s_max - now_s
+        connect_s_max = max(CONNECT_S_MAX, min(slow_connects.get(address, 0.0), reach_left_s))
         exchanged = yield Exchange(
             address,
             b"".join([encode_request(request.arguments) for request in rest]),
             len(rest),
             reply_s_max,
             not any(request.stateful for request in rest),
+            connect_s_max,
         )
         waited_s = clock() - now_s
         if exchanged.fate is not ExchangeStatus.UNREACHABLE:
@@ -352,6 +359,8 @@ def _converse(
         elif tried and clock() >= end_s:
             # The previous error is more informative than this attempt's timeout.
             return results
+        elif waited_s > CONNECT_S_MAX / 2:
+            slow_connects[address] = min(2 * connect_s_max, _SLOW_CONNECT_S_MAX)
         if exchanged.fate is not ExchangeStatus.TIMED_OUT or waited_s >= CONNECT_S_MAX:
             note_liveness(route, address, exchanged, len(rest), clock())
         tried = True

@@ -26,7 +26,7 @@ from raftkv.client._async.waiting import (
     sleep,
 )
 from raftkv.client.cluster_check import ClusterCheck
-from raftkv.client.pool import IdleConnections, Permits, WeakRegistry
+from raftkv.client.pool import ConnectPermits, IdleConnections, Permits, WeakRegistry
 from raftkv.client.protocol import unreachable
 from raftkv.client.retry_policy import Conversation, Exchange, ExchangeResult, ExchangeStatus, Pause
 from raftkv.client.topology import Route
@@ -38,6 +38,22 @@ if TYPE_CHECKING:
 
 class _Closable(Protocol):
     async def close(self) -> None: ...
+
+
+async def _wait_for_turn(permits: Permits[Wakeup], caller: object, longest_s: float) -> bool:
+    """Queue for a permit, and return False on timeout. The caller must leave the queue itself."""
+    permits.callers[caller] = None
+    if permits.has_turn(caller):
+        return True
+    wakeup = permits.callers[caller] = Wakeup()
+    end_s = time.monotonic() + longest_s
+    while not permits.has_turn(caller):
+        left_s = end_s - time.monotonic()
+        if left_s <= 0:
+            return False
+        # Poll: the caller that should wake this one may have been interrupted.
+        await wakeup.wait(min(left_s, 0.5))
+    return True
 
 
 class AsyncPool:
@@ -63,6 +79,7 @@ class AsyncPool:
     def begin(self) -> None:
         """Reset the pool to empty, so that a forked child never uses its parent's connections."""
         self._permits: Permits[Wakeup] = Permits(self._connections_max)
+        self._connecting: dict[str, ConnectPermits[Wakeup]] = {}
         self._idle: IdleConnections[AsyncConnection] = IdleConnections()
         self._open: WeakRegistry[AsyncConnection] = WeakRegistry()
         self._watches: WeakRegistry[_Closable] = WeakRegistry()
@@ -139,41 +156,33 @@ class AsyncPool:
             raise ConnectFailedError(retry_policy.CLOSED)
         permits = self._permits
         if turn_s_max is None or caller in permits.callers:
-            return await self._run_conversation(begin(), route)
+            return await self._run_conversation(begin(), route, None)
         try:
-            await self._wait_for_turn(caller, turn_s_max)
-            return await self._run_conversation(begin(), route)
+            if not await _wait_for_turn(permits, caller, turn_s_max):
+                raise ConnectFailedError("no connection became free before the deadline")
+            return await self._run_conversation(begin(), route, caller)
         finally:
             permits.callers.pop(caller, None)
             permits.wake_next()
 
-    async def _wait_for_turn(self, caller: object, longest_s: float) -> None:
-        permits = self._permits
-        permits.callers[caller] = None
-        if permits.has_turn(caller):
-            return
-        wakeup = permits.callers[caller] = Wakeup()
-        end_s = time.monotonic() + longest_s
-        while not permits.has_turn(caller):
-            left_s = end_s - time.monotonic()
-            if left_s <= 0:
-                raise ConnectFailedError("no connection became free before the deadline")
-            # Poll: the caller that should wake this one may have been interrupted.
-            await wakeup.wait(min(left_s, 0.5))
-
-    async def _run_conversation(self, conversation: Conversation, route: Route) -> list[object]:
+    async def _run_conversation(
+        self, conversation: Conversation, route: Route, caller: object
+    ) -> list[object]:
+        """Perform each effect. Without a `caller`, connecting does not wait for a turn."""
         event: Any = None
         try:
             while True:
                 effect = conversation.send(event)
-                event = await self._perform(effect, route)
+                event = await self._perform(effect, route, caller)
         except StopIteration as stop:
             replies: list[object] = stop.value
             return replies
         finally:
             conversation.close()
 
-    async def _perform(self, effect: Exchange | Pause, route: Route) -> ExchangeResult:
+    async def _perform(
+        self, effect: Exchange | Pause, route: Route, caller: object
+    ) -> ExchangeResult:
         if isinstance(effect, Pause):
             await sleep(effect.seconds)
             return ExchangeResult(ExchangeStatus.COMPLETE)
@@ -182,14 +191,20 @@ class AsyncPool:
         now_s = time.monotonic()
         # A connection that keeps its state may be inside MULTI, and must stay with its node.
         if self._keep_state or not route.begin_leader_check(effect.address, now_s):
-            return await self._exchange(effect, route, now_s)
-        exchanged = await self._exchange(retry_policy.with_leader_check(effect), route, now_s)
+            return await self._exchange(effect, route, caller, now_s)
+        exchanged = await self._exchange(
+            retry_policy.with_leader_check(effect), route, caller, now_s
+        )
         return retry_policy.accept_leader_check(route, effect.address, exchanged, now_s)
 
-    async def _exchange(self, effect: Exchange, route: Route, now_s: float) -> ExchangeResult:
+    async def _exchange(
+        self, effect: Exchange, route: Route, caller: object, now_s: float
+    ) -> ExchangeResult:
         end_s = now_s + effect.reply_s_max
         try:
-            connection = self._idle.take(effect.address) or await self._connect(effect, route)
+            connection = self._idle.take(effect.address)
+            if connection is None:
+                connection = await self._connect_in_turn(effect, route, caller, end_s)
         except CommandError as error:
             return ExchangeResult(ExchangeStatus.COMPLETE, [error] * effect.reply_count)
         except OSError as error:
@@ -220,8 +235,40 @@ class AsyncPool:
         if self.is_closed:
             self._idle.close()
 
-    async def _connect(self, effect: Exchange, route: Route) -> AsyncConnection:
-        longest_s = min(effect.reply_s_max, retry_policy.CONNECT_S_MAX)
+    async def _connect_in_turn(
+        self, effect: Exchange, route: Route, caller: object, end_s: float
+    ) -> AsyncConnection:
+        """Return a new connection, or one that became idle during the wait for a turn.
+
+        Callers that wait share the failure of an attempt, so a dead node costs them one timeout.
+        """
+        if caller is None:
+            return await self._connect(effect, route, end_s)
+        permits = self._connecting.setdefault(effect.address, ConnectPermits())
+        queued_s = time.monotonic()
+        try:
+            if not await _wait_for_turn(permits, caller, end_s - queued_s):
+                raise TimeoutError
+            if self.is_closed:
+                raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
+            if connection := self._idle.take(effect.address):
+                return connection
+            failed_s, reason = permits.failure
+            if failed_s > queued_s:
+                raise ConnectionError(reason)
+            try:
+                return await self._connect(effect, route, end_s)
+            except OSError as error:
+                # The end of one caller's deadline says nothing about the node.
+                if (now_s := time.monotonic()) < end_s:
+                    permits.failure = now_s, unreachable(effect.address, error)
+                raise
+        finally:
+            permits.callers.pop(caller, None)
+            permits.wake_next()
+
+    async def _connect(self, effect: Exchange, route: Route, deadline_s: float) -> AsyncConnection:
+        longest_s = min(deadline_s - time.monotonic(), effect.connect_s_max)
         end_s = time.monotonic() + longest_s
         connection = await open_connection(effect.address, connect_s_max=longest_s, tls=self.tls)
 

@@ -24,8 +24,6 @@ _KEYS_A_STEP = 20_000
 _SET_MEMBERS = 5000
 # Of all callers together; it lets pauses be measured to a few milliseconds.
 _WRITES_PER_S = 500
-# Callers start one by one, so that only the fault under test makes them all connect at once.
-_RAMP_S = 0.02
 _RESUME_LIMIT_S = 120.0
 
 
@@ -82,7 +80,6 @@ class Callers:
     def __enter__(self) -> Callers:
         for thread in self._threads:
             thread.start()
-            time.sleep(_RAMP_S)
         return self
 
     def __exit__(self, *_: object) -> None:

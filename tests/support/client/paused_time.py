@@ -49,9 +49,9 @@ class PausedTime:
 
 
 def _patient(perform: Callable[..., Any]) -> Callable[..., Any]:
-    def perform_patiently(pool: object, effect: object, route: object) -> Any:
+    def perform_patiently(pool: object, effect: object, *rest: object) -> Any:
         if isinstance(effect, Exchange):
-            effect = effect._replace(reply_s_max=WAIT_S)
-        return perform(pool, effect, route)
+            effect = effect._replace(reply_s_max=WAIT_S, connect_s_max=WAIT_S)
+        return perform(pool, effect, *rest)
 
     return perform_patiently

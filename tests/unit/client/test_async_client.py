@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from raftkv import AsyncClient
+from raftkv.client.pool import CONNECTING_MAX
 from raftkv.errors import ConnectFailedError, ConnectionLostError
 from tests.support.client.fake_cluster import FakeCluster
 
@@ -19,6 +20,44 @@ async def test_tasks_share_a_client(cluster: FakeCluster) -> None:
     async with AsyncClient(cluster.addresses, connections_max=4) as client:
         numbers = await asyncio.gather(*[client.incr("n") for _ in range(100)])
     assert sorted(numbers) == list(range(1, 101))
+
+
+async def test_a_burst_of_calls_opens_few_connections_at_a_time(cluster: FakeCluster) -> None:
+    opening = most = 0
+    async with AsyncClient(cluster.addresses[0], connections_max=40) as client:
+        connect = client._pool._connect
+
+        async def counted(*arguments):
+            nonlocal opening, most
+            opening += 1
+            most = max(most, opening)
+            try:
+                return await connect(*arguments)
+            finally:
+                opening -= 1
+
+        client._pool._connect = counted
+        assert await asyncio.gather(*[client.echo("x") for _ in range(40)]) == [b"x"] * 40
+    assert most == CONNECTING_MAX
+
+
+async def test_calls_that_wait_to_connect_share_the_failure_of_the_first() -> None:
+    accepted = []
+
+    def hang_up(_reader, writer):
+        accepted.append(writer)
+        writer.close()
+
+    async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with AsyncClient(address) as client:
+            calls = [client.node(address).ping() for _ in range(40)]
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+            assert {type(error) for error in errors} == {ConnectFailedError}
+            assert len(accepted) == CONNECTING_MAX
+            with pytest.raises(ConnectFailedError):
+                await client.node(address).ping()
+            assert len(accepted) == CONNECTING_MAX + 1
 
 
 async def test_a_cancelled_call_leaves_no_unread_reply(cluster: FakeCluster) -> None:

@@ -466,3 +466,27 @@ def test_a_slow_pipeline_reports_no_node_as_down(replies: tuple[bytes, ...]) -> 
         talk.reply(*replies, fate=ExchangeStatus.TIMED_OUT, detail="no reply in time")
     assert str(talk.results[-1]) == "no reply in time"
     assert talk.route.down(talk.now_s) == {}
+
+
+def connect_timeouts(talk: Talk) -> list[float]:
+    """Let every attempt to connect time out, and return how long each took."""
+    timeouts = []
+    while talk.wait().results is None:
+        timeouts.append(min(talk.exchange.connect_s_max, talk.exchange.reply_s_max))
+        talk.now_s += timeouts[-1]
+        talk.reply(fate=ExchangeStatus.UNREACHABLE)
+    return timeouts
+
+
+def test_a_node_that_was_too_slow_to_connect_gets_longer_the_next_time() -> None:
+    assert connect_timeouts(Talk(SET))[:5] == [1, 1, 1, 2, 2]
+    assert connect_timeouts(Talk(SET, route=Route([A])))[:3] == [1, 2, 4]
+
+
+def test_longer_connect_timeouts_respect_the_time_to_reach_a_node() -> None:
+    assert sum(connect_timeouts(Talk(SET, route=Route([A]), reach_s_max=3.5))) <= 4.5
+
+
+def test_a_refused_connection_does_not_extend_the_connect_timeout() -> None:
+    talk = Talk(SET, route=Route([A])).reply(fate=ExchangeStatus.UNREACHABLE)
+    assert talk.wait().exchange.connect_s_max == 1
