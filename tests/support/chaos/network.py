@@ -95,11 +95,13 @@ def private(test: Callable[..., None]) -> Callable[..., None]:
             # With the process namespace, a timeout ends the nodes too.
             done = subprocess.run(
                 [*_unshare(), "--pid", "--kill-child", "--mount-proc", sys.executable,
-                 "-m", "pytest", "-q", "-n0", "-m", "", "--basetemp", directory, name],
+                 "-m", "pytest", "-qrs", "-n0", "-m", "", "--basetemp", directory, name],
                 cwd=ROOT, env=kept | {_INSIDE: "1"}, capture_output=True, text=True,
                 timeout=_TEST_LIMIT_S, check=False,
             )  # fmt: skip
         assert done.returncode == 0, done.stdout + done.stderr
+        if "\nSKIPPED" in done.stdout:
+            pytest.skip(done.stdout.partition("\nSKIPPED")[2])
 
     return outside
 
