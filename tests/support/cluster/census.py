@@ -38,8 +38,6 @@ BOUNDED = {
     "Logins._verified": "_VERIFIED_MAX",
     "RaftLog._entries": "snapshots",
     "RaftLog._sequences": "snapshots",
-    "Timeline._indexes": "POINTS_MAX",
-    "Timeline._times_ms": "POINTS_MAX",
     "_Hashes.reports": "REPORTS_MAX",
 }
 _TABLES = (dict, list, set, frozenset, deque, tuple)
