@@ -97,8 +97,8 @@ class SlowApplierNemesis:
     def _end(self) -> None:
         """Restart one of the slow nodes if its log is now worth a shutdown snapshot."""
         for name in list(self._slow)[:1]:
-            node = self._cluster.nodes[name]
-            if node.alive and node.replica.shutdown_snapshot() is not None:
+            node = self._cluster.nodes.get(name)
+            if node and node.alive and node.replica.shutdown_snapshot() is not None:
                 self.fired[SHUTDOWN_SNAPSHOT] += 1
                 stop_with_snapshot(node, power_cut=self._dice.random() < 0.3)
                 node.start()
