@@ -110,7 +110,8 @@ class _Probe(asyncio.Protocol):
             self._connections.pop(0).abort()
 
     def connection_lost(self, _error: Exception | None) -> None:
-        if self._transport in self._connections:
+        # After a failed TLS handshake, no connection was made.
+        if getattr(self, "_transport", None) in self._connections:
             self._connections.remove(self._transport)
 
     def data_received(self, data: bytes) -> None:

@@ -1,9 +1,11 @@
 """The admin port answers health checks while the node's own thread is busy recovering."""
 
 import contextlib
+import gc
 import http.client
 import json
 import socket
+import ssl
 import time
 
 import pytest
@@ -47,6 +49,16 @@ def test_a_recovering_node_is_live_but_not_ready(port):
         assert (status, document["ready"], document["reasons"]) == (503, False, [REASON])
         assert get(port, "/api/status") == (503, {"error": REASON})
     assert can_listen(port)
+
+
+def test_a_failed_tls_handshake_logs_no_traceback(port, caplog):
+    with (
+        answering_probes(f"127.0.0.1:{port}", ssl.create_default_context, Events(), int),
+        pytest.raises(ConnectionError),
+    ):
+        get(port, "/livez")
+    gc.collect()
+    assert not caplog.records
 
 
 def test_idle_and_endless_requests_do_not_block_a_probe(port):
