@@ -4,8 +4,10 @@ An entry may take microseconds or minutes to apply, so lag is measured in time: 
 node learned of the oldest committed entry that is not applied.
 
 A node starts behind. It has caught up once it has applied an index soon after a leader named it as
-committed or applied. It falls behind again only by trailing what the leader has *applied*, so load
-that slows all nodes alike makes none of them unready. Nothing here affects safety.
+committed or applied. It falls behind again by trailing what the leader has *applied*, so load that
+slows all nodes alike makes none of them unready. On a slow link the leader's reports are as late as
+its entries, so a node also falls behind by not *receiving* what any peer reports as committed.
+Nothing here affects safety.
 """
 
 from __future__ import annotations
@@ -92,14 +94,19 @@ class CatchUp:
         is_current = core.log.term_at(applied_index) == core.term and (
             core.is_leader or core.named_commit_index > 0
         )
-        if is_current and (
-            core.is_leader
-            or applied_index >= committed.last_index
-            or committed.has_reached(applied_index, now_ms - self._close_ms)
-            or self._leader_applied.has_reached(applied_index, now_ms - self._close_ms)
+        unreceived_ms = 0 if core.is_leader else committed.lag_ms(core.log.last_index, now_ms)
+        if (
+            is_current
+            and unreceived_ms <= self._close_ms
+            and (
+                core.is_leader
+                or applied_index >= committed.last_index
+                or committed.has_reached(applied_index, now_ms - self._close_ms)
+                or self._leader_applied.has_reached(applied_index, now_ms - self._close_ms)
+            )
         ):
             self.is_behind = False
-        elif self._leader_applied.lag_ms(applied_index, now_ms) > BEHIND_MS:
+        elif max(unreceived_ms, self._leader_applied.lag_ms(applied_index, now_ms)) > BEHIND_MS:
             self.is_behind = True
         # The lower bound leaves time for the report to reach the leader, which judges it again.
         lag_ms_max = self._close_ms if kept_up else CLOSE_MS // 2

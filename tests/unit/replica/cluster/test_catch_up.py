@@ -8,7 +8,7 @@ from raftkv.replica.cluster.catch_up import POINTS_MAX, CatchUp, Timeline
 
 
 def follower(*, applied_term=2, named=0):
-    log = SimpleNamespace(term_at=lambda _: applied_term)
+    log = SimpleNamespace(term_at=lambda _: applied_term, last_index=10**6)
     core = SimpleNamespace(
         log=log, term=2, is_leader=False, leader_id="A", commit_index=5, named_commit_index=named
     )
@@ -37,6 +37,22 @@ def test_a_follower_under_constant_load_catches_up_and_does_not_flap(leader_lag)
         catch_up.turn(now_ms - leader_lag - max(100, now_ms % 5000 - 2500), now_ms)
         states.append(catch_up.is_behind)
     assert states == [True] * 5 + [False] * 1495
+
+
+def test_a_follower_on_a_slow_link_is_behind_until_it_has_what_the_others_report():
+    core, catch_up = follower()
+    changes = []
+    for now_ms in range(20, 20_000, 20):
+        # The leader's reports wait behind its entries, at half their rate until these end.
+        index, committed = min(now_ms // 2, 8000), min(now_ms, 8000)
+        core.commit_index = core.named_commit_index = core.log.last_index = index
+        catch_up.reported("A", index, index, now_ms)
+        catch_up.reported("B", committed, committed, now_ms)
+        was_behind = catch_up.is_behind
+        catch_up.turn(index, now_ms)
+        if catch_up.is_behind != was_behind:
+            changes.append(now_ms // 1000)
+    assert changes == [0, 6, 16]
 
 
 def test_a_timeline_is_bounded_and_never_understates_lag():
