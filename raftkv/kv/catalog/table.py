@@ -1085,7 +1085,7 @@ QUIT
     connection 1.0.0 O(1); noscript loading stale fast no_auth allow_busy; arity -1; own stateful
 RESET
     Return the connection to its initial state
-    connection 6.2.0 O(1); noscript loading stale fast no_auth allow_busy; own stateful
+    connection 6.2.0 O(1); noscript loading stale fast no_auth allow_busy; own ordered stateful
 SELECT database
     Choose a database, 0 to 15
     connection 1.0.0 O(1); loading stale fast; own inside stateful
