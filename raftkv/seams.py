@@ -10,7 +10,7 @@ Only the event loop thread may call them, unless a method says that a worker may
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, runtime_checkable
 
 from raftkv.types import NodeId
 
@@ -256,6 +256,19 @@ class Completion(Protocol):
 
     def fail(self, failure: Failure) -> None:
         """Report a failure that applies to all of the commands."""
+        ...
+
+
+@runtime_checkable
+class PartialCompletion(Completion, Protocol):
+    """A `Completion` that takes early results, if its commands span several log entries."""
+
+    def resolve_first(self, results: Sequence[object]) -> bool:
+        """Deliver the results of the first commands; later calls concern only the others.
+
+        Returns:
+            Whether all earlier results have been sent on.
+        """
         ...
 
 

@@ -574,6 +574,7 @@ class Service(Generic[C]):
         self.clients.tick()
         self.quotas.tick(now_ms, self.clients.memory.holders)
         self.forwarder.expire(now_ms)
+        self.relay.tick()
         self.holding.expire(now_ms)
         self.tracking.tick()
         self.remote_subscriptions.flush()

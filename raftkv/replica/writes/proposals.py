@@ -30,7 +30,7 @@ from raftkv.replica.ports import Stopwatch
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns, asker_of, bytes_of
 from raftkv.replica.writes.delivery import deliver
 from raftkv.replica.writes.write_turns import WriteTurns, client_of
-from raftkv.seams import READ_TIMEOUT, TIMEOUT, Completion, Failure
+from raftkv.seams import READ_TIMEOUT, TIMEOUT, Completion, Failure, PartialCompletion
 
 Command = tuple[Any, ...]
 Encode = Callable[[Sequence[Command]], bytes]
@@ -47,11 +47,21 @@ Run = tuple[Completion, list[Command]]
 class _SplitRun:
     """Collects the results of a client's commands that were split across several log entries.
 
+    A `PartialCompletion` gets each part's results at once, so a later failure does not affect them.
+
     Attributes:
-        spent: What its dry runs have used so far.
+        spent: What its dry runs have used so far, without the replies that were sent.
     """
 
-    __slots__ = ("_completion", "_failure", "_results", "_waiting", "asker", "spent")
+    __slots__ = (
+        "_completion",
+        "_failure",
+        "_results",
+        "_unsent_bytes",
+        "_waiting",
+        "asker",
+        "spent",
+    )
 
     def __init__(self, completion: Completion, parts: int) -> None:
         self.asker = asker_of(completion)
@@ -59,6 +69,7 @@ class _SplitRun:
         self._waiting = parts
         self._results: list[object] = []
         self._failure: Failure | None = None
+        self._unsent_bytes = 0
         self.spent = NOTHING_SPENT
 
     def split_last(self) -> None:
@@ -67,11 +78,18 @@ class _SplitRun:
 
     def resolve(self, results: Sequence[object]) -> None:
         """Add the results of the next part; entries are applied in order."""
-        self._results.extend(results)
+        completion = self._completion
+        if self._waiting > 1 and not self._failure and isinstance(completion, PartialCompletion):
+            reply_bytes, baseline = self.spent
+            if completion.resolve_first(results):
+                reply_bytes -= self._unsent_bytes
+            self.spent, self._unsent_bytes = (reply_bytes, baseline), reply_bytes
+        else:
+            self._results.extend(results)
         self._part_ended()
 
     def fail(self, failure: Failure) -> None:
-        """Fail all of the commands. The failure is definite only if no part was applied."""
+        """Fail the unanswered commands. The failure is definite only if none was applied."""
         self._failure = self._failure or failure
         if failure.definite:
             # Another part may be committed but not yet applied.

@@ -64,6 +64,13 @@ class DeferredPublishes:
         replies.reserve(run)
         return True
 
+    def note_first(self, first: Run, rest: Run) -> None:
+        """Let a failure among the early replies of a run stop the PUBLISH after it."""
+        if _failure_after(first) is not None:
+            for _, earlier in self.waiting:
+                if rest in earlier:
+                    earlier.append(first)
+
     def release(self, before: Run | None = None) -> None:
         """Complete those whose earlier requests have finished, but none that follows `before`."""
         while self.waiting:

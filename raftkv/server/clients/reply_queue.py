@@ -11,6 +11,7 @@ writer could replace it. This module does no I/O.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 from collections import deque
 from collections.abc import Callable
@@ -159,6 +160,16 @@ class ReplyQueue:
         self.queue.append(run)
         self.unanswered += run.end - run.first
         if run.logged:
+            self.writes_pending += 1
+        else:
+            self.reads_pending += 1
+
+    def expect_before(self, first: Run, rest: Run) -> None:
+        """Give a run the positions of the requests that it has taken from the start of `rest`."""
+        # A closed connection has forgotten its queue.
+        with contextlib.suppress(ValueError):
+            self.queue.insert(self.queue.index(rest), first)
+        if first.logged:
             self.writes_pending += 1
         else:
             self.reads_pending += 1
@@ -332,9 +343,10 @@ class ReplyQueue:
         return size
 
     def results_bytes(self) -> int:
-        """Estimate the memory of the results that wait to be encoded."""
-        runs = (head for head in self.queue if head.__class__ is not bytes)
-        return sum(held for run in runs for _, held in _unsent_sizes(run))
+        """Estimate the memory of the results and relayed replies that wait to be sent."""
+        runs = [head for head in self.queue if head.__class__ is not bytes]
+        relayed = sum(len(reply) for run in runs if run.end for reply in run.replies or ())
+        return relayed + sum(held for run in runs for _, held in _unsent_sizes(run))
 
     # ------------------------------------------------------------ failures
 

@@ -7,6 +7,8 @@ only through `RunOwner`.
 
 from __future__ import annotations
 
+import copy
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
@@ -34,6 +36,19 @@ class RunOwner(Protocol):
 
     def run_finished(self, run: Run) -> None:
         """Called when a group of requests has its results or has failed."""
+        ...
+
+    def first_finished(self, first: Run, rest: Run) -> None:
+        """Called when the first requests of a group have finished as a group of their own."""
+        ...
+
+    def is_next(self, run: Run) -> bool:
+        """Whether all replies before those of a run have been sent."""
+        ...
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Size of the replies that wait only for the client to read."""
         ...
 
     def count_errors(self, requests: list[list[bytes]], results: Sequence[object]) -> None:
@@ -107,6 +122,28 @@ class Run:
         self.results = results
         self.asker.run_finished(self)
 
+    def resolve_first(self, results: Sequence[object]) -> bool:
+        """Complete the first requests; return whether all earlier results have been sent."""
+        were_sent = self.asker.is_next(self)
+        first = self._split(len(results))
+        first.results = results
+        self.asker.first_finished(first, self)
+        return were_sent
+
+    def relay_first(self, replies: list[bytes]) -> None:
+        """Complete the first requests, but not all, with one encoded reply each."""
+        first = self._split(len(replies))
+        first.replies = replies
+        self.asker.first_finished(first, self)
+
+    def _split(self, count: int) -> Run:
+        """Move the first requests to a run of their own, and restart the timeout of the others."""
+        first = copy.copy(self)
+        first.exclusive = False
+        first.end = self.first = self.first + count
+        self.arrived_ms = self.asker.clock.now_ms()
+        return first
+
     def count_errors(self, results: Sequence[object]) -> None:
         """Count the errors among the results being sent, for INFO commandstats."""
         self.asker.count_errors(self.requests[self.first : self.first + len(results)], results)
@@ -175,13 +212,18 @@ class TimedCompletion:
     def __init__(self, run: Run, deadline_ms: int) -> None:
         self.asker = run.asker
         self._run: Run | None = run
-        self._deadline_ms = deadline_ms
+        self._deadline_ms: float = deadline_ms
 
     def resolve(self, results: Sequence[object]) -> None:
         """Pass on the results, unless the requests have timed out."""
         run, self._run = self._run, None
         if run is not None:
             run.resolve(results)
+
+    def resolve_first(self, results: Sequence[object]) -> bool:
+        """Pass on early results. The other requests then get the replica's full timeout."""
+        self._deadline_ms = math.inf
+        return self._run is not None and self._run.resolve_first(results)
 
     def fail(self, failure: Failure) -> None:
         """Pass on the failure, unless the requests have timed out."""

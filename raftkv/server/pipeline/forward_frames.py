@@ -30,6 +30,7 @@ ANSWERED: Final = 0
 REFUSED: Final = 1  # nothing was executed: the receiver is not the leader
 ANSWERED_UNKNOWN: Final = 2  # like ANSWERED, but one of the replies is UNKNOWN
 TOO_LARGE: Final = 3  # executed, but the replies exceed the limit
+CONTINUED: Final = 4  # the replies to the first requests; the next outcome concerns the others
 
 # Limit: a larger forward or reply gets its own frame, and a bundle is sent once it has passed this
 # size. Twice as much still fits in the smallest `limits.peer_frame_bytes_max`.

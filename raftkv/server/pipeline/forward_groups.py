@@ -4,8 +4,8 @@ A client has one forward in flight, so each costs it a round trip. Requests that
 answers itself, such as MULTI and PING, therefore do not end a forward: the runs between them are
 joined, and the leader's replies are divided among them again.
 
-All requests of a forward share one timeout and one limit on their replies. So a forward holds many
-requests only if they are known to be quick and to have short replies.
+The leader executes a forward whether or not the client reads. So a forward holds many requests only
+if they are known to be quick and to have short replies.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _PLAIN_NAMES: Final = """
     LIST_PUSH LTRIM ZADD ZREM XADD XDEL XACK
 """
 _PLAIN: Final = frozenset(int(Opcode[name]) for name in _PLAIN_NAMES.split())
-_MALFORMED: Final = Failure("the leader's reply is malformed", definite=False)
+MALFORMED: Final = Failure("the leader's reply is malformed", definite=False)
 
 
 def forward_bytes(request: Sequence[bytes]) -> int:
@@ -137,11 +137,25 @@ class JoinedRun(Run):
             values = split_values(b"".join(replies))
         except ProtocolError:
             values = []
-        if len(values) != self.end:
-            self.fail(_MALFORMED)
+        if len(values) != self.end - self.first:
+            self.fail(MALFORMED)
             return
         for run, share in self._shares():
             run.relay(values[share])
+
+    def relay_first(self, replies: list[bytes]) -> None:
+        """Give the first runs their replies; the last of them may get only some."""
+        self.first += len(replies)
+        self.arrived_ms = self.asker.clock.now_ms()
+        shares, self._runs = [*self._shares()], []
+        for run, share in shares:
+            if share.stop <= len(replies):
+                run.relay(replies[share])
+                continue
+            if replies[share]:
+                run.relay_first(replies[share])
+            run.arrived_ms = self.arrived_ms
+            self._runs.append(run)
 
     def fail(self, failure: Failure) -> None:
         """Fail every run."""

@@ -7,7 +7,7 @@ on the leader. The forwards that arise in one pass of the event loop share a fra
 A blocking command waits on the leader until the link is lost or the client's node cancels it, by
 sending an empty forward with the same number.
 
-A forward ends in exactly one of three ways:
+The first replies of a long forward may come early. The rest ends in exactly one of three ways:
 * It is answered.
 * It is rejected by a node that is not the leader, or never leaves. Nothing was executed, so it is
   rerouted.
@@ -22,7 +22,9 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from raftkv.config.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
+from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_4
+from raftkv.resp.elements import split_values
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import (
     LEADERSHIP_LOST,
@@ -42,6 +44,7 @@ from raftkv.server.pipeline.forward_frames import (
     ANSWERED,
     ANSWERED_UNKNOWN,
     BUNDLE_BYTES,
+    CONTINUED,
     REFUSED,
     TOO_LARGE,
     Bundles,
@@ -51,7 +54,7 @@ from raftkv.server.pipeline.forward_frames import (
     decode_reply,
     encode_forward,
 )
-from raftkv.server.pipeline.forward_groups import JoinedRun, forward_bytes
+from raftkv.server.pipeline.forward_groups import MALFORMED, JoinedRun, forward_bytes
 from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
 from raftkv.types import NodeId
 
@@ -264,6 +267,9 @@ class Forwarder:
             sent = self._forwards.get(number)
             if sent is None or sent.node != node:
                 continue  # The forward has already timed out.
+            if outcome == CONTINUED:
+                self._take_first(number, sent, piece)
+                continue
             self._finish(number)
             run, pieces = sent.run, [*sent.pieces, piece]
             if outcome == ANSWERED:
@@ -278,6 +284,22 @@ class Forwarder:
                     run.asker.poison()
                 run.relay(pieces)
         self._context.flush_queue.end_turn()
+
+    def _take_first(self, number: int, sent: Sent, piece: bytes) -> None:
+        """Relay the replies to the first requests of a forward, which restarts its timeout."""
+        run = sent.run
+        try:
+            replies = split_values(b"".join((*sent.pieces, piece)))
+        except ProtocolError:
+            replies = []
+        # The marker in the log no longer precedes the first unanswered request.
+        sent.pieces, sent.paused_ms, sent.store = (), 0, None
+        if not 0 < len(replies) < run.end - run.first:
+            self._finish(number).run.fail(MALFORMED)
+        elif run.asker.unsent_bytes > self._context.config.limits.output_buffer_bytes_max:
+            self._lose(number, _TOO_LARGE_REASON)
+        else:
+            run.relay_first(replies)
 
 
 def _for_version(forward: Forward, run: Run, version: int) -> Forward:

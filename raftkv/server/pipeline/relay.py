@@ -17,7 +17,7 @@ import msgspec
 
 from raftkv.kv.acl.users import DEFAULT
 from raftkv.kv.apply.forward_markers import PART, name_of
-from raftkv.kv.catalog.cluster_version import VERSION_3
+from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_5
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import (
     DISCARDED,
@@ -26,6 +26,7 @@ from raftkv.seams import (
     PEER_FORWARDS,
     Completion,
     Failure,
+    PartialCompletion,
 )
 from raftkv.server.clients.reply_queue import NOT_LEADER_REPLY
 from raftkv.server.clients.reply_sink import ReplySink
@@ -36,6 +37,7 @@ from raftkv.server.pipeline.forward_frames import (
     ANSWERED,
     ANSWERED_UNKNOWN,
     BUNDLE_BYTES,
+    CONTINUED,
     REFUSED,
     TOO_LARGE,
     Bundles,
@@ -49,8 +51,12 @@ from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
 
-# Limit: encoded replies to one forward.
+# Limit: encoded replies that are sent together.
 REPLIES_BYTES_MAX = 16 * 1024 * 1024
+# Replies are sent before their forward ends if they reach this size, or after this part of the
+# request timeout. They use at most this part of the peer queue, and otherwise wait.
+_EARLY_BYTES = 512 * 1024
+_EARLY_SHARE = 8
 # Limit: pipelines kept for later forwards, of about 2 KB each.
 IDLE_PIPELINES_MAX = 1024
 # Longer replies must leave an eighth of the peer queue to the log. An overflow closes the link.
@@ -68,6 +74,7 @@ class Relay:
         context: Dependencies shared by all pipelines.
         idle: Stand-ins whose pipelines can serve another forward.
         waiting: Stand-ins that may be blocked, by the node and number of their forward.
+        stalled: Stand-ins whose early replies wait for room on the link, with their size.
         replies: Replies that leave at the end of the replica iteration.
     """
 
@@ -77,6 +84,7 @@ class Relay:
         self.context = context
         self.idle: list[RelayedClient] = []
         self.waiting: dict[tuple[NodeId, int], RelayedClient] = {}
+        self.stalled: dict[RelayedClient, int] = {}
         self.replies: Bundles[Reply] = Bundles(network, PEER_FORWARD_REPLIES)
         self._network = network
         self._limits = limits = context.config.limits
@@ -133,6 +141,29 @@ class Relay:
         for origin, number in list(self.waiting):
             if origin == node:
                 self.waiting.pop((origin, number)).stop_waiting()
+        for client in [*self.stalled]:
+            if client.origin == node:
+                client.drop()
+
+    def tick(self) -> None:
+        """Continue the forwards that wait for room on their link."""
+        for client in [*self.stalled]:
+            client.resume()
+
+    def send_early(self, client: RelayedClient, number: int, parts: list[bytes]) -> bool:
+        """Send the first replies of a forward; return False if the link has no room for them.
+
+        The client is then `stalled`, unless too many replies already wait.
+        """
+        size, limit = sum(map(len, parts)), self._limits.peer_queue_bytes_max
+        queued = self._network.queued_bytes(client.origin)
+        if queued < limit // _EARLY_SHARE and self._has_room(client.origin, size):
+            self.stalled.pop(client, None)
+            self.reply(client.origin, (number, CONTINUED, b"".join(parts)), is_bundle=False)
+            return True
+        if client in self.stalled or sum(self.stalled.values()) + size < limit:
+            self.stalled[client] = size
+        return False
 
     def _execute(self, node: NodeId, forwards: list[Forward], is_bundle: bool) -> None:
         context, idle = self.context, self.idle
@@ -174,13 +205,14 @@ class RelayedClient:
     """The leader's stand-in for another node's client; implements `reply_sink.ReplySink`.
 
     Attributes:
-        writable: Always true.
+        writable: False while early replies wait for room on the link.
         origin: Name of the forwarding node.
         user: The user for whom the session has its permissions.
         users: The state of all users from which those permissions were taken.
     """
 
     __slots__ = (
+        "_answered_ms",
         "_forward",
         "_is_bundle",
         "_parts",
@@ -204,7 +236,7 @@ class RelayedClient:
         self._forward: Forward | None = None  # None while idle
         self._is_bundle = False
         self._parts: list[bytes] = []
-        self._size = 0
+        self._size = self._answered_ms = 0
         self._pipeline = open_pipeline(self, relayed_session(relay.context.config))
         self._pipeline.propose = self._propose
         # It then reports each time that every request has its reply.
@@ -236,6 +268,7 @@ class RelayedClient:
         self._forward = forward
         self._is_bundle = is_bundle
         pipeline = self._pipeline
+        self._answered_ms = pipeline.clock.now_ms() if len(forward.requests) > 1 else 0
         pipeline.session.protocol = forward.protocol
         pipeline.session.database = forward.database
         try:
@@ -281,6 +314,48 @@ class RelayedClient:
             self._parts = []
         else:
             self._parts += parts
+            if self._answered_ms:
+                self._send_early()
+
+    def _send_early(self) -> None:
+        """Send the collected replies of an unfinished forward, if they are large or late."""
+        relay, pipeline, forward = self._relay, self._pipeline, self._forward
+        replies, now_ms = pipeline.replies, pipeline.clock.now_ms()
+        patience_ms = relay.context.config.timing.request_timeout_ms // _EARLY_SHARE
+        if (
+            forward is None
+            or (self._size < _EARLY_BYTES and now_ms - self._answered_ms < patience_ms)
+            or not (self._parts and (replies.queue or pipeline.backlog))
+            or replies.is_amid_reply
+            or replies.has_unknown
+            or self._parts[-1] is NOT_LEADER_REPLY
+            or self._replica.store.cluster_version < VERSION_5
+        ):
+            relay.stalled.pop(self, None)
+        elif relay.send_early(self, forward.number, self._parts):
+            self._parts, self._size, self._answered_ms = [], 0, now_ms
+        self.writable = self not in relay.stalled
+
+    def resume(self) -> None:
+        """Try again to send early replies, and go on if they have left."""
+        self._send_early()
+        if self.writable:
+            self._pipeline.flush()
+
+    def drop(self) -> None:
+        """End the forward without a reply."""
+        self._pipeline.disconnect()
+
+    def _refuse_rest(self, forward: Forward) -> bool:
+        """Send the replies before those that say "not leader"; False if they must stay together."""
+        parts = [*self._parts]
+        while parts and parts[-1] is NOT_LEADER_REPLY:
+            parts.pop()
+        return not parts or (
+            not self._pipeline.replies.has_unknown
+            and self._replica.store.cluster_version >= VERSION_5
+            and self._relay.send_early(self, forward.number, parts)
+        )
 
     def all_answered(self) -> None:
         """Send the collected replies back to the forwarding node."""
@@ -291,13 +366,16 @@ class RelayedClient:
         data = b"".join(self._parts)
         if self._size > REPLIES_BYTES_MAX:
             outcome = TOO_LARGE
-        elif data == NOT_LEADER_REPLY * len(forward.requests):
-            # Nothing was executed, so the sender may reroute the whole forward.
+        elif data and self._parts[-1] is NOT_LEADER_REPLY and self._refuse_rest(forward):
+            # The sender may reroute the rest. Only identity tells: a script can return any error.
             outcome, data = REFUSED, b""
         else:
             outcome = ANSWERED_UNKNOWN if pipeline.replies.has_unknown else ANSWERED
         node, is_bundle = self.origin, self._is_bundle
         self._forward, self._parts, self._size = None, [], 0
+        if relay.stalled:
+            relay.stalled.pop(self, None)
+            self.writable = True
         if relay.waiting:
             relay.waiting.pop((node, forward.number), None)
         if (
@@ -313,6 +391,7 @@ class RelayedClient:
     def fail(self) -> None:
         """Send no reply, so that the sender times out: the outcome is unknown."""
         forward, self._forward = self._forward, None
+        self._relay.stalled.pop(self, None)
         if forward is not None:
             self._relay.waiting.pop((self.origin, forward.number), None)
         elif self in self._relay.idle:
@@ -336,9 +415,15 @@ class _MarkedCompletion(msgspec.Struct, eq=False):
 
     completion: Completion
     asker: RequestPipeline
+    markers: int = 1
 
     def resolve(self, results: Sequence[object]) -> None:
-        self.completion.resolve(results[1:])
+        self.completion.resolve(results[self.markers :])
+
+    def resolve_first(self, results: Sequence[object]) -> bool:
+        assert isinstance(self.completion, PartialCompletion)
+        results, self.markers = results[self.markers :], 0
+        return bool(results) and self.completion.resolve_first(results)
 
     def fail(self, failure: Failure) -> None:
         self.completion.fail(failure)

@@ -526,6 +526,22 @@ class RequestPipeline:
             self.dirty = True
             self.context.flush_queue.dirty.append(self)
 
+    def first_finished(self, first: Run, rest: Run) -> None:
+        """Record that the first requests of a group have finished as a group of their own."""
+        self.replies.expect_before(first, rest)
+        if self.publishes is not None:
+            self.publishes.note_first(first, rest)
+        self.run_finished(first)
+
+    def is_next(self, run: Run) -> bool:
+        """Whether all replies before those of a run have been sent."""
+        return bool(self.replies.queue) and self.replies.queue[0] is run
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Size of the replies that wait only for the client to read."""
+        return self.replies.finished_bytes()
+
     def count_errors(self, requests: list[list[bytes]], results: Sequence[object]) -> None:
         """Count the errors among the results of these requests, also inside a transaction."""
         for arguments, result in zip(requests, results, strict=False):

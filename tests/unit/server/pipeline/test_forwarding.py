@@ -209,7 +209,7 @@ class TestRefused:
         cluster.turn()
         assert client.replies() == [b"OK", b"1"]
 
-    def test_leadership_lost_in_the_middle_is_told_command_by_command(self) -> None:
+    def test_after_leadership_is_lost_in_the_middle_the_rest_is_rerouted(self) -> None:
         cluster = proxied()
         client = cluster["n2"].client()
         client.send(pipeline("SET a 1", "KEYS *", "SET b 1", "KEYS *", "GET b"))
@@ -217,7 +217,12 @@ class TestRefused:
         cluster["n1"].replica.turn()
         cluster["n1"].replica.is_leader = False
         cluster["n1"].replica.fail_all(NOT_LEADER)
-        assert client.replies() == [b"OK", [b"a"], *["NOTAPPLIED not leader"] * 3]
+        assert client.replies() == [b"OK", [b"a"]]
+        cluster.lead("n2")
+        for _ in range(3):
+            cluster.turn()
+        written, keys, value = client.replies()
+        assert (written, sorted(keys), value) == (b"OK", [b"a", b"b"], b"1")
         assert not client.transport.closed
 
     def test_each_forward_is_answered_once(self) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.encoding.framing import encode_frame
-from raftkv.kv.catalog.cluster_version import VERSION_3
+from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_4, VERSION_5
 from raftkv.seams import (
     PEER_FORWARD,
     PEER_FORWARD_REPLIES,
@@ -189,6 +189,19 @@ class TestBundles:
         proxy.round()
         golden = (GOLDEN / "peer-forwards-v5.txt").read_text(encoding="ascii").splitlines()[1:]
         assert [encode_frame(*frame).hex() for frame in proxy.frames] == golden
+
+    @pytest.mark.parametrize("version", [VERSION_4, VERSION_5])
+    def test_early_replies_match_the_golden_file_from_version_5(self, monkeypatch, version):
+        monkeypatch.setattr(relay, "_EARLY_BYTES", 1)
+        proxy = Proxy()
+        proxy.leader.shared.store._keyspace.cluster_version = version
+        (client,) = proxy.send(pipeline("INCR n", "SCAN 0"))
+        proxy.round()
+        proxy.round()
+        assert client.replies() == [1, [b"0", [b"n"]]]
+        early = [encode_frame(*one).hex() for one in proxy.frames if one[0] == PEER_FORWARD_REPLY]
+        golden = (GOLDEN / "peer-forward-continued.txt").read_text("ascii").splitlines()[1:]
+        assert early == (golden if version == VERSION_5 else [])
 
 
 class TestReusedPipelines:

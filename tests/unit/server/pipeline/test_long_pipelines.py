@@ -1,0 +1,115 @@
+"""Requests that share round trips do not share a timeout, a limit on replies, or a failure."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.replica.writes import proposals
+from raftkv.server.pipeline import relay
+from tests.support.server.simulated import ServedCluster
+
+VIAS = ("leader", "follower")
+INCR = (b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", b"n")
+JOBS = [bytes([number]) * 200_000 for number in range(20)]
+POPS = ["MULTI", "LPOP q", "EXEC"] * len(JOBS)
+
+
+def connect(via, **limits):
+    cluster = ServedCluster(limits=Limits(**limits))
+    cluster.set_user("app", "~* &* +@all -@admin")
+    client = cluster.client(via, "app")
+    cluster.ask(client, "SELECT 3")
+    return cluster, client
+
+
+@pytest.fixture
+def slow_scripts(monkeypatch):
+    """Give each script an entry of its own."""
+    monkeypatch.setattr(proposals, "SCRIPTS_MS", -1)
+
+
+@pytest.fixture
+def queue(monkeypatch):
+    """A follower's client, and a list that exceeds the limit on one forwarded reply."""
+    monkeypatch.setattr(relay, "REPLIES_BYTES_MAX", 2_000_000)
+    cluster, client = connect("follower", output_buffer_bytes_max=1_500_000)
+    cluster.ask(client, *[(b"RPUSH", b"q", job) for job in JOBS])
+    return cluster, client
+
+
+def test_large_replies_all_reach_a_followers_client(queue):
+    cluster, client = queue
+    reads = [f"LINDEX q {number}" for number in range(len(JOBS))]
+    assert cluster.ask(client, "INCR n", "PUBLISH c m", *reads) == [1, 0, *JOBS]
+    assert cluster.ask(client, *POPS)[2::3] == [[job] for job in JOBS]
+
+
+def test_large_replies_wait_for_room_on_the_link(queue):
+    cluster, client = queue
+    leader = cluster.server("leader").service.relay
+    leader._network.queued_bytes = lambda _: Limits().peer_queue_bytes_max
+    cluster.send(client, *POPS)
+    cluster.sim.run(500)
+    assert client.replies() == []
+    del leader._network.queued_bytes
+    assert cluster.replies(client)[2::3] == [[job] for job in JOBS]
+    assert not leader.stalled
+
+
+def test_a_follower_holds_bounded_replies_for_a_client_that_does_not_read(queue):
+    cluster, client = queue
+    cluster.send(client, *POPS)
+    client.connection.writable = False
+    cluster.sim.run(500)
+    assert 1_500_000 < client.connection.stream.replies.results_bytes() < 3_000_000
+    client.connection.resume_writing()
+    replies = [one for one in cluster.replies(client) if one not in (b"OK", b"QUEUED")]
+    assert (replies[0], replies[-1]) == ([JOBS[0]], "UNKNOWN reply too large to be proxied")
+
+
+@pytest.mark.parametrize("requests", [[INCR], ["MULTI", INCR, "EXEC"]], ids=["bare", "MULTI"])
+def test_a_forward_that_makes_progress_does_not_time_out(slow_scripts, requests):
+    cluster, client = connect("follower")
+    cluster.sim.network.delay_ms = (50, 50)
+    begun_ms = cluster.sim.world.now_ms
+    replies = cluster.ask(client, *requests * 50)
+    assert cluster.sim.world.now_ms - begun_ms > 4000
+    expected = [[n] if len(requests) == 1 else [b"OK", b"QUEUED", [n]] for n in range(1, 51)]
+    assert replies == [reply for group in expected for reply in group]
+
+
+@pytest.mark.parametrize("via", VIAS)
+def test_scripts_continue_in_order_after_a_transfer(slow_scripts, via):
+    cluster, client = connect(via)
+    leader, operator = cluster.server("leader"), cluster.client("leader")
+    goal = leader.replica.store.applied_index + 5
+    cluster.send(client, *[INCR] * 40, "PUBLISH c m")
+    cluster.sim.run_until(lambda: leader.replica.store.applied_index >= goal)
+    cluster.ask(operator, "RAFT TRANSFER")
+    assert leader.replica.store.applied_index < goal + 30
+    assert cluster.replies(client) == [*range(1, 41), 0]
+
+
+@pytest.mark.parametrize("is_reading", [True, False])
+def test_only_unsent_replies_of_scripts_count_toward_their_limit(slow_scripts, is_reading):
+    cluster, client = connect("leader", output_buffer_bytes_max=1_000_000)
+    cluster.send(client, *[(b"EVAL", b"return string.rep('x', 100000)", b"0")] * 20)
+    client.connection.writable = is_reading
+    cluster.sim.run(500)
+    client.connection.resume_writing()
+    assert cluster.replies(client).count(b"x" * 100_000) == (20 if is_reading else 9)
+
+
+def test_a_script_that_imitates_a_refusal_runs_once():
+    cluster, client = connect("follower")
+    script = b"redis.call('INCR', 'n') return {err='NOTAPPLIED not leader'}"
+    assert cluster.ask(client, (b"EVAL", script, b"0")) == ["NOTAPPLIED not leader"]
+    assert cluster.ask(client, "GET n") == [b"1"]
+
+
+@pytest.mark.parametrize("change", ["RESET", "AUTH default any", "HELLO 2 AUTH default any"])
+def test_a_read_keeps_the_user_who_sent_it(change):
+    cluster, client = connect("follower")
+    cluster.set_user("default", "-get")
+    assert cluster.ask(client, "GET n", change)[0] is None
