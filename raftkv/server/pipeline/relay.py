@@ -54,7 +54,7 @@ from raftkv.types import NodeId
 # Limit: encoded replies that are sent together.
 REPLIES_BYTES_MAX = 16 * 1024 * 1024
 # Replies are sent before their forward ends if they reach this size, or after this part of the
-# request timeout. They use at most this part of the peer queue, and otherwise wait.
+# request timeout. Until then, they wait while this part of the peer queue is in use.
 _EARLY_BYTES = 512 * 1024
 _EARLY_SHARE = 8
 # Limit: pipelines kept for later forwards, of about 2 KB each.
@@ -150,14 +150,16 @@ class Relay:
         for client in [*self.stalled]:
             client.resume()
 
-    def send_early(self, client: RelayedClient, number: int, parts: list[bytes]) -> bool:
+    def send_early(
+        self, client: RelayedClient, number: int, parts: list[bytes], *, is_urgent: bool
+    ) -> bool:
         """Send the first replies of a forward; return False if the link has no room for them.
 
         The client is then `stalled`, unless too many replies already wait.
         """
         size, limit = sum(map(len, parts)), self._limits.peer_queue_bytes_max
-        queued = self._network.queued_bytes(client.origin)
-        if queued < limit // _EARLY_SHARE and self._has_room(client.origin, size):
+        is_busy = self._network.queued_bytes(client.origin) >= limit // _EARLY_SHARE
+        if (is_urgent or not is_busy) and self._has_room(client.origin, size):
             self.stalled.pop(client, None)
             self.reply(client.origin, (number, CONTINUED, b"".join(parts)), is_bundle=False)
             return True
@@ -220,6 +222,8 @@ class RelayedClient:
         "_relay",
         "_replica",
         "_size",
+        "_sliced",
+        "_whole",
         "origin",
         "user",
         "users",
@@ -237,6 +241,9 @@ class RelayedClient:
         self._is_bundle = False
         self._parts: list[bytes] = []
         self._size = self._answered_ms = 0
+        # The run whose reply is arriving in slices, and the number of parts before that reply.
+        self._sliced: object = None
+        self._whole = 0
         self._pipeline = open_pipeline(self, relayed_session(relay.context.config))
         self._pipeline.propose = self._propose
         # It then reports each time that every request has its reply.
@@ -311,29 +318,35 @@ class RelayedClient:
         """Collect replies, or discard them if they exceed `REPLIES_BYTES_MAX`."""
         self._size += sum(map(len, parts))
         if self._size > REPLIES_BYTES_MAX:
-            self._parts = []
-        else:
-            self._parts += parts
-            if self._answered_ms:
-                self._send_early()
+            self._parts, self._whole = [], 0
+            return
+        self._parts += parts
+        if self._answered_ms:
+            replies = self._pipeline.replies
+            if not replies.is_amid_reply:
+                self._sliced, self._whole = None, len(self._parts)
+            elif replies.queue[0] is not self._sliced:
+                self._sliced, self._whole = replies.queue[0], len(self._parts) - len(parts)
+            self._send_early()
 
     def _send_early(self) -> None:
         """Send the collected replies of an unfinished forward, if they are large or late."""
         relay, pipeline, forward = self._relay, self._pipeline, self._forward
         replies, now_ms = pipeline.replies, pipeline.clock.now_ms()
         patience_ms = relay.context.config.timing.request_timeout_ms // _EARLY_SHARE
+        is_late, whole = now_ms - self._answered_ms >= patience_ms, self._whole
         if (
             forward is None
-            or (self._size < _EARLY_BYTES and now_ms - self._answered_ms < patience_ms)
-            or not (self._parts and (replies.queue or pipeline.backlog))
-            or replies.is_amid_reply
+            or (self._size < _EARLY_BYTES and not is_late)
+            or not (whole and (replies.queue or pipeline.backlog))
             or replies.has_unknown
-            or self._parts[-1] is NOT_LEADER_REPLY
+            or self._parts[whole - 1] is NOT_LEADER_REPLY
             or self._replica.store.cluster_version < VERSION_5
         ):
             relay.stalled.pop(self, None)
-        elif relay.send_early(self, forward.number, self._parts):
-            self._parts, self._size, self._answered_ms = [], 0, now_ms
+        elif relay.send_early(self, forward.number, self._parts[:whole], is_urgent=is_late):
+            del self._parts[:whole]
+            self._size, self._whole, self._answered_ms = sum(map(len, self._parts)), 0, now_ms
         self.writable = self not in relay.stalled
 
     def resume(self) -> None:
@@ -354,7 +367,7 @@ class RelayedClient:
         return not parts or (
             not self._pipeline.replies.has_unknown
             and self._replica.store.cluster_version >= VERSION_5
-            and self._relay.send_early(self, forward.number, parts)
+            and self._relay.send_early(self, forward.number, parts, is_urgent=True)
         )
 
     def all_answered(self) -> None:
@@ -373,9 +386,9 @@ class RelayedClient:
             outcome = ANSWERED_UNKNOWN if pipeline.replies.has_unknown else ANSWERED
         node, is_bundle = self.origin, self._is_bundle
         self._forward, self._parts, self._size = None, [], 0
-        if relay.stalled:
+        if self._answered_ms:
             relay.stalled.pop(self, None)
-            self.writable = True
+            self.writable, self._sliced = True, None
         if relay.waiting:
             relay.waiting.pop((node, forward.number), None)
         if (
