@@ -134,6 +134,12 @@ class Transaction:
         self.discard()
         return queued
 
+    def requests_of(self, replies: list[bytes]) -> list[list[bytes]]:
+        """Return the requests that rebuild this open transaction, if `replies` are just theirs."""
+        if self.queue is None or self.watched or replies != [OK_BYTES, *[QUEUED] * len(self.queue)]:
+            return []
+        return [[b"MULTI"], *self.queue]
+
     def check(self, spec: CommandSpec) -> None:
         """Check that a command can be queued.
 
@@ -223,7 +229,7 @@ class AuditedRequest(TransactionRequest):
 
 
 class AnsweredRequest(list[bytes]):
-    """Keeps the reply to MULTI or to a queued command in its place while EXEC is rerouted."""
+    """Keeps an immediate reply in its place while the requests around it are rerouted."""
 
     __slots__ = ("reply",)
 

@@ -29,7 +29,12 @@ from raftkv.resp.encoder import (
     is_bulky,
 )
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
-from raftkv.server.clients.multi import TransactionRequest, before_exec
+from raftkv.server.clients.multi import (
+    AnsweredRequest,
+    Transaction,
+    TransactionRequest,
+    before_exec,
+)
 from raftkv.server.clients.runs import Run
 
 # Limit: bytes of immediate replies that may wait for earlier requests.
@@ -44,6 +49,7 @@ _READY_REPLY_BYTES = 1024
 # Estimated memory of an element of a result, besides its bytes.
 _ELEMENT_BYTES = 16
 
+_PONG = b"+PONG\r\n"
 NO_LEADER_REPLY = encode_error("CLUSTERDOWN no leader elected")
 NOT_LEADER_REPLY = encode_error("NOTAPPLIED not leader")
 
@@ -66,6 +72,7 @@ class ReplyQueue:
         returned: A run that was definitely not proposed, and all requests that were in the queue,
             to be rerouted. The queue is then empty.
         exec_waits: The request after those in `queue` is an EXEC that has not started.
+        transaction: The client's MULTI state. An open one is undone and `returned` too.
         has_messages: Some push messages have not been sent yet.
     """
 
@@ -85,6 +92,7 @@ class ReplyQueue:
         "reads_pending",
         "ready",
         "returned",
+        "transaction",
         "unanswered",
         "waiting_bytes",
         "writes_pending",
@@ -115,12 +123,15 @@ class ReplyQueue:
         self.reads_pending = self.writes_pending = 0
         self.has_unknown = self.has_paused = self.exec_waits = False
         self.returned: tuple[Run, list[list[bytes]]] | None = None
+        self.transaction: Transaction | None = None
         self._messages: list[bytes] = []  # push messages that wait for the current reply to end
         self.has_messages = False
 
     def empty_copy(self, kind: type[ReplyQueue]) -> ReplyQueue:
         """Return an empty queue of class `kind` with the same limits."""
-        return kind(self._pipeline_max, self._bytes_max, self._report)
+        replies = kind(self._pipeline_max, self._bytes_max, self._report)
+        replies.transaction = self.transaction
+        return replies
 
     @property
     def is_full(self) -> bool:
@@ -370,7 +381,10 @@ class ReplyQueue:
         answers: list[bytes] = []
         for later in self.queue:
             if later.__class__ is bytes:
-                answers.append(later)
+                if later == _PONG and not answers:
+                    requests.append(AnsweredRequest(later))
+                else:
+                    answers.append(later)
                 continue
             if not later.finished:
                 return False
@@ -383,10 +397,13 @@ class ReplyQueue:
                     requests += before_exec(answers)
                 requests += later.requests[later.first : later.end]
             answers = []
-        if self.exec_waits:
-            requests += before_exec(answers)
-        # Reroute only if no later request was executed or answered; otherwise reject this run.
+        transaction = self.transaction
+        opening = [] if transaction is None else transaction.requests_of(answers)
+        requests += before_exec(answers) if self.exec_waits else opening
+        # Reroute only if no later request has had an effect; otherwise reject this run.
         if len(requests) == self.unanswered and not self.has_unknown:
+            if transaction is not None and opening:
+                transaction.discard()
             self.queue.clear()
             self.unanswered = self.waiting_bytes = 0
             ready += messages

@@ -185,6 +185,7 @@ class RequestPipeline:
         self._pipeline_max = self._limits.pipeline_commands_max
         report = partial(_report_reply, context.observer)
         self.replies = ReplyQueue(self._pipeline_max, self._limits.output_buffer_bytes_max, report)
+        self.replies.transaction = transaction
         self._backlog: list[list[bytes]] = []
         self._exclusive = False  # a pending run blocks all later requests
         self._rerouting = False  # that run is rerouted once the earlier ones finish

@@ -404,10 +404,10 @@ class TestNotLeaderFailure:
     def test_is_refused_in_front_of_a_local_reply(self) -> None:
         node = Node()
         client = node.client()
-        client.send(pipeline("SET a 1", "PING"))
+        client.send(pipeline("SET a 1", "CLIENT SETNAME a"))
         node.replica.is_leader = node.replica.has_leader = False
         node.replica.fail_all(NOT_LEADER)
-        assert client.replies() == ["NOTAPPLIED not leader", b"PONG"]
+        assert client.replies() == ["NOTAPPLIED not leader", b"OK"]
 
     def test_of_a_sliced_read(self) -> None:
         node = Node()

@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.replica.writes import proposals
+from raftkv.resp.encoder import BULKY_ELEMENTS
 from raftkv.server.pipeline import relay
 from tests.support.server.simulated import ServedCluster
 
@@ -50,11 +51,25 @@ def test_large_replies_wait_for_room_on_the_link(queue):
     leader = cluster.server("leader").service.relay
     leader._network.queued_bytes = lambda _: Limits().peer_queue_bytes_max
     cluster.send(client, *POPS)
-    cluster.sim.run(500)
+    cluster.sim.run(400)
     assert client.replies() == []
     del leader._network.queued_bytes
     assert cluster.replies(client)[2::3] == [[job] for job in JOBS]
     assert not leader.stalled
+
+
+def test_large_replies_get_their_turn_on_a_link_that_stays_busy(queue):
+    cluster, client = queue
+    links = cluster.server("leader").service.relay._network
+    links.queued_bytes = lambda _: Limits().peer_queue_bytes_max // 2
+    assert cluster.ask(client, *POPS)[2::3] == [[job] for job in JOBS]
+
+
+def test_replies_with_many_elements_do_not_share_a_limit(queue):
+    cluster, client = queue
+    elements = [b"x" * 30] * (BULKY_ELEMENTS + 1)
+    cluster.ask(client, (b"RPUSH", b"long", *elements))
+    assert cluster.ask(client, "INCR n", *["LRANGE long 0 -1"] * 10) == [1, *[elements] * 10]
 
 
 def test_a_follower_holds_bounded_replies_for_a_client_that_does_not_read(queue):
@@ -79,16 +94,25 @@ def test_a_forward_that_makes_progress_does_not_time_out(slow_scripts, requests)
     assert replies == [reply for group in expected for reply in group]
 
 
+@pytest.mark.parametrize(
+    ("later", "replies"),
+    [
+        (["PUBLISH c m", "GET n"], [0, b"40"]),
+        (["PING", "INCR n", "PING", "GET n"], [b"PONG", 41, b"PONG", b"41"]),
+        (["PING", "MULTI", "INCR n", "EXEC"], [b"PONG", b"OK", b"QUEUED", [41]]),
+    ],
+    ids=["PUBLISH", "PING", "open MULTI"],
+)
 @pytest.mark.parametrize("via", VIAS)
-def test_scripts_continue_in_order_after_a_transfer(slow_scripts, via):
+def test_scripts_continue_in_order_after_a_transfer(slow_scripts, via, later, replies):
     cluster, client = connect(via)
     leader, operator = cluster.server("leader"), cluster.client("leader")
     goal = leader.replica.store.applied_index + 5
-    cluster.send(client, *[INCR] * 40, "PUBLISH c m")
+    cluster.send(client, *[INCR] * 40, *later[:-1])
     cluster.sim.run_until(lambda: leader.replica.store.applied_index >= goal)
     cluster.ask(operator, "RAFT TRANSFER")
     assert leader.replica.store.applied_index < goal + 30
-    assert cluster.replies(client) == [*range(1, 41), 0]
+    assert cluster.replies(client) + cluster.ask(client, later[-1]) == [*range(1, 41), *replies]
 
 
 @pytest.mark.parametrize("is_reading", [True, False])

@@ -184,7 +184,9 @@ def test_transactions_and_messages_follow_a_new_leader():
     assert client.connection.stream.replies.waiting_bytes == 0
 
 
-@pytest.mark.parametrize("later", [("MULTI",), ("SELECT 3", "MULTI", "INCR n", "EXEC")])
+@pytest.mark.parametrize(
+    "later", [("SELECT 3", "MULTI"), ("MULTI", "UNKNOWN"), ("SELECT 3", "MULTI", "INCR n", "EXEC")]
+)
 def test_a_write_is_not_rerouted_past_a_change_of_its_connection(later):
     cluster = Cluster(on_follower="proxy")
     client = cluster["n1"].client()
