@@ -57,8 +57,11 @@ class _FrontEnd:
         now_ms = self._node.world.now_ms
         if self.leader_tracker.leads and now_ms >= self._rests_until_ms:
             self._rests_until_ms = now_ms + PAUSE_MS
-            if self._may_write():
-                self._rights.write(self._node)
+            self.try_write()
+
+    def try_write(self) -> None:
+        if self.leader_tracker.leads and self._may_write():
+            self._rights.write(self._node)
 
     def _may_write(self) -> bool:
         user = self._accounts.find(USER)
@@ -146,6 +149,10 @@ class Rights:
         if number == self._number:
             self._waits, self._is_taken = False, is_taken
             self.counts["rights_taken"] += is_taken
+            node = self._asked
+            if is_taken and node.alive and node.replica.listener is not None:
+                # A request may arrive before the node's next turn.
+                node.guarded(node.replica.listener.try_write)
 
     # ------------------------------------------------------------------- the user
 

@@ -16,14 +16,12 @@ def _catch_up_at_once(self: LeaderTracker) -> bool:
     return True
 
 
-def _follow_late(self: Accounts) -> None:
-    """Use the users of the previous turn."""
-    replica: Any = self._replica
-    users = replica.store.users
-    before = self.__dict__.setdefault("late", users)
-    self.__dict__["late"] = users
-    if self._checkers.follow(before):
-        self.on_change()
+def _follow_late(self: Accounts, follow: Callable[[Accounts], None] = Accounts.follow) -> None:
+    """Load changed users only at the second call."""
+    users = self._replica.store.users
+    before, self.__dict__["late"] = self.__dict__.get("late", users), users
+    if before is users:
+        follow(self)
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
