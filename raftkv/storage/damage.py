@@ -29,10 +29,26 @@ def contradiction_advice(directory: str) -> str:
     return (
         "A node has lost writes that it had acknowledged, perhaps because its data directory was "
         "restored from an old copy. This node has changed nothing, and may hold the only copy of "
-        "those writes. Delete nothing yet. Copy the directory, and save its keys with "
+        f"those writes. {_saving_advice(directory)}"
+    )
+
+
+def diverged(disk: Disk, name: str, detail: str) -> DamagedDataError:
+    """Build the error for a state hash that differs. A conflicting log may show this way first."""
+    advice = (
+        "The cause may be faulty hardware or a bug. But if another node was started on an old copy "
+        "of its data directory, this node may hold the only copy of some writes. "
+    )
+    return DamagedDataError(disk.path(name), 0, detail, advice + _saving_advice(disk.path("")))
+
+
+def _saving_advice(directory: str) -> str:
+    return (
+        "Delete nothing yet. Copy the directory, and save its keys with "
         f"`raftkv export --data-dir {directory} FILE`. Compare the export with the cluster, import "
-        "what is missing, and only then move the directory away and start this node again. To "
-        "start a new cluster from this node's data instead, see `raftkv recover --help`."
+        "what is missing, and only then move the directory away and start the node again. Do this "
+        "for one node at a time, while a majority of the others is healthy. To start a new "
+        "cluster from this node's data instead, see `raftkv recover --help`."
     )
 
 

@@ -22,7 +22,7 @@ from raftkv.errors import DamagedDataError, ProtocolError
 from raftkv.kv.snapshot_writer import FORMAT_VERSION
 from raftkv.replica.snapshots.recent_hashes import RecentHashes
 from raftkv.seams import PEER_STATE, Disk, Network, Observer
-from raftkv.storage.damage import damaged
+from raftkv.storage.damage import diverged
 from raftkv.types import Configuration, NodeId
 
 REPORT_MS = 1000
@@ -88,7 +88,7 @@ def check_not_diverged(disk: Disk) -> None:
         DamagedDataError: The directory contains a divergence report.
     """
     if disk.exists(REPORT_NAME):
-        raise damaged(disk, REPORT_NAME, 0, "this node's state differs from the cluster's")
+        raise diverged(disk, REPORT_NAME, "this node's state differs from the cluster's")
 
 
 def decode(body: bytes) -> StateReport:
@@ -410,9 +410,8 @@ class CorruptionCheck:
             file.close()
         self._disk.sync_directory("")
         self._observer.event("state_diverged", index=index, what=what)
-        return damaged(
+        return diverged(
             self._disk,
             REPORT_NAME,
-            0,
             f"after index {index} this node's {what} differs from that of a quorum",
         )

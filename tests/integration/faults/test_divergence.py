@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import first_short
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import Cluster, ClusterNode, run_raftkv
 from tests.support.cluster.wire import ReplyError, Wire
 
 DIVERGED = 3
@@ -57,6 +57,12 @@ def check_ended(cluster: Cluster, victim: ClusterNode) -> None:
     log = victim.log.read_text()
     assert "state_diverged" in log
     assert "diverged.json" in log
+    # The hashes also differ if this node is the last one that has some writes.
+    assert "Delete nothing yet" in log
+    saved = run_raftkv(
+        "export", "-", "--data-dir", str(victim.data_dir), directory=victim.data_dir.parent
+    )
+    assert saved.returncode == 0, saved.stderr
     # Its word counts no more, and it does not come back with that state.
     code, output = victim.run_to_exit()
     assert code == DIVERGED
