@@ -186,7 +186,8 @@ class ReplyQueue:
             self.reads_pending += 1
 
     def reserve(self, run: Run) -> None:
-        """Like `expect`, for requests that neither read nor write the store."""
+        """Like `expect`, for a deferred request, which neither reads nor writes the store."""
+        run.is_deferred = True
         self.queue.append(run)
         self.unanswered += run.end - run.first
 
@@ -401,7 +402,7 @@ class ReplyQueue:
         opening = [] if transaction is None else transaction.requests_of(answers)
         requests += before_exec(answers) if self.exec_waits else opening
         # Reroute only if no later request has had an effect; otherwise reject this run.
-        if len(requests) == self.unanswered and not self.has_unknown:
+        if len(requests) == self.unanswered and not (self.has_unknown or run.is_deferred):
             if transaction is not None and opening:
                 transaction.discard()
             self.queue.clear()
@@ -409,6 +410,10 @@ class ReplyQueue:
             ready += messages
             self.returned = (run, requests)
             return False
+        for later in self.queue:
+            # Rerouted without this run, a PUBLISH would announce a write that did not happen.
+            if isinstance(later, Run) and later.is_deferred and later.failure is not None:
+                later.failure, later.replies = None, [NOT_LEADER_REPLY]
         ready += [NOT_LEADER_REPLY] * (run.end - run.first)
         return True
 

@@ -80,6 +80,7 @@ class Run:
         exclusive: No later request starts until this run finishes.
         forwarded: The run was sent to another node.
         has_stored_names: The other node leaves database prefixes in its replies.
+        is_deferred: The run may be executed only if the runs before it were.
         is_noted: The run is already recorded in the slow log.
         arrived_ms: Start of the timeout: when the run was created, or when its requests first had
             to wait for a leader.
@@ -96,6 +97,7 @@ class Run:
     exclusive = False
     forwarded = False
     has_stored_names = False
+    is_deferred = False
     is_noted = False
     results: Sequence[object] | None = None
     replies: list[bytes] | None = None

@@ -243,3 +243,26 @@ def test_a_leader_change_in_mid_pipeline_keeps_order_and_outcomes(via, fault, se
     assert set(announced) <= set(stored)
     if fault != "partition":
         assert announced == [*range(len(steps))]
+
+
+def test_no_message_announces_a_write_that_a_deposed_leader_refused():
+    cluster = Cluster(on_follower="proxy")
+    # Before version 5, the leader sends its refusal among the replies.
+    cluster["n1"].shared.store._keyspace.cluster_version = VERSION_4
+    client, leader = cluster["n2"].client(), cluster["n1"].replica
+    client.send(pipeline("SET a 1", "KEYS *", "SET b 1", "PUBLISH c b", "PUBLISH c b"))
+    leader.turn()
+    leader.turn()
+    leader.is_leader = False
+    leader.fail_all(NOT_LEADER)
+    assert client.replies() == [b"OK", [b"a"], *["NOTAPPLIED not leader"] * 3]
+
+
+@pytest.mark.parametrize("between", [(), ("INCR m",)])
+def test_a_publish_is_not_rerouted_without_the_write_before_it(between):
+    cluster = Cluster(on_follower="proxy")
+    client = cluster["n1"].client()
+    client.send(pipeline("INCR n", "SELECT 3", *between, "PUBLISH c n"))
+    depose(cluster)
+    refused = "NOTAPPLIED not leader"
+    assert client.replies() == [refused, b"OK", *[refused] * len(between), refused]
