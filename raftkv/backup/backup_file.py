@@ -16,7 +16,7 @@ import msgspec
 
 from raftkv.backup.records import BackupError, FileKind, NodeFailedError, RecordReader, RecordWriter
 from raftkv.errors import ProtocolError
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.seams import DataKeys, DiskFile
 from raftkv.storage.snapshot_format import (

@@ -24,7 +24,7 @@ from raftkv.engine.ready import (
     SnapshotRecord,
 )
 from raftkv.errors import ConfigError, DamagedDataError, IdentityRefusedError, ProtocolError
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.admission import Admission

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.kv.catalog.cluster_version import NEWEST, VERSION_4
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.types import MemberRole
 from tests.support.sim.cluster import Cluster, SimSlot, Violation
 from tests.support.sim.disasters.successor import ask

@@ -6,8 +6,8 @@ from typing import Any, NoReturn
 
 import pytest
 
-from raftkv.kv.snapshot_loader import SnapshotLoader
-from raftkv.kv.snapshot_writer import StateSnapshot
+from raftkv.kv.snapshot.loader import SnapshotLoader
+from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import EXIT_INTERNAL
 from raftkv.storage.wal import Wal

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.snapshot_writer import StateSnapshot
+from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.snapshots.corruption_check import STATES_MAX, CorruptionCheck
 from raftkv.replica.snapshots.snapshotter import Snapshotter

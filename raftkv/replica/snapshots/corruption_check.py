@@ -19,7 +19,7 @@ from collections.abc import Mapping
 import msgspec
 
 from raftkv.errors import DamagedDataError, ProtocolError
-from raftkv.kv.snapshot_writer import FORMAT_VERSION
+from raftkv.kv.snapshot.writer import FORMAT_VERSION
 from raftkv.replica.snapshots.recent_hashes import RecentHashes
 from raftkv.seams import PEER_STATE, Disk, Network, Observer
 from raftkv.storage.damage import diverged

@@ -28,7 +28,7 @@ from raftkv.config.schema import Limits
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import SnapshotTaken
 from raftkv.errors import DiskFullError
-from raftkv.kv.snapshot_writer import StateSnapshot
+from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
 from raftkv.replica.log.disk_reserve import ReserveSize, store_bytes
 from raftkv.replica.log.disk_space import DiskSpaceGuard

@@ -18,7 +18,7 @@ from typing import Protocol
 import msgspec
 
 from raftkv.errors import DiskFailedError, DiskFullError, ProtocolError, StorageError
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.seams import PEER_SNAPSHOT, Network, Observer, Worker
 from raftkv.storage.snapshots import (

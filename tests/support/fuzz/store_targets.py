@@ -10,7 +10,7 @@ from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.rdb import dump_restore
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.fuzz.target import Script, Target, chunks
 from tests.support.kv.redis_payloads import PAYLOADS

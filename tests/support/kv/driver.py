@@ -15,7 +15,7 @@ from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.lua.effects import ScriptClock, Scripting
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.edits import Edits, type_name

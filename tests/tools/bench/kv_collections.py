@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.collection_commands import ADD, TYPES
 from tests.support.kv.driver import apply

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 
 from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 from tests.support.kv.incremental_work import batches_of_sets, frees, scan_pages

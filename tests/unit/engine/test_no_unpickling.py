@@ -25,7 +25,7 @@ from raftkv.engine.ready import PeerMessage
 from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.errors import DamagedDataError, ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.replica.snapshots import transfer
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore

@@ -16,7 +16,7 @@ from raftkv.kv.acl.users import DEFAULT, User, Users
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands import acl
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 from tests.support.kv.incremental_work import KEYS, batches_of_sets, frees, scan_pages

@@ -13,7 +13,7 @@ from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import reload
 from tests.support.repo import GOLDEN_KV

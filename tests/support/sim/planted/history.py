@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import Command
-from raftkv.kv.snapshot_history import HistoryLoader
-from raftkv.kv.snapshot_writer import HistoryMeta
+from raftkv.kv.snapshot.history import HistoryLoader
+from raftkv.kv.snapshot.writer import HistoryMeta
 from raftkv.kv.state.history import EXPIRE, History
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 

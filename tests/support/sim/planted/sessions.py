@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from raftkv.engine.core import RaftCore
-from raftkv.kv import snapshot_writer
 from raftkv.kv.apply import exactly_once
+from raftkv.kv.snapshot import writer
 from raftkv.kv.state.sessions import FENCED, OnceSession, Sessions
 
 _FREE_BELOW = Sessions.free_below
 _KEEP = Sessions.keep
-_PARTS = snapshot_writer._session_parts
+_PARTS = writer._session_parts
 
 # Results that a session keeps in the mutant that evicts them.
 _KEPT = 1
@@ -69,7 +69,7 @@ def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
 
     plant(
         "session image", "snapshots include the results stored in sessions",
-        snapshot_writer, _session_parts=_parts_without_answers,
+        writer, _session_parts=_parts_without_answers,
     )  # fmt: skip
     plant(
         "session copies", "a duplicate gets the stored result and is not executed",

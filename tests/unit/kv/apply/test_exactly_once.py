@@ -21,8 +21,8 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.snapshot_loader import SnapshotLoader
-from raftkv.kv.snapshot_writer import (
+from raftkv.kv.snapshot.loader import SnapshotLoader
+from raftkv.kv.snapshot.writer import (
     FORMAT_WITHOUT_HISTORY,
     PIECE_BYTES_MAX,
     PIECE_HEADER,

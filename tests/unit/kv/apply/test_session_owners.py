@@ -8,7 +8,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply, reload, snapshot_bytes
 from tests.support.repo import GOLDEN_KV

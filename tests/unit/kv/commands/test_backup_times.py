@@ -7,7 +7,7 @@ import pytest
 from raftkv.errors import ProtocolError
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.savepoints import Savepoint
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply, reload, snapshot_bytes

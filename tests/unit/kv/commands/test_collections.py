@@ -12,8 +12,8 @@ import pytest
 from raftkv.errors import ProtocolError
 from raftkv.kv.apply import registry
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
-from raftkv.kv.snapshot_writer import CONTINUED, TYPE_STRING
+from raftkv.kv.snapshot.loader import SnapshotLoader
+from raftkv.kv.snapshot.writer import CONTINUED, TYPE_STRING
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, WRONG_TYPE, parts_of
 from raftkv.kv.store import KvStore
 from tests.support.kv.collection_commands import ADD, READ, REMOVE, TYPES, names

@@ -15,7 +15,7 @@ from raftkv.kv.algorithms.long_string import SHORT_BYTES_MAX, LongString
 from raftkv.kv.catalog.cluster_version import NEWEST, VERSION_3
 from raftkv.kv.catalog.opcodes import WRITE_OPCODES, ErrorReply, Opcode
 from raftkv.kv.catalog.table import ROWS
-from raftkv.kv.snapshot_writer import PIECE_BYTES_MAX
+from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands

@@ -8,7 +8,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes, words
 from tests.support.repo import GOLDEN

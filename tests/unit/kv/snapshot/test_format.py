@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
-from raftkv.kv.snapshot_writer import (
+from raftkv.kv.snapshot.loader import SnapshotLoader
+from raftkv.kv.snapshot.writer import (
     PIECE_BYTES_MAX,
     PIECE_END,
     PIECE_HEADER,

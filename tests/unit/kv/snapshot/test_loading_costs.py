@@ -73,7 +73,7 @@ MADE: dict[str, Callable[[int], Collection]] = {
 
 
 def loaded(value: Collection, parts: list[list[object]]) -> Collection:
-    """Rebuild a value from its parts, as `snapshot_loader` does."""
+    """Rebuild a value from its parts, as `snapshot.loader` does."""
     again = COLLECTIONS[value.type_code].empty()
     for part in parts:
         again = again.extended(part)

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_strings import string_sections
-from raftkv.kv.snapshot_writer import PIECE_BYTES_MAX, PIECE_HEADER, PIECE_KEYS
+from raftkv.kv.snapshot.strings import string_sections
+from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX, PIECE_HEADER, PIECE_KEYS
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.entries import Bucket
 from raftkv.kv.store import KvStore

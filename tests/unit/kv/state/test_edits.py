@@ -15,8 +15,8 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands import past_values
 from raftkv.kv.commands.mvcc_reads import value_result
-from raftkv.kv.snapshot_loader import SnapshotLoader
-from raftkv.kv.snapshot_writer import PIECE_HEADER, PIECE_HISTORY, TYPE_EDITS, TYPE_MOVED
+from raftkv.kv.snapshot.loader import SnapshotLoader
+from raftkv.kv.snapshot.writer import PIECE_HEADER, PIECE_HISTORY, TYPE_EDITS, TYPE_MOVED
 from raftkv.kv.state import edits, history, keyspace, undo
 from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import value_bytes

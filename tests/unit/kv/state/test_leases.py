@@ -24,8 +24,8 @@ from raftkv.kv.catalog.opcodes import (
     SetFlag,
 )
 from raftkv.kv.commands.leases import LEASE_EXISTS, NO_LEASE, TOO_MANY_KEYS, TOO_MANY_LEASES
-from raftkv.kv.snapshot_loader import SnapshotLoader
-from raftkv.kv.snapshot_writer import PIECE_HEADER, PIECE_KEYS_MAX, PIECE_LEASES
+from raftkv.kv.snapshot.loader import SnapshotLoader
+from raftkv.kv.snapshot.writer import PIECE_HEADER, PIECE_KEYS_MAX, PIECE_LEASES
 from raftkv.kv.state import lazyfree
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import DELETE, EXPIRE, PUT

@@ -16,7 +16,7 @@ from raftkv.kv.catalog.opcodes import (
     ErrorReply,
     Opcode,
 )
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.store import KvStore
 from raftkv.server.command_table import CommandSpec

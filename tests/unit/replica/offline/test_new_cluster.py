@@ -10,7 +10,7 @@ from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
 from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
 from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.history import CompactedError
 from raftkv.kv.store import KvStore
 from raftkv.replica.offline.new_cluster import (

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.config.schema import TimingConfig
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_writer import PIECE_BYTES_MAX
+from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
 from raftkv.kv.store import KvStore
 from raftkv.replica.snapshots.checkpoints import SLICE_PAUSE_MS, Checkpoints
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict

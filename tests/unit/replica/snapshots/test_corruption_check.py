@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from raftkv.errors import DamagedDataError, ProtocolError
-from raftkv.kv.snapshot_writer import FORMAT_VERSION
+from raftkv.kv.snapshot.writer import FORMAT_VERSION
 from raftkv.replica.snapshots.corruption_check import (
     ALARMS_MAX,
     REPORT_MS,

@@ -10,7 +10,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_writer import PIECE_BYTES_MAX
+from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
 from raftkv.kv.state import views
 from raftkv.replica.snapshots import snapshotter
 from raftkv.replica.snapshots.snapshotter import PIECE_INTERVAL_MS, PRESSED_PIECES

@@ -11,7 +11,7 @@ from raftkv.config.limits import Limits
 from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
 from raftkv.config.schema import Config, NodeConfig
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.settings import HISTORY_BYTES, HISTORY_REVISIONS, KEYSPACE_EVENTS, MAXMEMORY
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.history_compaction import HistoryCompaction

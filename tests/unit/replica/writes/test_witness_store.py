@@ -9,7 +9,7 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.chunked_commands import KEPT_MS, cut
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot_loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.witness_store import NO_DATA, WitnessStore
 

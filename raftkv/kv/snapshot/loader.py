@@ -1,4 +1,4 @@
-"""Rebuilds a store from snapshot data, in the format described in `snapshot_writer`.
+"""Rebuilds a store from snapshot data, in the format described in `snapshot.writer`.
 
 The bytes may arrive split anywhere, and each call does bounded work. The format version, the order
 of pieces, each key's bucket and the number of keys are validated. Integrity is checked elsewhere:
@@ -18,8 +18,8 @@ from raftkv.kv.apply.chunked_commands import keep
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.apply.state_hash import STATE_HASH_BYTES
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.snapshot_history import HistoryLoader
-from raftkv.kv.snapshot_writer import (
+from raftkv.kv.snapshot.history import HistoryLoader
+from raftkv.kv.snapshot.writer import (
     CONTINUED,
     FORMAT_VERSION,
     FORMAT_WITH_BASELINES,

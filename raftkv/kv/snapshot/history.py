@@ -23,7 +23,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.commands.generic import SWAPPED_MAX
-from raftkv.kv.snapshot_writer import (
+from raftkv.kv.snapshot.writer import (
     CONTINUED,
     TYPE_EDITS,
     TYPE_MOVED,

@@ -1,0 +1,1 @@
+"""The contents of a snapshot: writing the state of a store, and loading it again."""
