@@ -106,7 +106,7 @@ class TruncationTracker:
 
         Args:
             node: Node id.
-            report: The fields of `observe.reports.NodeReport`.
+            report: The fields of `admin.reports.NodeReport`.
         """
         commit_index = int(report.get("commit_index", 0))
         first = int(report.get("tail_index", 0))

@@ -19,12 +19,12 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from raftkv.admin.origin_check import is_from_browser, is_here
+from raftkv.admin.pages import NODE_PAGE, Bundle, ClusterView, LivePages
 from raftkv.deploy.cluster_files import LOCAL_HOST
 from raftkv.lab.manual_faults import RefusedError
 from raftkv.lab.replay_file import Recording, saved_run
 from raftkv.lab.web_session import WebSession
-from raftkv.observe.origin_check import is_from_browser, is_here
-from raftkv.observe.pages import NODE_PAGE, Bundle, ClusterView, LivePages
 
 LAB_PAGE: Final = Bundle("lab.html", NODE_PAGE.parts | {"lab.js", "lab.css"})
 _BODY_BYTES_MAX: Final = 1024

@@ -1,6 +1,6 @@
 """State shown on the lab's page: the nodes and the active faults.
 
-Uses the message format of `observe.feed` with one extra field, `lab`, so the page offers the same
+Uses the message format of `admin.feed` with one extra field, `lab`, so the page offers the same
 views as a node's live page. The messages contain everything that the page shows, so recording them
 is enough to replay the run (`lab.replay_file`).
 
@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftkv.admin.feed import EVENTS_MAX, FORMAT, changes_between
 from raftkv.lab.checker import WriteOutcome
 from raftkv.lab.cluster import LabCluster, LabNode
 from raftkv.lab.load import LabLoad, now_us
@@ -24,7 +25,6 @@ from raftkv.lab.narration import Narration
 from raftkv.lab.replay_file import Recording
 from raftkv.lab.reports import Reports
 from raftkv.lab.web_session import WebSession
-from raftkv.observe.feed import EVENTS_MAX, FORMAT, changes_between
 
 # The history and the store keep growing, so the clients are throttled once no page has been open
 # for this long.
@@ -42,7 +42,7 @@ def _wall_ms() -> int:
 
 
 class LabPageState:
-    """Page state of one lab; implements `observe.pages.Picture`.
+    """Page state of one lab; implements `admin.pages.Picture`.
 
     Args:
         cluster: A running cluster.
@@ -121,7 +121,7 @@ class LabPageState:
         })  # fmt: skip
 
     def _entry(self, node: LabNode) -> dict[str, Any]:
-        """Return a node's entry in the format of `observe.feed`."""
+        """Return a node's entry in the format of `admin.feed`."""
         latest = self._reports.latest[node.id]
         reach = latest.reach
         if node.is_paused:

@@ -67,7 +67,7 @@ class Recording:
 
 def saved_run(packed: bytes) -> bytes:
     """Return the HTML file for a recording. Slow: call it on a worker thread."""
-    bundle = resources.files("raftkv.observe").joinpath("bundle")
+    bundle = resources.files("raftkv.admin").joinpath("bundle")
 
     def text(name: str) -> str:
         return bundle.joinpath(name).read_text(encoding="utf-8")

@@ -19,8 +19,8 @@ from typing import Any
 import aiohttp
 import msgspec
 
+from raftkv.admin.feed import FORMAT, SILENT_S
 from raftkv.lab.cluster import LabNode
-from raftkv.observe.feed import FORMAT, SILENT_S
 
 _RETRY_S = 0.1
 _MESSAGE_BYTES_MAX = 1 << 22
@@ -31,7 +31,7 @@ class LatestReport:
     """The latest report of one node.
 
     Attributes:
-        report: The fields of `observe.reports.NodeReport`; empty before the first message.
+        report: The fields of `admin.reports.NodeReport`; empty before the first message.
         heard_s: Monotonic time of the last message.
         is_linked: Whether the node's feed is connected.
     """
@@ -43,7 +43,7 @@ class LatestReport:
 
     @property
     def reach(self) -> str:
-        """Whether and how the node is reachable, as one of the labels of `observe.feed`."""
+        """Whether and how the node is reachable, as one of the labels of `admin.feed`."""
         if not self.is_linked:
             return "down"
         return "answers" if time.monotonic() - self.heard_s < SILENT_S else "silent"

@@ -1,1 +1,1 @@
-"""Observability: logs, metrics, health checks, status and the web dashboard (live page)."""
+"""Logs, metrics, and the watchdogs of a node."""

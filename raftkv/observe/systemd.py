@@ -17,8 +17,10 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
-from raftkv.observe.recovery_probes import STALL_S
 from raftkv.seams import Observer
+
+# Limit: time without progress. One step may have to apply the longest command.
+STALL_S: Final = 300.0
 
 # Time between two messages, unless the watchdog needs them more often.
 INTERVAL_S: Final = 1.0

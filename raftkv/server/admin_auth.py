@@ -80,7 +80,7 @@ class AdminLogin:
 
 
 class AdminLogins:
-    """Authenticates admin port users; implements `observe.login.AdminAuthenticator`."""
+    """Authenticates admin port users; implements `admin.login.AdminAuthenticator`."""
 
     def __init__(self, service: Service[Any]) -> None:
         self._service = service

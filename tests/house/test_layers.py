@@ -75,11 +75,11 @@ def test_the_engine_the_store_and_the_protocol_are_pure() -> None:
 # Each library has one home, so that it can be replaced and is loaded only where it is used.
 DOORS = {
     "aiohttp": {
-        "raftkv.observe.admin_http",
-        "raftkv.observe.pages",
-        "raftkv.observe.console_socket",
-        "raftkv.observe.socket_transport",
-        "raftkv.observe.login",
+        "raftkv.admin.server",
+        "raftkv.admin.pages",
+        "raftkv.admin.console_socket",
+        "raftkv.admin.socket_transport",
+        "raftkv.admin.login",
         "raftkv.lab.reports",
         "raftkv.lab.http",
     },

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from raftkv.admin.server import unready_reasons
 from raftkv.config.schema import Limits
-from raftkv.observe.admin_http import unready_reasons
 from tests.support.replica.fakes import TestSlot
 from tests.support.sim.cluster import Cluster, SimNode
 from tests.support.sim.faults.slow_appliers import SlowAppliers

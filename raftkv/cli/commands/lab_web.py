@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from raftkv.admin.pages import BEAT_S
 from raftkv.cli.commands.lab_view import View
 from raftkv.lab.checker import Check
 from raftkv.lab.cluster import LabCluster
@@ -24,7 +25,6 @@ from raftkv.lab.replay_file import Recording, saved_run
 from raftkv.lab.reports import Reports
 from raftkv.lab.scenarios import Scenario
 from raftkv.lab.web_session import InteractiveRun, WebSession
-from raftkv.observe.pages import BEAT_S
 
 
 class WebLab:

@@ -1,7 +1,7 @@
 """A client connection from the web dashboard, whose requests are proxied to the leader.
 
 A browser cannot follow `MOVED`, because it may be unable to reach any other node. Its bytes arrive
-over a WebSocket handled by `observe.console_socket`, which uses only this module.
+over a WebSocket handled by `admin.console_socket`, which uses only this module.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class WebSocketConnection(ClientConnection):
 
 
 class WebSocketAcceptor:
-    """Accepts browsers as clients; implements `observe.console_socket.ClientAcceptor`."""
+    """Accepts browsers as clients; implements `admin.console_socket.ClientAcceptor`."""
 
     def __init__(self, service: ClientService) -> None:
         self._service = service

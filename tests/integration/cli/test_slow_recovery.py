@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 # A node whose recovery lasts until the file `go` exists.
 SLOW_NODE = """
-import os, runpy, time, raftkv.node, raftkv.observe.recovery_probes
+import os, runpy, time, raftkv.node, raftkv.admin.recovery_probes
 
 def slowly(*arguments, recover=raftkv.node.recover, **options):
     deadline = time.monotonic() + 120
@@ -20,7 +20,7 @@ def slowly(*arguments, recover=raftkv.node.recover, **options):
     return recover(*arguments, **options)
 
 raftkv.node.recover = slowly
-raftkv.observe.recovery_probes.DELAY_S = 0.1
+raftkv.admin.recovery_probes.DELAY_S = 0.1
 runpy.run_module("raftkv", run_name="__main__")
 """
 

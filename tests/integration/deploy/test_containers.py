@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from raftkv.observe.recovery_probes import STALL_S
+from raftkv.admin.recovery_probes import STALL_S
 from tests.support.chaos import network
 from tests.support.cluster.processes import node_environment
 from tests.support.programs import report_absence

@@ -8,9 +8,9 @@ import sys
 
 import pytest
 
+from raftkv.admin.recovery_probes import STALL_S
 from raftkv.backup.new_file import PARTIAL_SUFFIX
 from raftkv.config.loader import SETTINGS
-from raftkv.observe.recovery_probes import STALL_S
 from raftkv.replica.runtime.stalls import APPLY_MS_MAX
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
 from tests.support.deploy.hosts import Hosts

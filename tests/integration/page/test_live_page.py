@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import aiohttp
 import pytest
 
-from raftkv.observe.samples import Sample
+from raftkv.admin.samples import Sample
 from tests.support.cluster.browser import check_every_view, headline
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY

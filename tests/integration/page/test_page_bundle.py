@@ -1,6 +1,6 @@
 """The committed bundle of the live page is what its sources give, and their own tests hold.
 
-Needs Node.js and the packages of raftkv/observe/dashboard (`npm ci` there), or the folder
+Needs Node.js and the packages of raftkv/admin/dashboard (`npm ci` there), or the folder
 with them in `NODE_MODULES_OF_PAGE`. Nothing is downloaded.
 """
 
@@ -19,8 +19,8 @@ from tests.support.repo import PACKAGE
 
 pytestmark = pytest.mark.slow
 
-SOURCES = PACKAGE / "observe" / "dashboard"
-BUNDLE = PACKAGE / "observe" / "bundle"
+SOURCES = PACKAGE / "admin" / "dashboard"
+BUNDLE = PACKAGE / "admin" / "bundle"
 COMPRESSED_BYTES_MAX = 200_000
 LIMIT_S = 300
 
@@ -62,7 +62,7 @@ def run(workshop: Path, program: str, *arguments: str) -> None:
 def test_the_sources_give_the_bundle(workshop: Path) -> None:
     run(workshop, "vite/bin/vite.js", "build", "--logLevel", "warn")
     built = {path.name: path.read_bytes() for path in (workshop.parent / "bundle").iterdir()}
-    assert built == bundled(), "run: npm run build, in raftkv/observe/dashboard"
+    assert built == bundled(), "run: npm run build, in raftkv/admin/dashboard"
 
 
 def test_the_types_and_the_logic_of_the_page(workshop: Path) -> None:

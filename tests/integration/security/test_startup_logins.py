@@ -56,7 +56,7 @@ def test_a_restart_is_not_told_as_an_upgrade(tmp_path, has_snapshot):
 LATE_NODE = """
 import asyncio, runpy
 from raftkv.node import PEER_OBSERVE, Node
-from raftkv.observe import peer_reports
+from raftkv.admin import peer_reports
 
 peer_reports.PATIENCE_S = 3600
 asked, frames, make_admin = asyncio.Event(), Node._on_frames, Node._make_admin

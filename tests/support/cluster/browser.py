@@ -29,7 +29,7 @@ DESK = {"width": 1280, "height": 800}
 def modules_of_page() -> Path:
     """Return the directory of the packages that build and test the live page."""
     given = os.environ.get("NODE_MODULES_OF_PAGE")
-    return Path(given or PACKAGE / "observe" / "dashboard" / "node_modules")
+    return Path(given or PACKAGE / "admin" / "dashboard" / "node_modules")
 
 
 def check_is_local(url: str, errors: list[str]) -> None:

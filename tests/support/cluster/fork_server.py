@@ -34,8 +34,8 @@ _POLL_S = 0.005
 _DIE_WITH_PARENT = 1
 # Everything that a node imports before it serves, including the live page.
 _IMPORTED = (
-    "raftkv.cli.main", "raftkv.cli.commands.node", "raftkv.node", "raftkv.observe.admin_http",
-    "raftkv.observe.live", "raftkv.observe.prometheus_metrics", "uvloop",
+    "raftkv.cli.main", "raftkv.cli.commands.node", "raftkv.node", "raftkv.admin.server",
+    "raftkv.admin.live", "raftkv.observe.prometheus_metrics", "uvloop",
 )  # fmt: skip
 
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import msgspec
 
+from raftkv.admin.peer_reports import ORIGINS_MAX, ReportResponse
+from raftkv.admin.sample_exchange import SampleRequest, SampleResponse
+from raftkv.admin.samples import SERIES_MAX
 from raftkv.client.topology import Route
 from raftkv.client.watching import WatchState
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
-from raftkv.observe.peer_reports import ORIGINS_MAX, ReportResponse
-from raftkv.observe.sample_exchange import SampleRequest, SampleResponse
-from raftkv.observe.samples import SERIES_MAX
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.seams import (

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from raftkv.admin.peer_reports import ReportExchange
+from raftkv.admin.reports import NodeReport, ReportExtras, node_report
+from raftkv.admin.sample_exchange import SampleExchange
+from raftkv.admin.samples import Reading
 from raftkv.observe.event_log import EventLog
-from raftkv.observe.peer_reports import ReportExchange
-from raftkv.observe.reports import NodeReport, ReportExtras, node_report
-from raftkv.observe.sample_exchange import SampleExchange
-from raftkv.observe.samples import Reading
 from raftkv.replica.log.tail import LogTail, TailEntry
 from raftkv.types import NodeId
 from tests.support.observe.statuses import status

@@ -13,10 +13,10 @@ import aiohttp
 import hiredis
 import uvloop
 
-from raftkv.observe.admin_http import AdminServer
-from raftkv.observe.console_socket import Channels
-from raftkv.observe.feed import Feed
-from raftkv.observe.pages import LivePages
+from raftkv.admin.console_socket import Channels
+from raftkv.admin.feed import Feed
+from raftkv.admin.pages import LivePages
+from raftkv.admin.server import AdminServer
 from raftkv.server.admin_auth import AdminLogins
 from raftkv.server.net.websocket_connection import WebSocketAcceptor
 from tests.support.free_ports import free_port

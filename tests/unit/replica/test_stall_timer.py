@@ -38,7 +38,7 @@ def called_through(modules: str, action):
         ("raftkv.replica.replica raftkv.replica.runtime.stalls raftkv.replica.event_loop", False),
         ("raftkv.kv.store raftkv.replica.stall_timer", False),
         ("asyncio.runners", False),
-        ("raftkv.observe.admin_http", False),
+        ("raftkv.admin.server", False),
     ],
 )
 def test_the_innermost_known_module_decides(stack: str, allowed: bool) -> None:

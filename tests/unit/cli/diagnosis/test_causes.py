@@ -7,13 +7,13 @@ import json
 
 import pytest
 
+from raftkv.admin.recovery_probes import response_to
 from raftkv.cli.diagnosis import causes, findings
 from raftkv.cli.diagnosis.causes import Cause, Failure
 from raftkv.cli.diagnosis.probe import Report, failed
 from raftkv.cli.diagnosis.survey import arrange
 from raftkv.cli.target import Target
 from raftkv.client.status import NodeStatus
-from raftkv.observe.recovery_probes import response_to
 from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import Failing, FakeCluster
 from tests.support.repo import ROOT

@@ -10,10 +10,10 @@ import aiohttp
 import pytest
 import uvloop
 
-from raftkv.observe import console_socket
-from raftkv.observe.admin_http import CONNECTIONS_MAX, AdminServer
-from raftkv.observe.console_socket import CHANNELS_MAX, Channels
-from raftkv.observe.socket_transport import FRAME_BYTES_MAX, SocketTransport
+from raftkv.admin import console_socket
+from raftkv.admin.console_socket import CHANNELS_MAX, Channels
+from raftkv.admin.server import CONNECTIONS_MAX, AdminServer
+from raftkv.admin.socket_transport import FRAME_BYTES_MAX, SocketTransport
 from raftkv.server.net import websocket_connection
 from tests.support.free_ports import free_port
 from tests.support.observe.statuses import LEADER

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.observe.peer_reports import EVENTS_MAX, ORIGINS_MAX, PATIENCE_S
+from raftkv.admin.peer_reports import EVENTS_MAX, ORIGINS_MAX, PATIENCE_S
 from raftkv.types import NodeId, Role
 from tests.support.observe.exchanges import Network
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.observe.origin_check import (
+from raftkv.admin.origin_check import (
     host_of,
     is_acting_origin,
     is_own_host,

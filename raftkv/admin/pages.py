@@ -1,6 +1,6 @@
 """Serves the web dashboard (the live page): static files, and one WebSocket per open page.
 
-All pages share one view of the cluster (`observe.feed`), which is built and encoded once per update
+All pages share one view of the cluster (`admin.feed`), which is built and encoded once per update
 interval.
 
     /             the page, for browsers
@@ -27,10 +27,10 @@ from typing import Final, NamedTuple, Protocol
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from raftkv.observe.feed import MISSED_BEATS_MAX
-from raftkv.observe.login import AdminAccess, AdminAuthenticator, let_in
-from raftkv.observe.origin_check import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
-from raftkv.observe.peer_reports import ORIGINS_MAX
+from raftkv.admin.feed import MISSED_BEATS_MAX
+from raftkv.admin.login import AdminAccess, AdminAuthenticator, let_in
+from raftkv.admin.origin_check import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
+from raftkv.admin.peer_reports import ORIGINS_MAX
 
 # Update interval, and how long each update waits for the other nodes' reports.
 BEAT_S: Final = 0.25
@@ -54,7 +54,7 @@ _TYPES: Final = {
 
 
 class ClusterView(Protocol):
-    """The view that the pages show; implemented by `observe.feed.Feed`.
+    """The view that the pages show; implemented by `admin.feed.Feed`.
 
     Attributes:
         beat: Number of the latest view.
@@ -375,7 +375,7 @@ def _host(request: web.Request) -> str:
 
 def _load(name: str) -> _File:
     """Read and compress one file of the bundle; runs on a worker thread."""
-    plain = resources.files("raftkv.observe").joinpath(_BUNDLE, name).read_bytes()
+    plain = resources.files("raftkv.admin").joinpath(_BUNDLE, name).read_bytes()
     digest = hashlib.sha256(plain).hexdigest()[:20]
     content_type = _TYPES["." + name.rpartition(".")[2]]
     return _File(content_type, f'"{digest}"', plain, gzip.compress(plain, 6, mtime=0))

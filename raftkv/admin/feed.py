@@ -16,10 +16,10 @@ from typing import Any, Final
 
 import msgspec
 
+from raftkv.admin.peer_reports import Peer, ReportExchange
+from raftkv.admin.reports import NodeReport
+from raftkv.admin.sample_exchange import SampleExchange
 from raftkv.observe.event_log import RecordedEvent
-from raftkv.observe.peer_reports import Peer, ReportExchange
-from raftkv.observe.reports import NodeReport
-from raftkv.observe.sample_exchange import SampleExchange
 from raftkv.types import NodeId
 
 # Version of the message format; a page that expects another version asks to be reloaded.

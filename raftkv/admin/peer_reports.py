@@ -20,8 +20,8 @@ from typing import Final, Protocol
 
 import msgspec
 
+from raftkv.admin.reports import NodeReport
 from raftkv.observe.event_log import PEER_OBSERVE, EventLog, RecordedEvent
-from raftkv.observe.reports import NodeReport
 from raftkv.seams import Observer
 from raftkv.types import NodeId
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from raftkv.observe.peer_reports import QUEUED_BYTES_MAX
-from raftkv.observe.sample_exchange import SampleResponse
-from raftkv.observe.samples import KEPT_S, SAMPLES_MAX, SERIES_MAX, Reading, Series, sample_between
+from raftkv.admin.peer_reports import QUEUED_BYTES_MAX
+from raftkv.admin.sample_exchange import SampleResponse
+from raftkv.admin.samples import KEPT_S, SAMPLES_MAX, SERIES_MAX, Reading, Series, sample_between
 from raftkv.types import NodeId
 from tests.support.observe.exchanges import Network
 

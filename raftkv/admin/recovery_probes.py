@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from raftkv.observe.systemd import STALL_S
 from raftkv.seams import Observer
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
@@ -25,8 +26,6 @@ from raftkv.transport.listener import SocketListener
 # Most recoveries end sooner, and a closed port is what clients expect of a node that starts.
 DELAY_S: Final = 3.0
 REASON: Final = "recovering: this node is loading its data"
-# Limit: time without progress. One step may have to apply the longest command.
-STALL_S: Final = 300.0
 # Limit: concurrent connections. A new one evicts the oldest.
 CONNECTIONS_MAX: Final = 16
 # Limit: the request line and headers.

@@ -14,10 +14,10 @@ import pytest
 import uvloop
 from aiohttp import web
 
-from raftkv.observe import pages
-from raftkv.observe.admin_http import CONNECTIONS_MAX, AdminServer
-from raftkv.observe.feed import Feed
-from raftkv.observe.pages import LivePages
+from raftkv.admin import pages
+from raftkv.admin.feed import Feed
+from raftkv.admin.pages import LivePages
+from raftkv.admin.server import CONNECTIONS_MAX, AdminServer
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
 from tests.support.observe.exchanges import Network

@@ -17,8 +17,8 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-from raftkv.observe.peer_reports import QUEUED_BYTES_MAX, Links
-from raftkv.observe.samples import (
+from raftkv.admin.peer_reports import QUEUED_BYTES_MAX, Links
+from raftkv.admin.samples import (
     SERIES_MAX,
     ProcessId,
     Reading,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.observe.live import _DiskGauge, page_address
+from raftkv.admin.live import _DiskGauge, page_address
 
 
 @pytest.mark.parametrize(

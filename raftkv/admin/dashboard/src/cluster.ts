@@ -1,5 +1,5 @@
 // The page's model of the cluster, and how feed messages update it.
-// Pure: the fields are those of raftkv/observe/reports.py and raftkv/observe/feed.py.
+// Pure: the fields are those of raftkv/admin/reports.py and raftkv/admin/feed.py.
 
 export const FORMAT = 1;
 const EVENTS_MAX = 2000;
@@ -83,7 +83,7 @@ export interface ClusterEvent {
   fields: Record<string, string | number>;
 }
 
-/** One second on one node (raftkv/observe/samples.py). A histogram is bucket, count, ... */
+/** One second on one node (raftkv/admin/samples.py). A histogram is bucket, count, ... */
 export type Sample = [
   from_ms: number,
   to_ms: number,

@@ -6,9 +6,9 @@ changes nothing.
     /livez        200 while the process works at all
     /readyz       200 while clients should be routed here, else 503 and the reasons
     /metrics      Prometheus text format
-    /api/status   the node's status as JSON, for authorized users (`observe.login`)
-    /api/client   a client connection over a WebSocket (`observe.console_socket`)
-    /             the live page for browsers (`observe.pages`), the list of paths for others
+    /api/status   the node's status as JSON, for authorized users (`admin.login`)
+    /api/client   a client connection over a WebSocket (`admin.console_socket`)
+    /             the live page for browsers (`admin.pages`), the list of paths for others
 
 Invariants:
 * Every response reflects the state at the time of the request.
@@ -28,10 +28,10 @@ from typing import Final
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from raftkv.observe.console_socket import Channels
-from raftkv.observe.login import AdminAuthenticator, check_request
-from raftkv.observe.origin_check import is_from_browser
-from raftkv.observe.pages import LivePages
+from raftkv.admin.console_socket import Channels
+from raftkv.admin.login import AdminAuthenticator, check_request
+from raftkv.admin.origin_check import is_from_browser
+from raftkv.admin.pages import LivePages
 from raftkv.observe.prometheus_metrics import CONTENT_TYPE
 from raftkv.seams import Observer
 from raftkv.transport.fd_limit import Port

@@ -22,8 +22,8 @@ from typing import Final, Protocol
 
 from aiohttp import WSCloseCode, web
 
-from raftkv.observe.origin_check import is_acting_origin, is_from_browser, is_here, is_own_host
-from raftkv.observe.socket_transport import FRAME_BYTES_MAX, SocketClosing, SocketTransport
+from raftkv.admin.origin_check import is_acting_origin, is_from_browser, is_here, is_own_host
+from raftkv.admin.socket_transport import FRAME_BYTES_MAX, SocketClosing, SocketTransport
 from raftkv.seams import Observer
 
 # Limit: concurrent channels. An unauthenticated one is evicted to make room.

@@ -7,8 +7,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftkv.observe import login as authenticator
-from raftkv.observe import pages
+from raftkv.admin import login as authenticator
+from raftkv.admin import pages
 from raftkv.server.auth import logins
 from tests.support.server.admin_port import AdminPort, hear, run
 from tests.support.server.harness import Node

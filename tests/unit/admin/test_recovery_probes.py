@@ -10,8 +10,8 @@ import time
 
 import pytest
 
-from raftkv.observe import recovery_probes
-from raftkv.observe.recovery_probes import CONNECTIONS_MAX, REASON, answering_probes, response_to
+from raftkv.admin import recovery_probes
+from raftkv.admin.recovery_probes import CONNECTIONS_MAX, REASON, answering_probes, response_to
 from tests.support.free_ports import can_listen, free_port
 
 WAIT_S = 30

@@ -6,7 +6,7 @@ import { type Cluster, type Node, isAlive, shownRoleOf, lagOf } from "../cluster
 import { count, plural } from "../format";
 import { type Entry, type Stage, type Tails, tailsOf } from "../logTails";
 
-// The number of entries that a node reports (raftkv/observe/live.py).
+// The number of entries that a node reports (raftkv/admin/live.py).
 const WIDTH = 20;
 const WIDTH_NARROW = 5;
 const NARROW = "(max-width: 46rem)";

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 import uvloop
 
-from raftkv.observe.admin_http import (
+from raftkv.admin.server import (
     CONNECTIONS_MAX,
     READY_LAG_ENTRIES_MAX,
     AdminServer,

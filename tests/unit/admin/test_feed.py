@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from raftkv.observe.feed import FORMAT, SILENT_S, Feed
+from raftkv.admin.feed import FORMAT, SILENT_S, Feed
 from raftkv.types import Index
 from tests.support.observe.exchanges import Network
 

@@ -13,16 +13,16 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from raftkv.admin.feed import Feed
+from raftkv.admin.login import AdminAuthenticator
+from raftkv.admin.pages import LivePages
+from raftkv.admin.peer_reports import Links, ReportExchange
+from raftkv.admin.reports import NodeReport, ReportExtras, node_report
+from raftkv.admin.sample_exchange import SampleExchange
+from raftkv.admin.samples import INTERVAL_S, Reading
 from raftkv.config.schema import Config, is_loopback, is_wildcard, split_address
 from raftkv.observe.event_log import EventLog
-from raftkv.observe.feed import Feed
 from raftkv.observe.latencies import Timings
-from raftkv.observe.login import AdminAuthenticator
-from raftkv.observe.pages import LivePages
-from raftkv.observe.peer_reports import Links, ReportExchange
-from raftkv.observe.reports import NodeReport, ReportExtras, node_report
-from raftkv.observe.sample_exchange import SampleExchange
-from raftkv.observe.samples import INTERVAL_S, Reading
 from raftkv.replica.log.tail import LogTail
 from raftkv.seams import Observer
 from raftkv.types import NodeId, Role, Status
