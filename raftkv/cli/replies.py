@@ -10,7 +10,8 @@ from typing import Any
 
 import click
 
-from raftkv.cli.terminal import printable, printable_text
+from raftkv.cli.terminal import printable_text
+from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, IndefiniteError, NotLeaderError, RaftKvError
 
 Paint = Callable[[str, str], str]  # text, kind -> text

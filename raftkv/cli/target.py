@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import cache
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
@@ -110,3 +112,18 @@ class Target:
         """Print an error and exit with the matching exit code."""
         terminal.echo_error(error, as_json_line=self.json, causes=causes)
         raise SystemExit(terminal.exit_code_of(error))
+
+
+def open_clients(
+    target: Target, stack: contextlib.ExitStack, *, exactly_once: bool
+) -> Callable[[int], Client[bytes]]:
+    """Open the client of database 0 now, and others when they are needed; `stack` closes them."""
+
+    @cache
+    def client_of(database: int) -> Client[bytes]:
+        urls = tuple(f"redis://{address}/{database}" for address in target.addresses)
+        chosen = replace(target, addresses=urls) if database else target
+        return stack.enter_context(chosen.open(exactly_once=exactly_once))
+
+    client_of(0)
+    return client_of

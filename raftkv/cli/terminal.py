@@ -1,12 +1,10 @@
 """CLI output: values, tables, errors and JSON.
 
-Without a terminal there are no colours or boxes, and values are written as raw bytes. In JSON, keys
-and values are strings if they are valid UTF-8, and `{"base64": ...}` otherwise.
+Without a terminal there are no colours or boxes, and values are written as raw bytes.
 """
 
 from __future__ import annotations
 
-import base64
 import json
 import re
 import shutil
@@ -17,6 +15,7 @@ from typing import Any, NamedTuple
 
 import click
 
+from raftkv.encoding.text import as_json, error_json, printable
 from raftkv.errors import IndefiniteError, RaftKvError
 
 EXIT_FAILED = 1
@@ -38,28 +37,6 @@ class Note(NamedTuple):
 def is_terminal() -> bool:
     """Whether standard output is a terminal."""
     return sys.stdout.isatty()
-
-
-def as_json(value: Any) -> Any:
-    """Convert a value to a JSON-serializable form."""
-    if isinstance(value, bytes):
-        try:
-            return value.decode("utf-8")
-        except UnicodeDecodeError:
-            return {"base64": base64.b64encode(value).decode("ascii")}
-    if isinstance(value, dict):
-        return {_json_key(key): as_json(item) for key, item in value.items()}
-    if isinstance(value, list | tuple):
-        return [as_json(item) for item in value]
-    if isinstance(value, RaftKvError):
-        return error_json(value)
-    return value
-
-
-def _json_key(key: Any) -> str:
-    if isinstance(key, bytes):
-        return key.decode("utf-8", "backslashreplace")
-    return str(key)
 
 
 def echo_json(value: Any) -> None:
@@ -106,26 +83,9 @@ def echo_bytes(value: bytes) -> None:
     click.echo(printable(value, "\n\t") if is_terminal() else value)
 
 
-def printable(value: bytes, kept: str = "\t") -> str:
-    """Decode bytes, escaping the non-printable characters that are not in `kept`."""
-    return "".join(
-        char if char.isprintable() or char in kept else f"\\x{ord(char):02x}"
-        for char in value.decode("utf-8", "backslashreplace")
-    )
-
-
 def printable_text(text: str) -> str:
     """Escape non-printable characters, except newlines and tabs."""
     return printable(text.encode("utf-8", "surrogateescape"), "\n\t")
-
-
-def error_json(error: BaseException) -> dict[str, Any]:
-    """Return the JSON form of an error."""
-    return {
-        "error": str(error),
-        "type": type(error).__name__,
-        "definite": not isinstance(error, IndefiniteError),
-    }
 
 
 def echo_error(
@@ -224,11 +184,6 @@ def rich_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], *, title:
 def _is_number(text: str) -> bool:
     """Whether a cell is a number such as -12 or 1,234.50, or is blank."""
     return text in ("", "-") or text.lstrip("-").replace(",", "").replace(".", "", 1).isdigit()
-
-
-def count_of(number: int, unit: str) -> str:
-    """Format a count with its noun, such as `1 node` or `3 nodes`."""
-    return f"{number} {unit}" if number == 1 else f"{number} {unit}s"
 
 
 def echo_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> None:

@@ -12,6 +12,7 @@ from raftkv.backup.follow import BackedUp, Damaged, Followed, Outcome, Postponed
 from raftkv.backup.moments import format_time
 from raftkv.cli import terminal
 from raftkv.cli.commands.backup_reading import header_fields, summary
+from raftkv.encoding.text import count_of
 from raftkv.errors import DamagedDataError
 
 # Time between two reports that say the same.
@@ -55,9 +56,7 @@ class Reporter:
         elif isinstance(outcome, Damaged):
             self.damaged(outcome.error, "`raftkv backup verify` names the last good revision")
         elif isinstance(outcome, Pruned):
-            text = (
-                f"deleted {terminal.count_of(len(outcome.files), 'file')} that --keep does not need"
-            )
+            text = f"deleted {count_of(len(outcome.files), 'file')} that --keep does not need"
             self._say(text, "pruned", files=list(map(str, outcome.files)))
         elif isinstance(outcome, Postponed):
             text = f"cannot take a new backup now: {'; '.join(outcome.reasons)}"

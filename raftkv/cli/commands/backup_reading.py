@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftkv.cli import terminal
+from raftkv.encoding.text import count_of, printable
 from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
 
 if TYPE_CHECKING:
@@ -94,7 +95,7 @@ def summary(header: BackupHeader) -> str:
     is_plain = header.key_id == PLAIN
     return (
         f"revision {fields['revision']} at {fields['time']}, "
-        f"{terminal.count_of(fields['keys'], 'key')}, from {fields['node']}, "
+        f"{count_of(fields['keys'], 'key')}, from {fields['node']}, "
         f"{'not encrypted' if is_plain else f'encrypted with key {header.key_id}'}"
     )
 
@@ -225,7 +226,7 @@ def prune(directory: Path, keep: int, keys: DataKeys, *, dry_run: bool, json_out
         if as_json:
             terminal.echo_json({"deleted": list(map(str, files)), "kept": dict(kept)})
         else:
-            terminal.echo_value(f"Kept {terminal.count_of(kept.total(), 'backup')}.")
+            terminal.echo_value(f"Kept {count_of(kept.total(), 'backup')}.")
 
 
 @click.command()
@@ -341,7 +342,7 @@ def _show_backup(backup: Backup, contents: Contents | None, *, as_json: bool) ->
 def _text(value: object) -> object:
     if not isinstance(value, list):
         return value
-    return ", ".join(terminal.printable(one) if type(one) is bytes else one for one in value) or "-"
+    return ", ".join(printable(one) if type(one) is bytes else one for one in value) or "-"
 
 
 def _show_findings(

@@ -16,6 +16,7 @@ from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
 from raftkv.client.protocol import encode_text
+from raftkv.encoding.text import count_of
 
 if TYPE_CHECKING:
     from raftkv.cli.benchmark.load import Load, LoadResult
@@ -235,8 +236,8 @@ def headline(stats: dict[str, Any]) -> str:
     )  # fmt: skip
     share = f" ({stats['read_share']:.0%} reads)" if stats["workload"] == "mixed" else ""
     return (
-        f"{stats['workload']}{share}: {terminal.count_of(stats['clients'], 'client')}, {loop}, "
-        f"values of {stats['value_bytes']:,} B, {terminal.count_of(stats['keys'], 'key')}, "
+        f"{stats['workload']}{share}: {count_of(stats['clients'], 'client')}, {loop}, "
+        f"values of {stats['value_bytes']:,} B, {count_of(stats['keys'], 'key')}, "
         f"{stats['seconds']:.1f} s against {stats['server']}"
     )
 
@@ -268,7 +269,7 @@ def remarks(stats: dict[str, Any]) -> list[str]:
     if stats["stalls"]["count"]:
         stalls = stats["stalls"]
         found.append(
-            f"{terminal.count_of(stalls['count'], 'stall')} over {stalls['over_ms']:.0f} ms, "
+            f"{count_of(stalls['count'], 'stall')} over {stalls['over_ms']:.0f} ms, "
             f"the longest {stalls['longest_ms']:,.0f} ms"
         )
     if stats["misses"]:

@@ -1,6 +1,6 @@
 """`raftkv export` and `raftkv import`: options, files and summaries.
 
-The formats and the copying itself are in cli.migrate.
+The formats and the copying itself are in `raftkv.migrate`.
 
 An export writes to `FILE.partial` and saves its position after each page, so the same command
 resumes after an interruption. The file is renamed to FILE when it is complete.
@@ -22,20 +22,22 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.migrate.progress import shown_progress
 from raftkv.cli.options import Target, offline_if, target_options
+from raftkv.cli.progress import shown_progress
+from raftkv.cli.target import open_clients
+from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, ConfigError, IndefiniteError, RaftKvError
 from raftkv.file_writing import PRIVATE, create_file, full_sync, link_target
 from raftkv.kv.catalog.databases import DATABASES
 
 if TYPE_CHECKING:
     from raftkv import Client
-    from raftkv.cli.migrate.databases import Clients
-    from raftkv.cli.migrate.importer import Importer
-    from raftkv.cli.migrate.jsonl import Part
-    from raftkv.cli.migrate.leased_keys import LeasedKeys
-    from raftkv.cli.migrate.redis_importer import RedisImporter
-    from raftkv.cli.migrate.sources import Opened
+    from raftkv.cli.import_sources import Opened
+    from raftkv.migrate.databases import Clients
+    from raftkv.migrate.importer import Importer
+    from raftkv.migrate.jsonl import Part
+    from raftkv.migrate.leased_keys import LeasedKeys
+    from raftkv.migrate.redis_importer import RedisImporter
 
 _STDIO = "-"
 _PAGE_KEYS = 500
@@ -96,7 +98,7 @@ class _Output:
             if self._request["format"] == "jsonl":
                 data = terminal.printable_json(data.decode()).encode()
             else:
-                data = terminal.printable(data.replace(b"\r\n", b"\n"), "\n\t").encode()
+                data = printable(data.replace(b"\r\n", b"\n"), "\n\t").encode()
         self._stream.write(data)
 
     def page_done(self, cursor: int) -> None:
@@ -179,9 +181,9 @@ def _export(
     file: str, request: dict[str, Any], target: Target, *, restart: bool, key_file: str
 ) -> tuple[int, LeasedKeys]:
     """Write the keys; return their number and the leased keys that were skipped."""
-    from raftkv.cli.migrate.exporter import pages_of
-    from raftkv.cli.migrate.jsonl import encode_command, line_of, replay_commands
-    from raftkv.cli.migrate.leased_keys import LeasedKeys
+    from raftkv.migrate.exporter import pages_of
+    from raftkv.migrate.jsonl import encode_command, line_of, replay_commands
+    from raftkv.migrate.leased_keys import LeasedKeys
 
     # Databases come in ascending order, so a resumed export at worst repeats a SELECT.
     selected = 0
@@ -230,12 +232,10 @@ def _key_count(client: Client[bytes]) -> int | None:
 def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Clients]:
     """Yield the clients to read from: the cluster, or a stopped node's data directory."""
     if data_dir is None:
-        from raftkv.cli.migrate.databases import open_clients
-
         with contextlib.ExitStack() as stack:
             yield open_clients(target, stack, exactly_once=False)
         return
-    from raftkv.cli.migrate.offline_client import StoreClient
+    from raftkv.migrate.offline_client import StoreClient
     from raftkv.replica.offline.data_dir_reader import read_data_dir
     from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
@@ -282,7 +282,7 @@ def import_(
     with contextlib.ExitStack() as stack:
         stack.enter_context(_file_errors(file))
         with _on_interrupt("nothing was imported"):
-            from raftkv.cli.migrate.sources import ImportOptions, open_source
+            from raftkv.cli.import_sources import ImportOptions, open_source
 
             choices = ImportOptions(offset, database, into, keep_existing, is_log)
             opened = open_source(file, choices, target, stack)
@@ -324,7 +324,7 @@ def _report_losses(importer: Importer | RedisImporter) -> None:
 
 def _report(importer: Importer | RedisImporter, seconds: float, target: Target) -> None:
     """Print the summary of an import, and exit with 1 if it is incomplete."""
-    from raftkv.cli.migrate.redis_importer import RedisImporter
+    from raftkv.migrate.redis_importer import RedisImporter
 
     counts = importer.counts
     phrases = [f"imported {_counted(counts.keys, importer.unit)}"]

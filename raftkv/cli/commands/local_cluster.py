@@ -21,7 +21,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raftkv.cli import terminal
 from raftkv.client.protocol import split_address
 from raftkv.config.loader import SETTINGS, load_config, parse_config
 from raftkv.deploy.cluster_files import (
@@ -41,6 +40,7 @@ from raftkv.deploy.processes import (
     node_environment,
     save_record,
 )
+from raftkv.encoding.text import count_of
 from raftkv.errors import RaftKvError
 from raftkv.types import MemberRole
 
@@ -393,7 +393,7 @@ def make_cluster(
     first_port = split_address(cluster.nodes[0].client)[1]
     if nodes not in (None, count) or base_port not in (None, first_port):
         raise LocalClusterError(
-            f"{directory} holds a cluster of {terminal.count_of(count, 'node')} "
+            f"{directory} holds a cluster of {count_of(count, 'node')} "
             f"from port {first_port} on. "
             "Start it without --nodes and --base-port, or choose another --dir."
         )

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, cast
 import click
 
 from raftkv.cli import terminal
+from raftkv.encoding.text import count_of
 from raftkv.errors import (
     ConfigError,
     DamagedDataError,
@@ -305,7 +306,7 @@ def _directory_text(facts: dict[str, Any]) -> str:
 
 
 def _plan_text(plan: dict[str, Any]) -> list[str]:
-    keys = terminal.count_of(plan["keys"], "key")
+    keys = count_of(plan["keys"], "key")
     lines = [f"The best directory is {plan['path']}: {keys} at revision {plan['revision']}."]
     if plan["added_entries"]:
         lines.append(f"Log entries added from other directories: {plan['added_entries']}.")

@@ -19,14 +19,16 @@ from raftkv.cli import terminal
 from raftkv.cli.commands.backup_reading import key_file_option
 from raftkv.cli.commands.node import OBSERVERS, OVERRIDES, WITNESSES, load_file
 from raftkv.cli.options import Target, offline_if
+from raftkv.cli.target import open_clients
 from raftkv.config.schema import MEMBERS_MAX, split_address
+from raftkv.encoding.text import count_of, printable
 from raftkv.errors import CommandError, ConfigError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 
 if TYPE_CHECKING:
     from raftkv.backup.restore import Changes, PastState
-    from raftkv.cli.migrate.backup_keys import Selection
     from raftkv.config.schema import Config
+    from raftkv.migrate.backup_keys import Selection
     from raftkv.replica.offline.new_cluster import NewCluster, Token
     from raftkv.seams import DataKeys
     from raftkv.types import Member
@@ -375,7 +377,7 @@ def _report(facts: dict[str, Any], place: str, steps: list[str], target: Target)
         return
     lines = [
         f"{'Would restore' if facts['dry_run'] else 'Restored'} "
-        f"{terminal.count_of(facts['keys'], 'key')} of revision {facts['revision']} "
+        f"{count_of(facts['keys'], 'key')} of revision {facts['revision']} "
         f"({facts['time']}) into {place}.",
         f"This {'would be' if facts['dry_run'] else 'is'} the new cluster {facts['cluster_id']}; "
         f"its revisions continue after {facts['first_revision']}.",
@@ -389,7 +391,7 @@ def _report(facts: dict[str, Any], place: str, steps: list[str], target: Target)
     lines.append("Users are as they were: a password or permission revoked since then works again.")
     for title, names in (("Old passwords", "old_passwords"), ("No password", "no_password")):
         if facts[names]:
-            shown = ", ".join(map(terminal.printable, facts[names][:_USERS_SHOWN]))
+            shown = ", ".join(map(printable, facts[names][:_USERS_SHOWN]))
             lines.append(f"  {title}: {shown}{', ...' if len(facts[names]) > _USERS_SHOWN else ''}")
     lines.append("  To set one, restore with --new-password USER=FILE, or use ACL SETUSER later.")
     if not facts["dry_run"]:
@@ -418,8 +420,8 @@ def _moment_of(state: PastState) -> dict[str, Any]:
 def _selection(
     patterns: Sequence[str], database: int | None, into: int | None, prefix: str
 ) -> Selection:
-    from raftkv.cli.migrate.backup_keys import Selection
     from raftkv.kv.algorithms.glob_match import compile_pattern
+    from raftkv.migrate.backup_keys import Selection
 
     if into is not None and database is None:
         raise click.UsageError("--into needs --db, or keys of several databases could collide.")
@@ -435,8 +437,7 @@ def _copy_keys(
     *, keeps_ttls: bool, replaces: bool, dry_run: bool,
 ) -> None:  # fmt: skip
     from raftkv.cli.commands.restore_keys import copy, preview, report
-    from raftkv.cli.migrate.backup_keys import BackupKeys
-    from raftkv.cli.migrate.databases import open_clients
+    from raftkv.migrate.backup_keys import BackupKeys
 
     with contextlib.ExitStack() as stack:
         with _nothing_restored():

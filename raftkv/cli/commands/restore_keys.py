@@ -8,12 +8,13 @@ from typing import Any, Final
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.migrate.backup_keys import BackupKeys, Name
-from raftkv.cli.migrate.databases import Clients
-from raftkv.cli.migrate.progress import shown_progress
-from raftkv.cli.migrate.redis_importer import RedisImporter
-from raftkv.cli.migrate.redis_records import BATCH_KEYS
+from raftkv.cli.progress import shown_progress
+from raftkv.encoding.text import count_of, printable
 from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.migrate.backup_keys import BackupKeys, Name
+from raftkv.migrate.databases import Clients
+from raftkv.migrate.redis_importer import RedisImporter
+from raftkv.migrate.redis_records import BATCH_KEYS
 
 _NAMES_SHOWN: Final = 20
 _OUTCOMES: Final = {
@@ -72,7 +73,7 @@ def report(keys: BackupKeys, facts: dict[str, Any], *, as_json: bool) -> None:
         places = ", ".join(f"{count} into database {number}" for number, count in databases)
         click.echo(
             f"{'Would copy' if is_dry else 'Copied'} "
-            f"{terminal.count_of(len(outcomes['copied']), 'key')} of revision {facts['revision']} "
+            f"{count_of(len(outcomes['copied']), 'key')} of revision {facts['revision']} "
             f"({facts['time']}){places and ': '}{places}."
         )
         for outcome, some in named.items():
@@ -85,6 +86,6 @@ def report(keys: BackupKeys, facts: dict[str, Any], *, as_json: bool) -> None:
 
 def _list(names: list[Name], most: int) -> None:
     for database, key in names[:most]:
-        click.echo(f"  db {database}  {terminal.printable(key)}")
+        click.echo(f"  db {database}  {printable(key)}")
     if len(names) > most:
         click.echo(f"  and {len(names) - most} more; --json and --dry-run list all")

@@ -40,6 +40,7 @@ from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
 from raftkv.deploy.cluster_files import BASE_PORT
 from raftkv.deploy.restore_marker import unfinished_restore
+from raftkv.encoding.text import count_of
 from raftkv.errors import ConfigError
 
 # Generous, because the first election waits for all members and the machine may be busy.
@@ -142,7 +143,7 @@ def up(
     with _stop_signals():
         try:
             cluster.start(overrides)
-            count = terminal.count_of(len(cluster.nodes), "node")
+            count = count_of(len(cluster.nodes), "node")
             _say(f"Starting {count} in {cluster.directory}")
             view = _View(cluster)
             if detach:

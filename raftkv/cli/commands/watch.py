@@ -15,6 +15,7 @@ from raftkv import Client
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
 from raftkv.client.watching import Change, WatchEvent
+from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, CompactedError
 
 _COLOURS = {"put": "green", "delete": "red", "expire": "yellow", "flush": "red"}
@@ -108,7 +109,7 @@ def _echo(change: Change[bytes], event: WatchEvent[bytes]) -> None:
     rest = b" ".join(fields)
     if terminal.is_terminal():
         kind = click.style(event.kind, fg=_COLOURS[event.kind])
-        click.echo(f"{change.revision} {kind} {terminal.printable(rest)}")
+        click.echo(f"{change.revision} {kind} {printable(rest)}")
     else:
         # Keep one line per event whatever the value contains; use --json for exact values.
         head = f"{change.revision} {event.kind} ".encode()

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from raftkv.cli import terminal
 from raftkv.cli.diagnosis.causes import Cause, Failure
 from raftkv.cli.diagnosis.probe import Report
 from raftkv.cli.diagnosis.survey import Survey
@@ -14,6 +13,7 @@ from raftkv.cli.target import Target
 from raftkv.cli.terminal import Note
 from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
+from raftkv.encoding.text import count_of
 
 _NOT_CONNECTED = (Cause.UNKNOWN_HOST, Cause.REFUSED, Cause.UNREACHABLE)
 _NOT_VOTING = ("down", "foreign", "waiting")
@@ -31,7 +31,7 @@ def summary(statuses: Sequence[NodeStatus]) -> tuple[str, str]:
     """Return a one-line summary of the cluster's state, and its colour."""
     up = [status for status in statuses if not status.error]
     leaders = [status for status in up if status.is_leader]
-    count = f"{len(up)} of {terminal.count_of(len(statuses), 'node')} answer"
+    count = f"{len(up)} of {count_of(len(statuses), 'node')} answer"
     if len(statuses) == 1:
         count += "s"
     if not up:
@@ -262,7 +262,7 @@ def _unpromoted(survey: Survey) -> list[Note]:
         return []
     text = (
         f"{', '.join(learners)}: a learner does not vote, and with "
-        f"{terminal.count_of(count, 'voter')}, the loss of one stops the cluster"
+        f"{count_of(count, 'voter')}, the loss of one stops the cluster"
     )
     return [Note(text, f"Run `raftkv member promote {learners[0]}`.")]
 

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from rich.cells import cell_len, set_cell_size
 
 from raftkv.cli.replies import quote
-from raftkv.cli.terminal import printable
 from raftkv.cli.top.figures import Figures, KeyRow, Rates
+from raftkv.encoding.text import printable
 
 _GAP: Final = "  "
 # A name is not shortened below this while a column can still be dropped.

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from raftkv import Client
-from raftkv.cli.migrate.jsonl import PART_ELEMENTS, encode_command
+from raftkv.migrate.jsonl import PART_ELEMENTS, encode_command
 from tests.support.cli.process import raftkv
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.programs import require_tool

@@ -15,9 +15,10 @@ from urllib.parse import quote
 import pytest
 from click.testing import Result
 
-from raftkv.cli.migrate import redis_source
-from raftkv.cli.migrate.redis_source import RedisSource, parse_address
+from raftkv.cli.terminal import echo_warning
 from raftkv.errors import RaftKvError
+from raftkv.migrate import redis_source
+from raftkv.migrate.redis_source import RedisSource, parse_address
 from tests.support.cli.rdb import LIBRARY
 from tests.support.cli.runner import run_command
 from tests.support.cluster.wire import Wire
@@ -155,7 +156,7 @@ def keys_from(
 ) -> tuple[int, set[tuple[int, bytes]]]:
     """Read some groups; return the place behind them, and the keys with their databases."""
     source = RedisSource(
-        parse_address(f"redis://127.0.0.1:{port}"), offset=offset, database=database
+        parse_address(f"redis://127.0.0.1:{port}", echo_warning), offset=offset, database=database
     )
     groups = list(islice(source.groups(), most))
     source.close()

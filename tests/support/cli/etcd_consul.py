@@ -6,7 +6,7 @@ import json
 from base64 import b64encode
 from typing import Any
 
-from raftkv.cli.migrate.etcd_consul import Maker
+from raftkv.migrate.etcd_consul import Maker
 
 KEYS = {b"/a": b"1", b"\xff\x00\r\n": b"\xfe" * 300, "/ü/\u2028".encode(): b"", b"/z": b"{}]"}
 

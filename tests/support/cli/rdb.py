@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from raftkv.cli.migrate.jsonl import encode_command
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.rdb.listpack import pack_items
+from raftkv.migrate.jsonl import encode_command
 from tests.support.kv.redis_payloads import PAYLOADS
 
 

@@ -9,10 +9,6 @@ import hashlib
 from io import BufferedReader, BytesIO
 from typing import get_args
 
-from raftkv.cli.migrate.aof_files import AppendOnlyLog
-from raftkv.cli.migrate.etcd_consul import DumpFile, Maker
-from raftkv.cli.migrate.rdb_file import RdbFile
-from raftkv.cli.migrate.redis_chunks import parts_of
 from raftkv.config.loader import parse_config
 from raftkv.config.schema import ListenConfig
 from raftkv.deploy.cluster_files import local_members, render_node_config
@@ -24,6 +20,10 @@ from raftkv.errors import (
     ProtocolError,
     RaftKvError,
 )
+from raftkv.migrate.aof_files import AppendOnlyLog
+from raftkv.migrate.etcd_consul import DumpFile, Maker
+from raftkv.migrate.rdb_file import RdbFile
+from raftkv.migrate.redis_chunks import parts_of
 from raftkv.storage.encrypted_file import EncryptedFile
 from raftkv.storage.encryption_keys import DataKeys, make_key, parse_keys
 from raftkv.storage.identity import IDENTITY_NAME, Identity, load_identity, save_identity

@@ -220,7 +220,7 @@ def test_leaving_a_prompt_is_no_failure_whatever_was_typed(
 
 
 def test_an_error_object_is_json() -> None:
-    from raftkv.cli.terminal import as_json
+    from raftkv.encoding.text import as_json
 
     assert as_json([CommandError("ERR x")]) == [
         {"error": "ERR x", "type": "CommandError", "definite": True}

@@ -26,7 +26,7 @@ from typing import Annotated, Any, BinaryIO, Literal, NamedTuple, cast, get_args
 
 import msgspec
 
-from raftkv.cli.terminal import as_json
+from raftkv.encoding.text import as_json
 from raftkv.errors import RaftKvError
 from raftkv.kv.algorithms.numbers import parse_double
 from raftkv.kv.catalog.databases import DATABASES

@@ -10,17 +10,17 @@ import re
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, Final
 
-from raftkv.cli.migrate.redis_records import (
+from raftkv.errors import ProtocolError, RaftKvError
+from raftkv.kv.algorithms.crc64 import crc64
+from raftkv.kv.rdb.reader import Reader, read_length, read_string
+from raftkv.kv.rdb.skip import UNKNOWN_TYPE, skip_module_data, skip_string, skip_value
+from raftkv.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
     LeftOut,
     Record,
     wanted_databases,
 )
-from raftkv.errors import ProtocolError, RaftKvError
-from raftkv.kv.algorithms.crc64 import crc64
-from raftkv.kv.rdb.reader import Reader, read_length, read_string
-from raftkv.kv.rdb.skip import UNKNOWN_TYPE, skip_module_data, skip_string, skip_value
 
 # Magic strings, followed by the RDB version. Valkey uses its own from version 9 on.
 _MAGIC: Final = b"REDIS"

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.cli.migrate.jsonl import (
+from raftkv.errors import RaftKvError
+from raftkv.migrate.jsonl import (
     Part,
     encode_command,
     import_commands,
@@ -19,7 +20,6 @@ from raftkv.cli.migrate.jsonl import (
     replay_commands,
     staging_key,
 )
-from raftkv.errors import RaftKvError
 
 texts = st.binary(max_size=12) | st.text(max_size=6).map(str.encode)
 scores = st.floats(allow_nan=False).map(lambda score: repr(score).encode())

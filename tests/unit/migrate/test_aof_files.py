@@ -6,12 +6,12 @@ from io import BufferedReader, BytesIO
 
 import pytest
 
-from raftkv.cli.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
-from raftkv.cli.migrate.jsonl import encode_command
-from raftkv.cli.migrate.redis_chunks import parts_of
 from raftkv.errors import RaftKvError
 from raftkv.kv.rdb.reader import Reader
 from raftkv.kv.rdb.streams import read_stream
+from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
+from raftkv.migrate.jsonl import encode_command
+from raftkv.migrate.redis_chunks import parts_of
 from tests.support.cli.rdb import (
     FUNCTION,
     LIBRARY,

@@ -6,12 +6,12 @@ from io import BytesIO
 
 import pytest
 
-from raftkv.cli.migrate import rdb_file
-from raftkv.cli.migrate.rdb_file import RdbFile
-from raftkv.cli.migrate.redis_chunks import parts_of
-from raftkv.cli.migrate.redis_records import Record
 from raftkv.errors import RaftKvError
 from raftkv.kv.rdb.dump_restore import unseal
+from raftkv.migrate import rdb_file
+from raftkv.migrate.rdb_file import RdbFile
+from raftkv.migrate.redis_chunks import parts_of
+from raftkv.migrate.redis_records import Record
 from tests.support.cli.rdb import (
     DEADLINE_MS,
     EVERYTHING,

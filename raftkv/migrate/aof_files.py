@@ -11,18 +11,18 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raftkv.cli.migrate.aof_replay import Replay
-from raftkv.cli.migrate.jsonl import Command, read_command
-from raftkv.cli.migrate.rdb_file import RdbFile, is_rdb, peek
-from raftkv.cli.migrate.redis_records import (
+from raftkv.errors import RaftKvError
+from raftkv.migrate.aof_replay import Replay
+from raftkv.migrate.jsonl import Command, read_command
+from raftkv.migrate.rdb_file import RdbFile, is_rdb, peek
+from raftkv.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
     LeftOut,
     Record,
     wanted_databases,
 )
-from raftkv.cli.migrate.text_lines import encoding_of
-from raftkv.errors import RaftKvError
+from raftkv.migrate.text_lines import encoding_of
 
 # Limit: size of a manifest, which has one short line per file.
 _MANIFEST_BYTES_MAX: Final = 1024 * 1024

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftkv.cli.migrate.jsonl import Command
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.key_specs import key_positions
+from raftkv.migrate.jsonl import Command
 
 # For each way to give a time: its unit in milliseconds, and whether it is a Unix time.
 _OPTIONS: Final = {b"EX": (1000, False), b"PX": (1, False), b"EXAT": (1000, True),

@@ -14,8 +14,8 @@ import pytest
 from click.testing import Result
 
 from raftkv import Client
-from raftkv.cli.migrate import rdb_file, redis_importer
-from raftkv.cli.migrate.jsonl import encode_command
+from raftkv.migrate import rdb_file, redis_importer
+from raftkv.migrate.jsonl import encode_command
 from tests.support.cli.rdb import (
     DEADLINE_MS,
     EVERYTHING,

@@ -15,18 +15,18 @@ from dataclasses import dataclass, field
 from tempfile import SpooledTemporaryFile
 from typing import Any, BinaryIO, Final, Literal
 
-from raftkv.cli.migrate.json_stream import JsonStream
-from raftkv.cli.migrate.redis_records import (
+from raftkv.encoding.text import count_of, printable
+from raftkv.errors import RaftKvError
+from raftkv.kv.rdb.reader import STRING
+from raftkv.kv.rdb.writer import write_string
+from raftkv.migrate.json_stream import JsonStream
+from raftkv.migrate.redis_records import (
     BATCH_BYTES,
     BATCH_KEYS,
     EXAMPLE_BYTES_MAX,
     LeftOut,
     Record,
 )
-from raftkv.cli.terminal import count_of, printable
-from raftkv.errors import RaftKvError
-from raftkv.kv.rdb.reader import STRING
-from raftkv.kv.rdb.writer import write_string
 
 Maker = Literal["etcd", "Consul"]
 

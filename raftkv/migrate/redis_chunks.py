@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, cast
 
-from raftkv.cli.migrate.jsonl import PART_BYTES, PART_ELEMENTS, Command, Kind, Part, flat_commands
-from raftkv.cli.migrate.redis_records import Record, kind_of
 from raftkv.kv.commands.streams.packing import LOWEST
 from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import Reader, groups_of
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
+from raftkv.migrate.jsonl import PART_BYTES, PART_ELEMENTS, Command, Kind, Part, flat_commands
+from raftkv.migrate.redis_records import Record, kind_of
 
 # No limit: the user asked to import the whole value.
 _ANY: Final = 1 << 62

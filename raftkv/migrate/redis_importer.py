@@ -18,18 +18,18 @@ from operator import attrgetter
 from re import compile as regex
 from typing import Any, Final
 
-from raftkv.cli.migrate.databases import Clients
-from raftkv.cli.migrate.importer import TRIES, Counts, is_denied, is_unsettled
-from raftkv.cli.migrate.jsonl import Command, import_commands, staging_key
-from raftkv.cli.migrate.redis_chunks import parts_of
-from raftkv.cli.migrate.redis_records import UNREADABLE, Record, Source, kind_of
-from raftkv.cli.terminal import printable
+from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
 from raftkv.kv.catalog.databases import RESERVED_NAME
 from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
+from raftkv.migrate.databases import Clients
+from raftkv.migrate.importer import TRIES, Counts, is_denied, is_unsettled
+from raftkv.migrate.jsonl import Command, import_commands, staging_key
+from raftkv.migrate.redis_chunks import parts_of
+from raftkv.migrate.redis_records import UNREADABLE, Record, Source, kind_of
 
 # Larger values are sent in parts, because a node decodes a RESTORE payload in one go and stalls its
 # clients meanwhile. Streams get a higher limit, since they have few, large elements.

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from raftkv.backup.restore import PastState, settle_deadlines
-from raftkv.cli.migrate.redis_records import BATCH_BYTES, BATCH_KEYS, LeftOut, Record
 from raftkv.kv.algorithms.glob_match import Matcher
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.entries import VALUE, Entry, own_deadline
+from raftkv.migrate.redis_records import BATCH_BYTES, BATCH_KEYS, LeftOut, Record
 
 
 class Name(NamedTuple):

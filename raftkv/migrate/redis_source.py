@@ -10,18 +10,10 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from zlib import crc32
 
-from raftkv.cli import terminal
-from raftkv.cli.migrate.redis_records import (
-    BATCH_BYTES,
-    BATCH_KEYS,
-    LeftOut,
-    Record,
-    wanted_databases,
-)
 from raftkv.client._sync.connection import Connection, open_connection
 from raftkv.client.protocol import (
     LONE_WORD,
@@ -37,6 +29,13 @@ from raftkv.client.retry_policy import ExchangeStatus
 from raftkv.errors import RaftKvError, RequestError
 from raftkv.kv.rdb.dump_restore import is_of_valkey
 from raftkv.kv.rdb.reader import Reader, read_string
+from raftkv.migrate.redis_records import (
+    BATCH_BYTES,
+    BATCH_KEYS,
+    LeftOut,
+    Record,
+    wanted_databases,
+)
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
@@ -92,8 +91,8 @@ def is_address(text: str) -> bool:
     return re.match(r"[A-Za-z][\w+.-]*://", text) is not None
 
 
-def parse_address(text: str) -> Address:
-    """Parse a URL as the client does, and print a warning for each unknown parameter.
+def parse_address(text: str, warn: Callable[[str], None]) -> Address:
+    """Parse a URL as the client does, and call `warn` for each unknown parameter.
 
     As in redis-cli, the password defaults to REDISCLI_AUTH, because other users can see
     command-line arguments.
@@ -106,13 +105,13 @@ def parse_address(text: str) -> Address:
     user, password = credentials_in(urls)
     password = password or os.environ.get("REDISCLI_AUTH", "")
     if user and not password:
-        terminal.echo_warning(LONE_WORD)
+        warn(LONE_WORD)
     database = named_database(urls).strip("/")
     if database and not database.isdecimal():
         raise ValueError(f"the database in a URL must be a number, got {database!r}")
     files, ignored = parse_parameters(urls)
     for warning in ignored:
-        terminal.echo_warning(warning)
+        warn(warning)
     tls_files = files if uses_tls_urls(urls) else None
     return Address(place, user, password, int(database) if database else None, tls_files)
 

@@ -8,8 +8,8 @@ import json
 import pytest
 
 from raftkv import Client
-from raftkv.cli.migrate.jsonl import Part, encode_command, line_of, replay_commands
 from raftkv.kv.catalog.databases import MARK, prefix_of
+from raftkv.migrate.jsonl import Part, encode_command, line_of, replay_commands
 from tests.support.cli.rdb import database, entry, file_of, string
 from tests.support.cli.runner import run_command
 from tests.support.server.serving import serving

@@ -11,8 +11,8 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.commands import export_import
-from raftkv.cli.migrate import importer
-from raftkv.cli.migrate.jsonl import encode_command
+from raftkv.migrate import importer
+from raftkv.migrate.jsonl import encode_command
 from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import FakeCluster
 

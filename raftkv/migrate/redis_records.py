@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
-from raftkv.cli.terminal import count_of, printable
+from raftkv.encoding.text import count_of, printable
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.kv.rdb.convert import has_producers, to_supported_encoding

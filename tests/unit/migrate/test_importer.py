@@ -12,8 +12,8 @@ import pytest
 from click.testing import Result
 
 from raftkv import Client
-from raftkv.cli.migrate.jsonl import encode_command
 from raftkv.config.schema import Limits
+from raftkv.migrate.jsonl import encode_command
 from tests.support.cli.rdb import database, entry, file_of, log_of, string
 from tests.support.cli.runner import run_command
 from tests.support.server.serving import serving

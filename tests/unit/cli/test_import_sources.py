@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.cli.migrate.redis_source import Address, parse_address
+from raftkv.cli.terminal import echo_warning
+from raftkv.migrate.redis_source import Address, parse_address
 from tests.support.cli.runner import Run
 
 
 def test_valkey_and_a_database_in_the_query(capsys: pytest.CaptureFixture[str]) -> None:
-    assert parse_address("valkey://:p,w@a?db=20&protocol=3") == Address("a:6379", "", "p,w", 20)
+    assert parse_address("valkey://:p,w@a?db=20&protocol=3", echo_warning) == Address(
+        "a:6379", "", "p,w", 20
+    )
     assert "'protocol' is ignored" in capsys.readouterr().err
-    assert parse_address("valkeys://a:1/?ssl_ca_certs=ca").files == {"cacert": "ca"}
+    assert parse_address("valkeys://a:1/?ssl_ca_certs=ca", echo_warning).files == {"cacert": "ca"}
 
 
 def test_the_password_of_a_user_may_be_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDISCLI_AUTH", "pw")
-    assert parse_address("redis://ann@a:1") == Address("a:1", "ann", "pw", None)
+    assert parse_address("redis://ann@a:1", echo_warning) == Address("a:1", "ann", "pw", None)
 
 
 @pytest.mark.parametrize(

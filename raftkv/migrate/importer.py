@@ -18,20 +18,6 @@ from itertools import groupby
 from operator import itemgetter
 from typing import BinaryIO, NamedTuple
 
-from raftkv.cli.migrate.databases import Clients, located_command, located_key
-from raftkv.cli.migrate.deadlines import ExpiryWatch
-from raftkv.cli.migrate.jsonl import (
-    LINE_BYTES_MAX,
-    Command,
-    Part,
-    import_commands,
-    is_staged,
-    part_of,
-    read_command,
-    staging_key,
-)
-from raftkv.cli.migrate.redis_records import LeftOut
-from raftkv.cli.migrate.text_lines import Line, LinePosition, TextLines, encoding_of
 from raftkv.client.calls import request_of
 from raftkv.client.sessions import FENCED, RESULT_TOO_LARGE
 from raftkv.errors import (
@@ -43,6 +29,20 @@ from raftkv.errors import (
     RequestError,
 )
 from raftkv.kv.catalog.databases import DATABASES, parse_database
+from raftkv.migrate.databases import Clients, located_command, located_key
+from raftkv.migrate.deadlines import ExpiryWatch
+from raftkv.migrate.jsonl import (
+    LINE_BYTES_MAX,
+    Command,
+    Part,
+    import_commands,
+    is_staged,
+    part_of,
+    read_command,
+    staging_key,
+)
+from raftkv.migrate.redis_records import LeftOut
+from raftkv.migrate.text_lines import Line, LinePosition, TextLines, encoding_of
 
 # Limits of one pipeline. A batch in the cluster holds one megabyte.
 _BATCH_COMMANDS = 512

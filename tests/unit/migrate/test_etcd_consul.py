@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from raftkv import Client
-from raftkv.cli.migrate import etcd_consul
-from raftkv.cli.migrate.etcd_consul import DumpFile, Maker
-from raftkv.cli.migrate.redis_records import Record
 from raftkv.errors import RaftKvError
+from raftkv.migrate import etcd_consul
+from raftkv.migrate.etcd_consul import DumpFile, Maker
+from raftkv.migrate.redis_records import Record
 from tests.support.cli.etcd_consul import DUMPS, KEYS, TEXTS, of_consul, of_etcd
 from tests.support.cli.runner import run_command
 from tests.support.server.serving import serving

@@ -13,8 +13,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
 from raftkv import Client
-from raftkv.cli.migrate.databases import Clients
-from raftkv.cli.migrate.jsonl import (
+from raftkv.errors import CommandError, RaftKvError
+from raftkv.kv.catalog.databases import DATABASES
+from raftkv.migrate.databases import Clients
+from raftkv.migrate.jsonl import (
     PART_BYTES,
     PART_ELEMENTS,
     Kind,
@@ -22,10 +24,8 @@ from raftkv.cli.migrate.jsonl import (
     flat_commands,
     staging_key,
 )
-from raftkv.cli.migrate.leased_keys import LeasedKeys
-from raftkv.cli.migrate.streams import commands_of
-from raftkv.errors import CommandError, RaftKvError
-from raftkv.kv.catalog.databases import DATABASES
+from raftkv.migrate.leased_keys import LeasedKeys
+from raftkv.migrate.streams import commands_of
 
 # Estimated size limit for one batch of small keys.
 _BATCH_BYTES = 4 * 1024 * 1024

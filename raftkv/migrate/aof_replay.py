@@ -15,12 +15,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftkv.cli.migrate.aof_commands import equivalent, names_producer
-from raftkv.cli.migrate.deadlines import replaced_keys, timed
-from raftkv.cli.migrate.jsonl import LINE_BYTES_MAX, Command
-from raftkv.cli.migrate.redis_records import PRODUCERS, UNREADABLE, LeftOut, Record
-from raftkv.cli.terminal import printable
 from raftkv.config.schema import Limits
+from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.apply.batch_codec import BATCH_VERSION_WITHOUT_HISTORY, encode_batch
@@ -34,6 +30,10 @@ from raftkv.kv.rdb.reader import Reader
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.scripts import functions
 from raftkv.kv.store import KvStore
+from raftkv.migrate.aof_commands import equivalent, names_producer
+from raftkv.migrate.deadlines import replaced_keys, timed
+from raftkv.migrate.jsonl import LINE_BYTES_MAX, Command
+from raftkv.migrate.redis_records import PRODUCERS, UNREADABLE, LeftOut, Record
 
 _ANY: Final = 1 << 62
 # The cluster applies its own limits to the result.

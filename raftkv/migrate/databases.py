@@ -5,33 +5,16 @@ Release 0.2.0 exported keys of databases 1 to 15 under their stored, prefixed na
 
 from __future__ import annotations
 
-import contextlib
-import dataclasses
 from collections.abc import Callable
-from functools import cache
 from typing import TypeAlias
 
 from raftkv import Client
-from raftkv.cli.migrate.jsonl import Command
-from raftkv.cli.options import Target
 from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.catalog.key_specs import key_positions
+from raftkv.migrate.jsonl import Command
 
 # Returns the client of a database.
 Clients: TypeAlias = Callable[[int], Client[bytes]]
-
-
-def open_clients(target: Target, stack: contextlib.ExitStack, *, exactly_once: bool) -> Clients:
-    """Open the client of database 0 now, and others when they are needed; `stack` closes them."""
-
-    @cache
-    def client_of(database: int) -> Client[bytes]:
-        urls = tuple(f"redis://{address}/{database}" for address in target.addresses)
-        chosen = dataclasses.replace(target, addresses=urls) if database else target
-        return stack.enter_context(chosen.open(exactly_once=exactly_once))
-
-    client_of(0)
-    return client_of
 
 
 def located_key(key: bytes, database: int) -> tuple[bytes, int]:

@@ -18,21 +18,23 @@ from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 import click
 
-from raftkv.cli.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
-from raftkv.cli.migrate.databases import Clients, open_clients
-from raftkv.cli.migrate.deadlines import ExpiryWatch
-from raftkv.cli.migrate.etcd_consul import DumpFile, detect_format
-from raftkv.cli.migrate.importer import Importer, holds_commands, selected_by
-from raftkv.cli.migrate.jsonl import read_command
-from raftkv.cli.migrate.progress import shown_progress
-from raftkv.cli.migrate.rdb_file import RdbFile, begins_with, is_rdb, peek
-from raftkv.cli.migrate.redis_importer import RedisImporter
-from raftkv.cli.migrate.redis_records import Source
-from raftkv.cli.migrate.redis_source import RedisSource, is_address, parse_address
-from raftkv.cli.migrate.text_lines import encoding_of
 from raftkv.cli.options import Target
+from raftkv.cli.progress import shown_progress
+from raftkv.cli.target import open_clients
+from raftkv.cli.terminal import echo_warning
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
+from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
+from raftkv.migrate.databases import Clients
+from raftkv.migrate.deadlines import ExpiryWatch
+from raftkv.migrate.etcd_consul import DumpFile, detect_format
+from raftkv.migrate.importer import Importer, holds_commands, selected_by
+from raftkv.migrate.jsonl import read_command
+from raftkv.migrate.rdb_file import RdbFile, begins_with, is_rdb, peek
+from raftkv.migrate.redis_importer import RedisImporter
+from raftkv.migrate.redis_records import Source
+from raftkv.migrate.redis_source import RedisSource, is_address, parse_address
+from raftkv.migrate.text_lines import encoding_of
 
 # Magic bytes of a gzip file.
 _GZIP: Final = b"\x1f\x8b"
@@ -99,7 +101,7 @@ def _open_redis(
 ) -> Opened:
     """Connect to a running Redis, and to the cluster."""
     try:
-        parsed = parse_address(address)
+        parsed = parse_address(address, echo_warning)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     database = parsed.database if choices.database is None else choices.database

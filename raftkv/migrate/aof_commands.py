@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.migrate.jsonl import Command
 from raftkv.kv.algorithms.numbers import INT64_MAX, parse_integer
+from raftkv.migrate.jsonl import Command
 
 # These change no key. The last two concern only idempotent producers.
 _IGNORED: Final = frozenset(b"PING PUBLISH SPUBLISH SCRIPT REPLCONF XCFGSET XIDMPRECORD".split())
