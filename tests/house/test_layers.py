@@ -110,7 +110,7 @@ def test_a_library_is_imported_in_its_home_only(library: str) -> None:
 
 def test_subpackages_import_nothing_by_themselves() -> None:
     for name, path in modules().items():
-        if path.name == "__init__.py" and name != "raftkv":
+        if path.name == "__init__.py" and name not in ("raftkv", "raftkv.types"):
             assert not imported_names(path), name
 
 

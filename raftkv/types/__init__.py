@@ -1,0 +1,41 @@
+"""Types shared by all layers: identifiers, roles, membership, reply shapes and status.
+
+This is the lowest layer. It holds no mutable state and imports nothing else from raftkv.
+"""
+
+from raftkv.types.cluster import (
+    ROLE_CODES,
+    SKIPPED_ENTRIES_MAX,
+    VERSION_4_ROLES,
+    ChangeKind,
+    Configuration,
+    EntryId,
+    HardState,
+    Index,
+    Member,
+    MemberRole,
+    MembershipChange,
+    NodeId,
+    Role,
+    SnapshotMeta,
+    Term,
+    WriteSequence,
+)
+from raftkv.types.replies import Decimals, Members, NullArray, PairList, Pairs, Table
+from raftkv.types.status import (
+    CLOCK_ERROR_MS_MAX,
+    NEAR_LIMIT_SHARE,
+    PeerStatus,
+    SnapshotStats,
+    Status,
+    duration_text,
+    size_text,
+)
+
+__all__ = [
+    "NodeId", "Term", "Index", "WriteSequence", "EntryId", "SKIPPED_ENTRIES_MAX", "Role",
+    "MemberRole", "VERSION_4_ROLES", "ROLE_CODES", "HardState", "Member", "Configuration",
+    "ChangeKind", "MembershipChange", "SnapshotMeta", "Pairs", "PairList", "Members", "Decimals",
+    "Table", "NullArray", "PeerStatus", "CLOCK_ERROR_MS_MAX", "NEAR_LIMIT_SHARE", "size_text",
+    "duration_text", "SnapshotStats", "Status",
+]  # fmt: skip
