@@ -230,7 +230,7 @@ def _set_password(store: KvStore, name: bytes, password: bytes, token: Token) ->
     shown = name.decode(errors="backslashreplace")
     if name not in store.users.by_name:
         raise BackupError(f"a new password needs an existing user, but there was no {shown!r}")
-    if store.cluster_version < cluster_version.VERSION_3:
+    if store.cluster_version < cluster_version.USERS:
         raise BackupError(
             f"users need cluster version 3, but the backup has {store.cluster_version}; "
             "set security.password_file instead"

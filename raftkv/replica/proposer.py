@@ -62,7 +62,7 @@ class Proposer:
             batches.fail_new(NOT_LEADER)
             return []
         proposals: list[Proposal] = []
-        batches.chunking_enabled = store.cluster_version >= cluster_version.VERSION_3
+        batches.chunking_enabled = store.cluster_version >= cluster_version.CHUNKED_COMMANDS
         if batches.unproven and not batches.needs_dry_run:
             batches.weigh(store, core.log.last_index)
         if batches.needs_dry_run:

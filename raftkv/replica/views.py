@@ -153,7 +153,7 @@ class ReplicaViews:
         required = self._version_upgrade.required(self.store.cluster_version)
         # A cluster that is founded with these roles has them before it has any version.
         if self.configuration.has_version_4_roles:
-            return max(required, cluster_version.VERSION_4)
+            return max(required, cluster_version.OBSERVERS_AND_WITNESSES)
         return required
 
     @property

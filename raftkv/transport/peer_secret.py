@@ -38,7 +38,11 @@ class PeerSecrets:
 
         Release 0.2.0 treated comment lines as secrets, so they count at its cluster version only.
         """
-        return self.known + self.comments if cluster_version == levels.VERSION_3 else self.known
+        return (
+            self.known + self.comments
+            if cluster_version == levels.COMMENTS_AS_SECRETS
+            else self.known
+        )
 
 
 def load_secrets(path: str) -> PeerSecrets:

@@ -131,7 +131,7 @@ def apply_script_effects(
     """
     commands, _ = _commands_at(command, 2)
     GUARD.may_stop = False
-    is_old = keyspace.cluster_version < cluster_version.VERSION_4
+    is_old = keyspace.cluster_version < cluster_version.SCRIPT_EFFECTS
     if is_old:
         _check_room(keyspace, commands)
     if is_old or not is_inside:
@@ -204,7 +204,7 @@ def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
     """
     opcode = command[0]
     is_exempt = opcode in _CHARGED_INSIDE or opcode in _NEVER_ABORTED
-    if keyspace.cluster_version >= cluster_version.VERSION_4 and not is_exempt:
+    if keyspace.cluster_version >= cluster_version.RESULT_LIMITS and not is_exempt:
         keyspace.batch.usage.charge_result(result)
 
 
@@ -248,7 +248,7 @@ def _dataset_limit(keyspace: Keyspace, commands: list[Command]) -> int:
     """Return the dataset size above which a client's transaction is aborted."""
     # For a transaction with scripts, the dry run has already enforced the limit.
     had_dry_run = any(command[0] == _SCRIPTED for command in commands)
-    if keyspace.cluster_version < cluster_version.VERSION_4 or had_dry_run:
+    if keyspace.cluster_version < cluster_version.OVERSHOOT_LIMIT or had_dry_run:
         return UNLIMITED
     return keyspace.overshoot_limit()
 
@@ -314,7 +314,7 @@ def _remove_expired(keyspace: Keyspace, commands: list[Command]) -> None:
     if not commands or not keyspace.has_due():
         return
     count = len(commands)
-    if keyspace.cluster_version >= cluster_version.VERSION_4:
+    if keyspace.cluster_version >= cluster_version.SCRIPT_EFFECTS:
         count += sum(command[2] for command in commands if command[0] == _SCRIPTED)
     keyspace.expire_due(count)
     if keyspace.has_due():

@@ -34,6 +34,56 @@ VERSION_5: Final = 5
 LAST_RELEASED: Final = VERSION_4
 NEWEST: Final = VERSION_5
 
+# Each feature, with the first version that has it. Other modules compare with these names only.
+HISTORY: Final = VERSION_2
+SESSIONS: Final = VERSION_2
+
+CHUNKED_COMMANDS: Final = VERSION_3  # a large command may span several entries
+DATABASES: Final = VERSION_3
+EXPLICIT_UPGRADES: Final = VERSION_3  # SET_LEVEL raises the version; older peers are refused
+FORWARD_MARKERS: Final = VERSION_3  # the log tells whether a forward was executed
+FUNCTIONS: Final = VERSION_3
+LOGGED_ERRORS: Final = VERSION_3  # a dry run may log an error in place of its command
+NUMERIC_IDLETIME: Final = VERSION_3
+SCRIPT_CACHE: Final = VERSION_3  # scripts are replicated by digest
+TRAILING_DOT_HOSTS: Final = VERSION_3  # in the addresses of members
+USERS: Final = VERSION_3
+
+SCRIPT_EFFECTS: Final = VERSION_4  # logged as SCRIPTED; only the dry run checks maxmemory
+COMMAND_USERS: Final = VERSION_4  # logged commands that depend on their user name it
+DATABASE_ISOLATION: Final = VERSION_4  # SORT and SWAPDB form no names in other databases
+DRYRUN_KEY_CHECKS: Final = VERSION_4  # ACL DRYRUN finds keys as the check of a request does
+FORWARD_BUNDLES: Final = VERSION_4  # several forwards share a frame
+HISTORY_EDITS: Final = VERSION_4  # the history keeps edits in place of whole values
+LEX_SEARCH_BY_RANK: Final = VERSION_4  # results do not depend on a sorted set's tree shape
+LONG_FORWARDS: Final = VERSION_4  # a forwarded request may have more arguments
+LONG_SCRIPTS: Final = VERSION_4  # the lower time limit of older members ends
+OBSERVERS_AND_WITNESSES: Final = VERSION_4
+OVERSHOOT_LIMIT: Final = VERSION_4  # a transaction that far exceeds maxmemory is aborted
+REDIS_7_2_STREAMS: Final = VERSION_4  # consumer groups and XSETID no longer follow Redis 7.0
+REMOTE_CALLS: Final = VERSION_4  # RAFT ON
+REMOTE_CLIENTS: Final = VERSION_4  # nodes list each other's named clients
+REMOTE_SUBSCRIPTIONS: Final = VERSION_4  # nodes exchange subscriber counts
+RESULT_LIMITS: Final = VERSION_4  # the results of a transaction are bounded
+SAMPLED_RANDOMKEY: Final = VERSION_4
+SHARED_SETTINGS: Final = VERSION_4  # CONFIG SET goes through the log
+SHORT_NAMES_IN_ERRORS: Final = VERSION_4
+SWAPDB_IN_ONE_REVISION: Final = VERSION_4  # even if it overwrites an expired key
+TRIM_BETWEEN_COMMANDS: Final = VERSION_4  # each command sees the history within its limits
+UNPREFIXED_RESULTS: Final = VERSION_4  # errors and a leader's replies omit database prefixes
+
+BACKUP_TIMES: Final = VERSION_5
+DRYRUN_IMPLIED_DENIALS: Final = VERSION_5  # of RAFT subcommands, in ACL DRYRUN
+EARLY_REPLIES: Final = VERSION_5  # a leader may answer a forward in parts
+GROUPED_FORWARDS: Final = VERSION_5  # the requests of a mixed forward share commits
+LOGGED_KEYSPACE_READS: Final = VERSION_5  # reads such as KEYS may join a run of writes
+SETTING_BASELINES: Final = VERSION_5
+
+# Behaviour that only one version has.
+WITHOUT_HISTORY: Final = VERSION_1
+WITHOUT_KV_GET_TYPE: Final = VERSION_1
+COMMENTS_AS_SECRETS: Final = VERSION_3  # in the file of peer secrets
+
 # The opcodes that each released version introduced.
 _OPCODES_V1: Final = """
 SET SET_WITH GET MGET MSET MSETNX GETSET GETDEL GETEX STRLEN APPEND GETRANGE SETRANGE INCRBY

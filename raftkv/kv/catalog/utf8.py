@@ -21,14 +21,16 @@ _TYPES_WITHOUT_TEXT: Final = frozenset((bytes, int, float, bool, type(None)))
 
 def quoted(name: bytes, version: int = cluster_version.NEWEST) -> str:
     """Decode an argument for an error text. From cluster version 4, long ones are truncated."""
-    if len(name) > QUOTED_BYTES_MAX and version >= cluster_version.VERSION_4:
+    if len(name) > QUOTED_BYTES_MAX and version >= cluster_version.SHORT_NAMES_IN_ERRORS:
         name = name[:QUOTED_BYTES_MAX] + b"..."
     return name.decode("utf-8", "surrogateescape")
 
 
 def quoted_key(key: bytes, version: int) -> str:
     """Like `quoted`, for a stored key. From cluster version 4, its database prefix is removed."""
-    return quoted(client_name(key) if version >= cluster_version.VERSION_4 else key, version)
+    return quoted(
+        client_name(key) if version >= cluster_version.UNPREFIXED_RESULTS else key, version
+    )
 
 
 def utf8_text(text: str) -> str:

@@ -108,7 +108,7 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     user = keyspace.system.users.by_name.get(name)
     if user is None:
         raise CommandError(f"ERR User '{quoted(name, keyspace.cluster_version)}' not found")
-    is_legacy = keyspace.cluster_version < cluster_version.VERSION_4
+    is_legacy = keyspace.cluster_version < cluster_version.DRYRUN_KEY_CHECKS
     arity = _ARITIES.get(name_of(args))
     if is_legacy:
         arity = LEGACY_ARITIES.get(name_of(args), arity)
@@ -117,7 +117,7 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     if len(args) != arity if arity > 0 else len(args) < -arity:
         known = name_of(args).lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
-    if keyspace.cluster_version >= cluster_version.VERSION_5:
+    if keyspace.cluster_version >= cluster_version.DRYRUN_IMPLIED_DENIALS:
         user = with_implied_denials(user)
     checker = LegacyAclChecker(user) if is_legacy else AclChecker(user)
     refusal = checker.refusal(args)

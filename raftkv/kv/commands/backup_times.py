@@ -10,8 +10,8 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR
-from raftkv.kv.catalog.cluster_version import VERSION_5
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.backup_times import BackupKind, BackupTimes
@@ -33,7 +33,7 @@ def backup_done(keyspace: Keyspace, command: Command) -> object:
     _, kind, time_ms = command
     if type(time_ms) is not int:
         raise TypeError("the logged time of a backup is not an integer")
-    if keyspace.cluster_version < VERSION_5:
+    if keyspace.cluster_version < cluster_version.BACKUP_TIMES:
         raise CommandError(NOT_UPGRADED)
     position, times = BackupKind(kind), list(keyspace.system.backup_times)
     # The time is some node's estimate, which may be a little ahead of the leader's.

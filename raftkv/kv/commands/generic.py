@@ -200,7 +200,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     live = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
     if sum(map(len, live)) > SWAPPED_MAX:
         raise CommandError(TOO_MANY_TO_SWAP)
-    if keyspace.cluster_version >= cluster_version.VERSION_4 and 0 in databases:
+    if keyspace.cluster_version >= cluster_version.DATABASE_ISOLATION and 0 in databases:
         if any(client_name(key).startswith(MARK) for keys in live for key in keys):
             raise CommandError(RESERVED_NAME)
     revision = keyspace.revision
@@ -215,7 +215,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
             keyspace.remove(key, move)
     for move, entry, lease_id in moved:
         key = move.target
-        if keyspace.cluster_version < cluster_version.VERSION_4:
+        if keyspace.cluster_version < cluster_version.SWAPDB_IN_ONE_REVISION:
             keyspace.find_for_write(key)
         elif keyspace.held(key) is not None:
             # It has expired, but a revision of its own would fall in the middle of this one.
@@ -338,7 +338,7 @@ def object_idletime(keyspace: Keyspace, command: Command) -> object:
     """
     if keyspace.find(command[1]) is None:
         return None
-    if keyspace.cluster_version < cluster_version.VERSION_3:
+    if keyspace.cluster_version < cluster_version.NUMERIC_IDLETIME:
         # Older members return this error, and results are part of the state hash.
         raise CommandError(NO_IDLE_TIME)
     return 0

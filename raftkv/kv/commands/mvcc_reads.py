@@ -56,7 +56,7 @@ def check_revision(keyspace: Keyspace, revision: int) -> None:
 def get(keyspace: Keyspace, command: Command) -> object:
     """Return a key's value and revisions. Operands: key."""
     entry = keyspace.find(command[1])
-    if keyspace.cluster_version == cluster_version.VERSION_1:
+    if keyspace.cluster_version == cluster_version.WITHOUT_KV_GET_TYPE:
         # The oldest members return this form, and results are part of the state hash.
         return _describe_legacy(entry)
     if entry is not None and isinstance(entry[VALUE], Collection):

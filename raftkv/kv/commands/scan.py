@@ -232,7 +232,7 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
     if rest or has_other_databases(keyspace):
         choose = (
             _sampled_key
-            if keyspace.cluster_version >= cluster_version.VERSION_4
+            if keyspace.cluster_version >= cluster_version.SAMPLED_RANDOMKEY
             else _legacy_random_key
         )
         return choose(keyspace, state, rest[0] if rest else 0)

@@ -10,7 +10,7 @@ from raftkv.config.event_flags import normalize_event_flags
 from raftkv.config.run_time import CLUSTER_WIDE, parse_limit
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.catalog.cluster_version import VERSION_5
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
@@ -42,7 +42,7 @@ def configure(keyspace: Keyspace, command: Command) -> object:
     source, names = Source(command[1]), command[2::2]
     if not names or (source is Source.FILE and names != (KEYSPACE_EVENTS,)):
         raise TypeError("no setting, or one whose file value is logged by another command")
-    if source is Source.BASELINE and keyspace.cluster_version < VERSION_5:
+    if source is Source.BASELINE and keyspace.cluster_version < cluster_version.SETTING_BASELINES:
         raise TypeError("a baseline before cluster version 5")
     values = [checked_value(*pair) for pair in zip(names, command[3::2], strict=True)]
     for name, value in zip(names, values, strict=True):

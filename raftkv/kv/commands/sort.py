@@ -197,7 +197,7 @@ def look_up(keyspace: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
     key = prefix + element + (postfix if field else rest)
     if (
         prefix_in(key) != prefix_in(prefix)
-        and keyspace.cluster_version >= cluster_version.VERSION_4
+        and keyspace.cluster_version >= cluster_version.DATABASE_ISOLATION
     ):
         return None  # In database 0, the element supplied another database's prefix.
     entry = keyspace.find(key)

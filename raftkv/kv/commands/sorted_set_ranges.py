@@ -97,7 +97,7 @@ def _lex_rank(value: SortedSet, text: bytes, version: int, *, upper: bool) -> in
     if upper is not flag:
         name += b"\0"  # the next possible member
     order = value.order
-    if version < cluster_version.VERSION_4:
+    if version < cluster_version.LEX_SEARCH_BY_RANK:
         return persistent_list.rank_of(order, name, key=_NAME)
     # If scores differ, members are not sorted, and the result depends on which ones the search
     # probes. Probe by rank only, because the shape of the tree differs between nodes.

@@ -274,7 +274,7 @@ def _check_zadd(flags: int, pairs: int) -> None:
 
 def _update(keyspace: Keyspace) -> persistent_list.Update:
     """Return the function that updates `SortedSet.order` in the current cluster version."""
-    if keyspace.cluster_version < cluster_version.VERSION_4:
+    if keyspace.cluster_version < cluster_version.LEX_SEARCH_BY_RANK:
         return legacy_persistent_list.updated_in_runs
     return persistent_list.updated
 

@@ -259,7 +259,7 @@ class DryRun:
         """Execute a command under the guard; if it exceeds a limit, log its error instead."""
         chunks, published = self._keyspace.system.chunks, len(self._scripting.messages)
         # Earlier cluster versions cannot log an error.
-        if self._version >= cluster_version.VERSION_3:
+        if self._version >= cluster_version.LOGGED_ERRORS:
             GUARD.begin()
         try:
             if command[0] in _SCRIPTS:
@@ -346,13 +346,13 @@ class DryRun:
         done = scripting.done[0] if scripting.done else NO_OUTCOME
         if logs_reply:
             return _with_reply(done, result)
-        if self._keyspace.cluster_version < cluster_version.VERSION_4:
+        if self._keyspace.cluster_version < cluster_version.SCRIPT_EFFECTS:
             return DryRunResult(_replaying(done.effects), True, result, done.size)
         return DryRunResult((_SCRIPTED, NO_REPLY, *_counted(done.effects)), True, result, done.size)
 
     def _must_pin(self, command: Command, result: ErrorReply) -> bool:
         """Whether to log the error instead of the command, which might succeed when applied."""
-        if self._version < cluster_version.VERSION_3:
+        if self._version < cluster_version.LOGGED_ERRORS:
             return False
         if command[0] == _ONCE and command[ONCE_HEAD] in _SCRIPTS and self._scripting.done:
             # This is the script's own reply, which may be any error.

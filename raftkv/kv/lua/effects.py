@@ -210,7 +210,7 @@ class Scripting:
     def _budget(self, keyspace: Keyspace, held_bytes: int) -> Budget:
         """Return a script's time and reply size limits, given its client's unsent reply bytes."""
         _, limit_ms, old_limit_ms = self._clock
-        if old_limit_ms is not None and keyspace.cluster_version < cluster_version.VERSION_4:
+        if old_limit_ms is not None and keyspace.cluster_version < cluster_version.LONG_SCRIPTS:
             limit_ms = min(limit_ms, old_limit_ms)
         room = self._limits.output_buffer_bytes_max - held_bytes
         return Budget(limit_ms, max(room, _SMALL_REPLY_BYTES))

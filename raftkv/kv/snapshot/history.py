@@ -206,7 +206,7 @@ class HistoryLoader:
                 cluster `version`.
         """
         self._check_moves()
-        if self._has_edits and version < cluster_version.VERSION_4:
+        if self._has_edits and version < cluster_version.HISTORY_EDITS:
             raise ProtocolError(f"snapshot history has edits at cluster version {version}")
         if self._recent:
             self._seal()

@@ -55,8 +55,6 @@ from raftkv.kv.state.sessions import OnceSession, unpack_result
 from raftkv.kv.state.settings import checked_setting, with_setting
 from raftkv.kv.store import KvStore
 
-_VERSION_4: Final = cluster_version.VERSION_4
-_VERSION_5: Final = cluster_version.VERSION_5
 _META: Final = msgspec.msgpack.Decoder(StateHeader)
 _SECTIONS: Final = msgspec.msgpack.Decoder(list[tuple[int, int, msgspec.Raw]])
 _STRINGS: Final = msgspec.msgpack.Decoder(dict[bytes, tuple[bytes, int, int, int, int]])
@@ -193,10 +191,18 @@ class SnapshotLoader:
             elif kind == PIECE_PART and self.meta is not None and self.meta.history is not None:
                 self._expect_whole()
                 self._take_command_chunk(*_PART.decode(body))
-            elif kind == PIECE_SETTINGS and self.meta is not None and self.meta.level >= _VERSION_4:
+            elif (
+                kind == PIECE_SETTINGS
+                and self.meta is not None
+                and self.meta.level >= cluster_version.SHARED_SETTINGS
+            ):
                 self._expect_whole()
                 self._take_settings(body, self.meta.format)
-            elif kind == PIECE_BACKUP_TIMES and self.meta and self.meta.level >= _VERSION_5:
+            elif (
+                kind == PIECE_BACKUP_TIMES
+                and self.meta
+                and self.meta.level >= cluster_version.BACKUP_TIMES
+            ):
                 self._expect_whole()
                 self._take_backup_times(body, self.meta.log_time_ms)
             elif kind == PIECE_END:

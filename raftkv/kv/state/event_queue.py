@@ -58,7 +58,7 @@ class EventQueue:
             return shared.override.decode()
         if self.override is not None:
             return self.override
-        is_shared = version >= cluster_version.VERSION_4
+        is_shared = version >= cluster_version.SHARED_SETTINGS
         return shared.configured.decode() if is_shared else self.configured
 
     def begin_batch(self, settings: Settings, version: int) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.config.schema import BackupConfig
-from raftkv.kv.catalog.cluster_version import UNKNOWN, VERSION_5
+from raftkv.kv.catalog import cluster_version
 from raftkv.types import duration_text
 
 NEVER: Final = -1
@@ -33,9 +33,9 @@ def archive_warning(passed_ms: int, config: BackupConfig, version: int) -> str:
 
 def _warning(passed_ms: int, max_s: int, version: int, what: str, late: str, tool: str) -> str:
     # A node that has applied nothing cannot tell.
-    if not max_s or version == UNKNOWN or 0 <= passed_ms <= max_s * 1000:
+    if not max_s or version == cluster_version.UNKNOWN or 0 <= passed_ms <= max_s * 1000:
         return ""
-    if version < VERSION_5:
+    if version < cluster_version.BACKUP_TIMES:
         return f"no {what} can be recorded until all members are upgraded: finish the upgrade"
     never = f"no {what} of this cluster is recorded"
     cause = never if passed_ms == NEVER else late.format(duration_text(max_s))

@@ -31,7 +31,7 @@ def new_role_refusal(change: MembershipChange, configuration: Configuration, ver
     """Return the reason why an observer or a witness cannot be added, or "" if it can."""
     if change.role not in VERSION_4_ROLES:
         return ""
-    if version < cluster_version.VERSION_4 and not configuration.has_version_4_roles:
+    if version < cluster_version.OBSERVERS_AND_WITNESSES and not configuration.has_version_4_roles:
         return (
             f"the role {change.role} is not available before all members of the cluster have been "
             "upgraded: see raft_upgrade_waits_for in RAFT STATUS"

@@ -97,14 +97,14 @@ class VersionUpgrade(LeaderProposal):
         if version != cluster_version.UNKNOWN:
             return version
         has_unversioned_peer = any(not hello.cluster_version for hello in self._linked.values())
-        return cluster_version.VERSION_1 if has_unversioned_peer else cluster_version.VERSION_2
+        return cluster_version.WITHOUT_HISTORY if has_unversioned_peer else cluster_version.HISTORY
 
     def refusals(self, commands: Sequence[Command], version: int) -> list[ErrorReply] | None:
         """Return one error per command if any of them is unsupported by some member, else None."""
         written = self.written(version)
         if written >= self.newest:
             return None
-        if written < cluster_version.VERSION_3 and any(
+        if written < cluster_version.CHUNKED_COMMANDS and any(
             bytes_of(command) > self._old_bytes_max for command in commands
         ):
             return [ErrorReply(_TOO_LARGE.format(self._old_bytes_max))] * len(commands)
@@ -118,11 +118,11 @@ class VersionUpgrade(LeaderProposal):
     def required(self, version: int) -> int:
         """Return the cluster version that a peer must support to be linked; 0 for any."""
         required = max(version, self._proposed) if self.is_in_flight else version
-        return required if required >= cluster_version.VERSION_3 else 0
+        return required if required >= cluster_version.EXPLICIT_UPGRADES else 0
 
     def raised(self, version: int, index: int) -> None:
         """Log that the entry or snapshot at `index` has raised the store's cluster version."""
-        if version >= cluster_version.VERSION_3 and index > self._recovered_index:
+        if version >= cluster_version.EXPLICIT_UPGRADES and index > self._recovered_index:
             self._observer.event("formats_raised", to=version)
 
     def take_outdated(self, version: int) -> tuple[NodeId, ...]:
@@ -164,7 +164,7 @@ class VersionUpgrade(LeaderProposal):
             return None
         others = (self._known_by(m.id) for m in configuration.members if m.id != self._node_id)
         common = min((self.newest, *others))
-        if common < cluster_version.VERSION_3 or common <= store.cluster_version:
+        if common < cluster_version.EXPLICIT_UPGRADES or common <= store.cluster_version:
             return None
         self._proposed = common
         return (int(Opcode.SET_LEVEL), common)

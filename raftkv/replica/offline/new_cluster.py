@@ -27,7 +27,7 @@ import msgspec
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import SnapshotRecord
 from raftkv.errors import RaftKvError
-from raftkv.kv.catalog.cluster_version import VERSION_2, VERSION_4
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.snapshots.snapshotter import snapshot_meta
@@ -191,7 +191,10 @@ def begin_cluster(store: KvStore, members: Sequence[Member], token: Token) -> Ne
     """
     has_roles = Configuration("", tuple(members)).has_version_4_roles
     # The snapshots of version 1 cannot hold the last session id.
-    store.begin_again(first_revision(store, token.time_ms), VERSION_4 if has_roles else VERSION_2)
+    store.begin_again(
+        first_revision(store, token.time_ms),
+        cluster_version.OBSERVERS_AND_WITNESSES if has_roles else cluster_version.SESSIONS,
+    )
     cluster_id = new_cluster_id(store, members, token)
     with_disks = tuple(
         replace(member, disk_id=_digest(16, cluster_id, member.id).hex())

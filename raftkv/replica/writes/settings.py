@@ -33,7 +33,7 @@ class SettingsProposal(LeaderProposal):
     ) -> Command | None:
         if (
             store.settings.get(KEYSPACE_EVENTS, UNSET).configured == self._value
-            or store.cluster_version < cluster_version.VERSION_4
+            or store.cluster_version < cluster_version.SHARED_SETTINGS
         ):
             return None
         return (int(Opcode.CONFIGURE), int(Source.FILE), KEYSPACE_EVENTS, self._value)
@@ -57,7 +57,7 @@ class BaselineProposal(LeaderProposal):
             value = self._values[name]
             if override is not None and (baseline is None or baseline != value == override):
                 operands += (name, value)
-        if not operands or store.cluster_version < cluster_version.VERSION_5:
+        if not operands or store.cluster_version < cluster_version.SETTING_BASELINES:
             return None
         return (int(Opcode.CONFIGURE), int(Source.BASELINE), *operands)
 

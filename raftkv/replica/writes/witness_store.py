@@ -66,7 +66,9 @@ class WitnessStore(KvStore):
         """Execute the commands of a batch that a witness keeps. Nobody waits for the results."""
         self._check_next(index)
         batch = decode_batch(payload, commands)
-        version = cluster_version.VERSION_2 if batch.keeps_history else cluster_version.VERSION_1
+        version = (
+            cluster_version.HISTORY if batch.keeps_history else cluster_version.WITHOUT_HISTORY
+        )
         self._keyspace.begin_batch(batch.log_time_ms, batch.lease_time_ms, batch.seed, version)
         chunked_commands.discard_overdue(self._keyspace)
         for command in batch.commands:

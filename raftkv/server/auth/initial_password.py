@@ -108,7 +108,7 @@ class InitialPassword:
             and leads
             and not self._is_proposing
             and not store.users.is_decided
-            and store.cluster_version >= cluster_version.VERSION_3
+            and store.cluster_version >= cluster_version.USERS
         ):
             self._is_proposing = True
             self._replica.propose(((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules),), self)

@@ -183,7 +183,7 @@ class Logins:
         """Whether the cluster has no ACL users yet, so that its leader may offer no read index."""
         replica = self._replica
         return (
-            replica.store.cluster_version < cluster_version.VERSION_3
+            replica.store.cluster_version < cluster_version.USERS
             and replica.has_leader
             and replica.applied_term == replica.term
             and not replica.is_raising_cluster_version

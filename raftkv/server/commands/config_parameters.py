@@ -258,7 +258,7 @@ def _leaders_history_limit(name: bytes, field: str, logged: str, owners: Paramet
 
 def _leaders_events(owners: ParameterOwners) -> str:
     store = owners.replica.store
-    if store.cluster_version < cluster_version.VERSION_4:
+    if store.cluster_version < cluster_version.SHARED_SETTINGS:
         return owners.keyspace_events.queue.configured
     return store.settings.get(KEYSPACE_EVENTS, UNSET).configured.decode()
 

@@ -66,7 +66,7 @@ def handle_select(context: CommandContext, arguments: list[bytes]) -> object:
     """SELECT index; an error closes the connection, so no request runs in the wrong database."""
     try:
         database = parse_database(arguments[1])
-        if database and context.node.replica.status().level < cluster_version.VERSION_3:
+        if database and context.node.replica.status().level < cluster_version.DATABASES:
             raise CommandError(_ONE_DATABASE)
     except CommandError:
         context.client.quit()

@@ -86,7 +86,9 @@ def handle_member(context: CommandContext, arguments: list[bytes]) -> object:
         return _config_file(context, Member(id=node, client=client, peer=peer, role=role))
     change = MembershipChange(kind=_CHANGES[action], node=node, client=client, peer=peer, role=role)
     replica = context.node.replica
-    if (".:" in client or ".:" in peer) and replica.status().level < cluster_version.VERSION_3:
+    if (
+        ".:" in client or ".:" in peer
+    ) and replica.status().level < cluster_version.TRAILING_DOT_HOSTS:
         raise CommandError("ERR host names ending in a dot require all members to be upgraded")
     _require_leadership(context)
     return DeferredResult(lambda slot: replica.change_membership(change, slot))

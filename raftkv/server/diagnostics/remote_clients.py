@@ -57,7 +57,7 @@ class RemoteClients:
     def is_available(self) -> bool:
         """Whether there is a peer to ask."""
         context = self._context
-        is_known = context.replica.store.cluster_version >= cluster_version.VERSION_4
+        is_known = context.replica.store.cluster_version >= cluster_version.REMOTE_CLIENTS
         return is_known and bool(context.leader_tracker.linked)
 
     def ask(self, waiter: Waiter) -> None:

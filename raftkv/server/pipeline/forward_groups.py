@@ -18,7 +18,7 @@ from raftkv.config.schema import ARGUMENT_OVERHEAD_BYTES, OVERHEAD_BYTES
 from raftkv.errors import ProtocolError
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
-from raftkv.kv.catalog.cluster_version import VERSION_5
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.resp.elements import split_values
 from raftkv.seams import Failure
@@ -87,7 +87,7 @@ class ForwardGroup:
         self.user = user_of(session)
         self.runs: list[Run] = []
         # An older leader may spend a commit on each request, and so exceed the shared timeout.
-        self._is_for_older = version < VERSION_5
+        self._is_for_older = version < cluster_version.GROUPED_FORWARDS
         self._room = FORWARD_COMMANDS_MAX
         frame_bytes = limits.peer_frame_bytes_max - OVERHEAD_BYTES
         self._room_bytes = min(FORWARD_BYTES_MAX, frame_bytes, room_bytes)

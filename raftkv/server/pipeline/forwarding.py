@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from raftkv.config.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
 from raftkv.errors import ProtocolError
-from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_4
+from raftkv.kv.catalog import cluster_version
 from raftkv.resp.elements import split_values
 from raftkv.resp.encoder import encode_error
 from raftkv.seams import (
@@ -122,14 +122,14 @@ class Forwarder:
             return False
         store, term = self._replica.store, self._replica.term
         version = store.cluster_version
-        if version < VERSION_4 and self._is_too_long_for_older(requests):
+        if version < cluster_version.LONG_FORWARDS and self._is_too_long_for_older(requests):
             run.fail(_TOO_MANY_ARGUMENTS)
             return True
         self._number = number = self._number + 1
         # A witness applies no data commands, so it would mistake them for never executed.
         is_marked = (
             type(run) in _RECOVERABLE
-            and version >= VERSION_3
+            and version >= cluster_version.FORWARD_MARKERS
             and not context.leader_tracker.is_witness
         )
         self._forwards[number] = Sent(run, node, size, term, store if is_marked else None)
@@ -137,7 +137,7 @@ class Forwarder:
         run.forwarded = True
         context.statistics.forwards_sent += 1
         forward = Forward(number, run.protocol, run.database, user, term, requests)
-        if version < VERSION_4 or size > BUNDLE_BYTES:
+        if version < cluster_version.FORWARD_BUNDLES or size > BUNDLE_BYTES:
             self._send_alone(node, _for_version(forward, run, version))
             return True
         self._bundles.add(node, forward, size)
@@ -311,9 +311,9 @@ def _for_version(forward: Forward, run: Run, version: int) -> Forward:
     From cluster version 4 on, the leader removes key prefixes from the results. An older leader may
     be unable to, so this node does it instead.
     """
-    if version < VERSION_3:
+    if version < cluster_version.FORWARD_MARKERS:
         forward.term = None
-    if version < VERSION_4:
+    if version < cluster_version.UNPREFIXED_RESULTS:
         forward.database = 0
-        run.has_stored_names = version >= VERSION_3
+        run.has_stored_names = version >= cluster_version.DATABASES
     return forward

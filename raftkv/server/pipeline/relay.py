@@ -17,7 +17,7 @@ import msgspec
 
 from raftkv.kv.acl.users import DEFAULT
 from raftkv.kv.apply.forward_markers import PART, name_of
-from raftkv.kv.catalog.cluster_version import VERSION_3, VERSION_5
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import (
     DISCARDED,
@@ -257,7 +257,7 @@ class RelayedClient:
         session.acl_checker = None
         if user != ANONYMOUS:
             accounts.log_in(session, accounts.name_of(user) or b"", user)
-        elif self._replica.store.cluster_version < VERSION_3:
+        elif self._replica.store.cluster_version < cluster_version.USERS:
             # Only the client's node checks the password. That ends with the cluster version.
             accounts.log_in(session, DEFAULT, 0)
             return True
@@ -341,7 +341,7 @@ class RelayedClient:
             or not (whole and (replies.queue or pipeline.backlog))
             or replies.has_unknown
             or self._parts[whole - 1] is NOT_LEADER_REPLY
-            or self._replica.store.cluster_version < VERSION_5
+            or self._replica.store.cluster_version < cluster_version.EARLY_REPLIES
         ):
             relay.stalled.pop(self, None)
         elif relay.send_early(self, forward.number, self._parts[:whole], is_urgent=is_late):
@@ -366,7 +366,7 @@ class RelayedClient:
             parts.pop()
         return not parts or (
             not self._pipeline.replies.has_unknown
-            and self._replica.store.cluster_version >= VERSION_5
+            and self._replica.store.cluster_version >= cluster_version.EARLY_REPLIES
             and self._relay.send_early(self, forward.number, parts, is_urgent=True)
         )
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
-from raftkv.kv.catalog.cluster_version import VERSION_4
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.kv.catalog.remote_commands import changes_nothing
 from raftkv.resp.encoder import encode_error
@@ -120,7 +120,7 @@ class RemoteCalls:
         own = context.replica.node_id
         if node not in context.leader_tracker.linked:
             return f"NOTAPPLIED {node} is not connected to {own}"
-        if context.replica.store.cluster_version < VERSION_4:
+        if context.replica.store.cluster_version < cluster_version.REMOTE_CALLS:
             return f"ERR {own} cannot send commands to {node} until all members are upgraded"
         if len(self._pending) >= PENDING_MAX:
             return f"NOTAPPLIED {own} is already waiting for {PENDING_MAX} commands of RAFT ON"

@@ -30,7 +30,7 @@ def remove_prefixes(run: Run, version: int) -> None:
         requests = run.requests[run.first : run.end]
         run.replies = [
             _encoded(
-                _converted(args, _decoded(reply, 0)[0], run.database, cluster_version.VERSION_3)
+                _converted(args, _decoded(reply, 0)[0], run.database, cluster_version.DATABASES)
             )
             if MARK in reply
             else reply
@@ -40,7 +40,7 @@ def remove_prefixes(run: Run, version: int) -> None:
 
 def _converted(args: list[bytes], result: Any, database: int, version: int) -> Any:
     result = client_result(args, result, database)
-    if version < cluster_version.VERSION_4 and name_of(args) == b"KV|OUTCOME":
+    if version < cluster_version.UNPREFIXED_RESULTS and name_of(args) == b"KV|OUTCOME":
         return of_unknown_command(result, database)
     return result
 

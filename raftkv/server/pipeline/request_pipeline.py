@@ -315,7 +315,9 @@ class RequestPipeline:
         if spec.kind == _ALONE:
             # The result of SCAN differs between nodes.
             version = self._replica.store.cluster_version
-            return logged and spec.name != "scan" and version >= cluster_version.VERSION_5
+            return (
+                logged and spec.name != "scan" and version >= cluster_version.LOGGED_KEYSPACE_READS
+            )
         return spec.kind == _BLOCKING and not spec.may_block(arguments)
 
     def _end_of_allowed(
@@ -366,7 +368,7 @@ class RequestPipeline:
 
     def for_log(self, commands: list[Command]) -> list[Command]:
         """Add the client's user to the commands that need it when they are applied."""
-        if self._replica.store.cluster_version < cluster_version.VERSION_4:
+        if self._replica.store.cluster_version < cluster_version.COMMAND_USERS:
             return commands
         return [on_behalf_of(self.session, command) for command in commands]
 

@@ -33,7 +33,7 @@ class SharedSettings:
 
     @property
     def _is_old(self) -> bool:
-        return self._replica.store.cluster_version < cluster_version.VERSION_4
+        return self._replica.store.cluster_version < cluster_version.SHARED_SETTINGS
 
     def change(
         self, values: Mapping[str, str], origin: str, run: Run, then: Callable[[bool], object]

@@ -78,7 +78,7 @@ class RemoteSubscriptions:
     @property
     def is_shared(self) -> bool:
         """Whether all members support the exchange of subscriber counts."""
-        return self._context.replica.store.cluster_version >= cluster_version.VERSION_4
+        return self._context.replica.store.cluster_version >= cluster_version.REMOTE_SUBSCRIPTIONS
 
     def pattern_subscribers(self, channel: bytes) -> int:
         """Return the number of subscriptions on other nodes whose pattern matches a channel."""

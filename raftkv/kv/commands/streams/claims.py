@@ -28,8 +28,8 @@ from raftkv.kv.commands.streams.entries import (
 )
 from raftkv.kv.commands.streams.group_rules import (
     charge_each,
+    follows_redis_7_0,
     group_of,
-    is_before_4,
     pages,
     pending_among,
     store_group,
@@ -148,9 +148,9 @@ def xclaim(keyspace: Keyspace, command: Command) -> object:
     changed = group.moved(max(group.last, last), group.read)
     if not added:
         changed = with_attempt(keyspace, changed, consumer)
-    elif consumer not in group.consumers or not is_before_4(keyspace):
+    elif consumer not in group.consumers or not follows_redis_7_0(keyspace):
         changed = with_seen(keyspace, changed, consumer, is_active=True)
-    if gone != added or is_before_4(keyspace):
+    if gone != added or follows_redis_7_0(keyspace):
         changed = changed.updated(gone, added, updater(keyspace))
     if changed != group:
         store_group(keyspace, key, stream.with_group(name, changed, (consumer,), gone, added))

@@ -27,7 +27,7 @@ from raftkv.kv.commands.streams.group_rules import (
     NO_GROUP,
     charge_each,
     entries_until,
-    is_before_4,
+    follows_redis_7_0,
     last_gap,
     no_group,
     pending_among,
@@ -141,7 +141,12 @@ def _advanced(
     may_have_missed: bool,
 ) -> Group:
     """Return the group moved past `entries`, before which others may have been trimmed unread."""
-    last, read, gap, is_legacy = group.last, group.read, last_gap(stream), is_before_4(keyspace)
+    last, read, gap, is_legacy = (
+        group.last,
+        group.read,
+        last_gap(stream),
+        follows_redis_7_0(keyspace),
+    )
     was_trimmed = may_have_missed and not is_legacy
     for entry in entries:
         id_ = entry[:2]

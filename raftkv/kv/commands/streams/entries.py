@@ -320,7 +320,10 @@ def xsetid(keyspace: Keyspace, command: Command) -> object:
     stream = stream_of(entry)
     if stream is None:
         raise CommandError(NO_SUCH_KEY)
-    if (ms, number) < stream.removed and keyspace.cluster_version >= cluster_version.VERSION_4:
+    if (
+        ms,
+        number,
+    ) < stream.removed and keyspace.cluster_version >= cluster_version.REDIS_7_2_STREAMS:
         raise CommandError(SETID_IS_DELETED)
     if stream.rank_after((ms, number)) < stream.length:
         raise CommandError(SETID_IS_SMALL)

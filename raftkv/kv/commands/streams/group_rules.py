@@ -63,19 +63,21 @@ def store_group(keyspace: Keyspace, key: bytes, edited: Edited) -> None:
 def updater(keyspace: Keyspace) -> persistent_list.Update:
     """Return the function that updates pending entry lists in the current cluster version."""
     return (
-        legacy_persistent_list.updated_singly if is_before_4(keyspace) else persistent_list.updated
+        legacy_persistent_list.updated_singly
+        if follows_redis_7_0(keyspace)
+        else persistent_list.updated
     )
 
 
-def is_before_4(keyspace: Keyspace) -> bool:
+def follows_redis_7_0(keyspace: Keyspace) -> bool:
     """Whether the cluster version is one in which groups follow Redis 7.0."""
-    return keyspace.cluster_version < cluster_version.VERSION_4
+    return keyspace.cluster_version < cluster_version.REDIS_7_2_STREAMS
 
 
 def with_seen(keyspace: Keyspace, group: Group, consumer: bytes, *, is_active: bool) -> Group:
     """Return the group with a consumer's seen time, and active time if `is_active`, set to now."""
     now_ms = keyspace.log_time_ms
-    if is_before_4(keyspace):
+    if follows_redis_7_0(keyspace):
         return group.with_seen(consumer, now_ms, None)
     before = group.consumers.get(consumer)
     active_ms = NEVER if before is None else before.last_active_ms
@@ -86,7 +88,7 @@ def with_attempt(keyspace: Keyspace, group: Group, consumer: bytes) -> Group:
     """Update a consumer's seen time after an empty read or claim; return `group` if unchanged."""
     before = group.consumers.get(consumer)
     is_recent = before is not None and keyspace.log_time_ms - before.seen_ms < _SEEN_INTERVAL_MS
-    if is_recent or is_before_4(keyspace):
+    if is_recent or follows_redis_7_0(keyspace):
         return group
     return with_seen(keyspace, group, consumer, is_active=False)
 

@@ -24,8 +24,8 @@ from raftkv.kv.commands.streams.entries import (
 )
 from raftkv.kv.commands.streams.group_rules import (
     entries_until,
+    follows_redis_7_0,
     group_of,
-    is_before_4,
     last_gap,
     named_group,
     pages,
@@ -80,7 +80,7 @@ def _lag(keyspace: Keyspace, stream: Stream, group: Group) -> int | None:
     """Return the number of entries not yet delivered to the group, or None if unknown."""
     if not stream.added:
         return 0
-    if not is_before_4(keyspace) and (
+    if not follows_redis_7_0(keyspace) and (
         not stream.length or max(group.last, stream.removed) < stream.first
     ):
         # Entries that were trimmed away will never be delivered.
@@ -243,7 +243,7 @@ def _describe_consumer(keyspace: Keyspace, name: bytes, consumer: Consumer) -> P
         b"name", name, b"pending", persistent_list.size_of(consumer.pending),
         b"idle", _idle_ms(keyspace, consumer.seen_ms),
     ))  # fmt: skip
-    if not is_before_4(keyspace):
+    if not follows_redis_7_0(keyspace):
         active_ms = consumer.last_active_ms
         described += (b"inactive", NEVER if active_ms == NEVER else _idle_ms(keyspace, active_ms))
     return described
@@ -262,7 +262,7 @@ def _describe_group(
     consumers = [
         Pairs((
             b"name", one, b"seen-time", consumer.seen_ms,
-            *(() if is_before_4(keyspace) else (b"active-time", consumer.last_active_ms)),
+            *(() if follows_redis_7_0(keyspace) else (b"active-time", consumer.last_active_ms)),
             b"pel-count", persistent_list.size_of(consumer.pending),
             b"pending", [[format_id(held[:2]), held.since_ms, held.times]
                          for held in first(consumer.pending)],

@@ -365,7 +365,7 @@ PLANTED = {
     "limit in old entries": (
         test_before_level_4_long_results_are_returned,
         cluster_version,
-        "VERSION_4",
+        "RESULT_LIMITS",
         cluster_version.VERSION_3,
     ),
     "effects refused": (
