@@ -1,6 +1,6 @@
 """The newest cluster version beside Redis 7.4, the release that a node reports.
 
-The other comparisons use Redis 7.0. docs/reference/commands.md lists the differences that
+The other comparisons use Redis 7.0. redis-differences.md lists the differences that
 `comparable` removes.
 """
 

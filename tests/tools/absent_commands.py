@@ -1,4 +1,4 @@
-"""The commands of Redis 7.4 that raftkv lacks, with reasons, for docs/reference/commands.md.
+"""The commands of Redis 7.4 that raftkv lacks, with reasons, for the manual.
 
 A test compares this list and the command table with a real redis-server.
 """
@@ -35,9 +35,7 @@ _SINCE_7_4: Final = frozenset(
     )
 )
 _LATER: Final = frozenset(("delex", "hgetdel", "hgetex", "hsetex"))
-_HEAD: Final = """
-## Unsupported commands
-
+_HEAD: Final = """\
 raftkv supports {here} of the {theirs} commands and subcommands of Redis 7.4. It lacks these:
 
 | command | reason |
@@ -64,8 +62,8 @@ def names() -> set[str]:
     return found
 
 
-def absent_section(ours: Collection[str]) -> str:
-    """Return the page's section on unsupported commands; `ours` names the supported ones."""
+def absent_table(ours: Collection[str]) -> str:
+    """Return the table of unsupported commands; `ours` names the supported ones."""
     here = len([name for name in ours if is_in_7_4(name)])
     rows = []
     for listed, reason in ABSENT.items():

@@ -1,4 +1,4 @@
-"""Generates the reference pages on commands and settings, and the index of decisions.
+"""Generates the reference page on settings, and the index of decisions.
 
     python -m tests.tools.reference_pages
 
@@ -18,7 +18,6 @@ from raftkv.config.run_time import CHANGEABLE, Scope
 from raftkv.config.schema import SettingKind
 from raftkv.config.validation import MEMBERS
 from tests.support.repo import ROOT
-from tests.tools.commands_page import commands_page
 from tests.tools.reference_tables import MARKED, cell, with_tables
 
 DOCS = ROOT / "docs"
@@ -185,7 +184,6 @@ def marked_page(path: Path) -> str:
 
 
 PAGES: dict[str, Callable[[], str]] = {
-    "reference/commands.md": commands_page,
     "reference/config.md": config_page,
     "adr/README.md": decisions_page,
     **{

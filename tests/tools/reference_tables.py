@@ -31,10 +31,13 @@ from raftkv.lab.scenarios import SCENARIOS
 from raftkv.observe.health_watch import MEMORY_METRICS
 from raftkv.observe.prometheus_metrics import HISTOGRAMS, LABELLED_METRICS, STATUS_METRICS
 from raftkv.replica.snapshots.corruption_check import StateReport
+from raftkv.server.commands.registry import standard_commands
 from raftkv.server.statistics import CLIENT_ALIASES, CLIENT_METRICS
 from raftkv.transport.credential_reload import TLS_METRICS
 from raftkv.transport.statistics import PEER_METRICS
 from tests.support.sim.faults.scenarios import SCHEMES
+from tests.tools.absent_commands import absent_table
+from tests.tools.commands_page import KINDS, own_rows, redis_rows
 
 MARKED = re.compile(r"(<!-- generated: ([\w ]+) -->\n).*?(<!-- end generated -->)", re.DOTALL)
 
@@ -116,6 +119,21 @@ def command_line() -> str:
         rows.append((f"`{_usage(name, command)}`", "", text))
         rows += [("", *option) for option in _options(command) if option not in shared]
     return table(("command", "option", "meaning"), rows)
+
+
+def redis_commands() -> str:
+    """List the supported commands of Redis by name."""
+    return table(("group", *KINDS), redis_rows())
+
+
+def own_commands() -> str:
+    """List the subcommands of KV and RAFT."""
+    return table(("command", "kind", "summary"), own_rows())
+
+
+def unsupported_commands() -> str:
+    """List the commands of Redis that raftkv lacks."""
+    return absent_table({spec.name for spec in standard_commands().all()})
 
 
 def metrics() -> str:
@@ -248,6 +266,7 @@ def schemes() -> str:
 TABLES: dict[str, Callable[[], str]] = {
     make.__name__: make
     for make in (
+        redis_commands, own_commands, unsupported_commands,
         shared_options, command_line, metrics, metric_aliases,
         opcodes, opcode_constants, raft_messages,
         state_report, client_arguments, client_methods, client_errors, lab_scenarios, schemes,

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from raftkv.errors import CommandError
 
 # The server version that clients and scripts see. It names the Redis release whose commands and
-# replies are reproduced; docs/reference/commands.md lists the differences.
+# replies are reproduced; docs/reference/redis-differences.md lists the differences.
 REDIS_VERSION: Final = "7.4.0"
 
 _MARK: Final = b"#!"
