@@ -1,1 +1,1 @@
-"""The `raftkv` command line: thin wrappers over the client library, the config and the node."""
+"""The `raftkv` command line: its commands, the shell, and the diagnosis of clusters."""

@@ -6,6 +6,7 @@ that are tests by tests/integration/testing/test_pytest_plugin.py.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib.util
 import os
@@ -18,12 +19,14 @@ from pathlib import Path
 
 import pytest
 
+from raftkv import Client
 from tests.support.free_ports import free_base_port
 from tests.support.programs import has_node_package, node_path, report_absence
 from tests.support.repo import ROOT
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 TIME_LIMIT_S = 60
+RAFTKV = [sys.executable, "-m", "raftkv"]
 
 
 @functools.cache
@@ -32,24 +35,24 @@ def base_port() -> int:
     return free_base_port()
 
 
-def moved(text: str) -> str:
-    """Give the ports of the README those of this test."""
-    return re.sub(r"\b700([123])\b", lambda match: str(base_port() - 1 + int(match[1])), text)
+def moved(text: str, base: int) -> str:
+    """Move the client, peer and admin ports of the pages to another base port."""
+    return re.sub(r"\b7[012]0[123]\b", lambda match: str(int(match[0]) - 7001 + base), text)
 
 
-def environment() -> dict[str, str]:
+def environment(base: int) -> dict[str, str]:
     """A user's environment, with the package of this tree."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
-    nodes = ",".join(f"127.0.0.1:{base_port() + number}" for number in range(3))
+    nodes = ",".join(f"127.0.0.1:{base + number}" for number in range(3))
     own = {"RAFTKV_NODES": nodes, "RAFTKV_PROFILE": "none", "PYTHONPATH": str(ROOT)}
     return kept | node_path() | own
 
 
-def run(command: list[str], directory: Path) -> str:
+def run(command: list[str], directory: Path, base: int | None = None) -> str:
     result = subprocess.run(
         command,
         cwd=directory,
-        env=environment(),
+        env=environment(base or base_port()),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -64,34 +67,54 @@ def run(command: list[str], directory: Path) -> str:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A running local cluster, as `raftkv up` starts it; its working directory."""
     directory = tmp_path_factory.mktemp("readme")
-    raftkv = [sys.executable, "-m", "raftkv"]
     place = ["--dir", str(directory / "cluster")]
-    run([*raftkv, "up", "--detach", *place, "--base-port", str(base_port())], directory)
+    run([*RAFTKV, "up", "--detach", *place, "--base-port", str(base_port())], directory)
     yield directory
-    run([*raftkv, "down", *place], directory)
+    run([*RAFTKV, "down", *place], directory)
 
 
-def console_examples() -> list[tuple[str, str]]:
-    """Each command of the console blocks with the output that is shown below it."""
-    examples = []
-    for block in re.findall(r"^```console\n(.*?)^```$", README, re.DOTALL | re.MULTILINE):
-        for part in block.split("$ ")[1:]:
-            command, _, output = part.partition("\n")
-            examples.append((command, output.strip()))
-    return examples
+def readme_block(heading: str, language: str) -> str:
+    section = README.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    (block,) = re.findall(rf"^```{language}\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
+    return block
+
+
+def arguments(line: str) -> list[str]:
+    program, *rest = line.split()
+    # With --no-raw, redis-cli writes to a pipe as it does to a terminal.
+    return {".venv/bin/raftkv": RAFTKV, "redis-cli": ["redis-cli", "--no-raw"]}[program] + rest
+
+
+def check_console(heading: str, directory: Path, base: int) -> None:
+    """Run each command of a section's console block, and compare the output shown below it."""
+    examples = moved(readme_block(heading, "console"), base).split("$ ")[1:]
+    assert len(examples) >= 2
+    for example in examples:
+        line, _, shown = example.partition("\n")
+        words = arguments(line)
+        if shutil.which(words[0]) is None:
+            report_absence(words[0])
+        assert run(words, directory, base) == shown.strip(), line
 
 
 def test_the_commands_answer_as_shown(cluster: Path) -> None:
-    examples = console_examples()
-    assert len(examples) >= 4
-    for command, shown in examples:
-        words = moved(command).split()
-        if words[0].endswith("raftkv"):
-            words = [sys.executable, "-m", "raftkv", *words[1:]]
-        elif shutil.which(words[0]) is None and os.environ.get("RAFTKV_REQUIRE_TOOLS") != "1":
-            continue
-        # redis-cli quotes texts in a terminal and not in a pipe.
-        assert run(words, cluster) == shown.strip('"'), command
+    check_console("Try it", cluster, base_port())
+
+
+@pytest.mark.slow
+def test_nodes_started_from_the_shipped_configs_answer_as_shown(tmp_path: Path) -> None:
+    heading, base = "Start each node yourself", free_base_port()
+    (tmp_path / "cluster-configs").mkdir()
+    with contextlib.ExitStack() as nodes:
+        for line in readme_block(heading, "sh").splitlines():
+            config = line.split()[-1]
+            (tmp_path / config).write_text(moved((ROOT / config).read_text(), base))
+            node = subprocess.Popen(arguments(line), cwd=tmp_path, env=environment(base))
+            nodes.enter_context(node)
+            nodes.callback(node.kill)
+        with Client(f"127.0.0.1:{base}", deadline_s=TIME_LIMIT_S) as client:
+            assert client.dbsize() == 0
+        check_console(heading, tmp_path, base)
 
 
 PAGES = ("README.md", "docs/quickstart.md", "docs/howto/connect-clients.md")
@@ -111,7 +134,7 @@ def test_the_python_examples_print_the_value(cluster: Path, program: str) -> Non
     for library in re.findall(r"^(?:from|import) (\w+)", program, re.MULTILINE):
         if importlib.util.find_spec(library) is None:
             report_absence(library)
-    assert run([sys.executable, "-c", moved(program)], cluster) == "hello"
+    assert run([sys.executable, "-c", moved(program, base_port())], cluster) == "hello"
 
 
 @pytest.mark.slow
@@ -120,4 +143,4 @@ def test_the_examples_for_node_print_the_value(cluster: Path, node: str, program
     for library in re.findall(r"require\('(\w+)'\)", program):
         if not has_node_package(library):
             report_absence(f"the package {library} of Node.js")
-    assert run([node, "-e", moved(program)], cluster) == "hello"
+    assert run([node, "-e", moved(program, base_port())], cluster) == "hello"
