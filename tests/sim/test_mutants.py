@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sim.planted.consensus import MUTANTS
-from tests.tools.sim.mutants import PAGE, caught_by, first_finding, page
+from tests.tools.sim.mutants import caught_by, first_finding, listing
 from tests.tools.sim.short_hunt import finders, first_failure
 
 # Name and the seed that found it first.
@@ -79,7 +79,7 @@ def test_every_name_is_a_mutant() -> None:
     assert set(QUICK) <= set(MUTANTS) == set(finders()) == set(caught_by())
 
 
-def test_the_page_is_up_to_date() -> None:
-    assert PAGE.read_text(encoding="utf-8") == page(), (
-        "run python -m tests.tools.sim.mutants --page"
-    )
+def test_the_listing_names_the_invariant_of_each_bug() -> None:
+    lines = listing()
+    for name, invariant in caught_by().items():
+        assert any(line.startswith(name) and line.endswith(f"({invariant})") for line in lines)

@@ -15,7 +15,6 @@ from pathlib import Path
 
 from raftkv.config.loader import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
 from raftkv.config.run_time import CHANGEABLE, Scope
-from raftkv.config.schema import SettingKind
 from raftkv.config.validation import MEMBERS
 from tests.support.repo import ROOT
 from tests.tools.reference_tables import MARKED, cell, with_tables
@@ -60,8 +59,8 @@ Write IPv6 addresses as `[::1]:7001`. Relative paths start at the working direct
 
 ## Change a setting at run time
 
-The column "at run time" gives a setting's name for `CONFIG SET`, and where a change holds. All
-other settings need a restart.
+`CONFIG SET` changes the settings [listed below](#names-for-config-set). The other settings of the
+file need a restart.
 
 | scope | holds for | survives a restart | to undo it |
 |---|---|---|---|
@@ -88,6 +87,11 @@ RAFT CONFIG RESET maxmemory
 * `client-output-buffer-limit` takes `"pubsub 32mb 0 0"`; the other classes cannot change.
 * `latency-monitor-threshold`, `slowlog-log-slower-than`, `slowlog-max-len` and `tcp-keepalive` work
   as in Redis. Their scope is the node, and the file has no setting for them.
+
+### Names for CONFIG SET
+
+A name stands for the key of `[limits]` with underscores, unless another is given.
+
 """
 
 MEMBERS_HEAD = """
@@ -106,8 +110,9 @@ DECISIONS_HEAD = """\
 
 <!-- Written by `python -m tests.tools.reference_pages` from the titles of the pages. -->
 
-Each record covers one decision that would be expensive to reverse: its context, the rejected
-alternatives and the consequences. When a decision changes, a new record supersedes the old one.
+Each record covers one decision that would be expensive to reverse: its reasons, its price and the
+rejected alternatives. The reference pages describe the behaviour. Write a new record only for a
+format or a guarantee; other reasons belong in the module's docstring.
 """
 DECISION_SUBJECTS = (
     "Consensus", "Time", "Storage", "Store", "Server", "Security", "Performance",
@@ -124,46 +129,37 @@ def shown(value: object) -> str:
     return f"`{list(value)}`" if isinstance(value, tuple) else f"`{value}`"
 
 
-def allowed(kind: SettingKind) -> str:
-    """Format the range without its unit, which has its own column."""
-    text = kind.allowed
-    return cell(text.removesuffix(f" {kind.unit}") if kind.unit else text)
-
-
-def at_run_time(key: str) -> str:
-    """Say whether CONFIG SET changes a setting, under which name, where and for how long."""
+def at_run_time(scope: Scope) -> str:
+    """List the names that CONFIG SET takes, with the setting's key if that is spelled otherwise."""
+    names = []
     for name, one in CHANGEABLE.items():
-        if one.key == key:
-            holds = (
-                "cluster, survives restarts"
-                if one.scope is Scope.CLUSTER
-                else "node, until restart"
-            )
-            return f"`{name}`: {holds}"
-    return "no"
+        if one.scope is scope and one.key:
+            is_alike = one.key == f"limits.{name.replace('-', '_')}"
+            names.append(f"`{name}`" if is_alike else f"`{name}` (`{one.key}`)")
+    return ", ".join(names)
 
 
 def config_page() -> str:
     """Return docs/reference/config.md."""
     parts = [CONFIG_HEAD]
+    parts += [f"* For the {scope.name.lower()}: {at_run_time(scope)}.\n" for scope in Scope]
     for section, values_type in SECTIONS.items():
         first_line = (inspect.getdoc(values_type) or "").splitlines()[0]
         meaning = first_line.partition(": ")[2]
         parts.append(f"\n## [{section}]\n\n{meaning[0].upper()}{meaning[1:]}\n\n")
-        parts.append("| key | default | allowed | unit | at run time | meaning |\n")
-        parts.append("|---|---|---|---|---|---|\n")
+        parts.append("| key | default | allowed | meaning |\n")
+        parts.append("|---|---|---|---|\n")
         for setting in SETTINGS.values():
             if setting.key.startswith(f"{section}."):
                 name = setting.key.partition(".")[2]
                 parts.append(
-                    f"| `{name}` | {shown(setting.default)} | {allowed(setting.kind)} "
-                    f"| {setting.kind.unit} | {at_run_time(setting.key)} "
+                    f"| `{name}` | {shown(setting.default)} | {cell(setting.kind.allowed)} "
                     f"| {cell(setting.kind.meaning)} |\n"
                 )
         if section == "listen":
             parts.append(MEMBERS_HEAD)
             for name, kind in MEMBER_KEYS.items():
-                parts.append(f"| `{name}` | {allowed(kind)} | {cell(kind.meaning)} |\n")
+                parts.append(f"| `{name}` | {cell(kind.allowed)} | {cell(kind.meaning)} |\n")
             parts.append(f"\nEnvironment: `{ENVIRONMENT_PREFIX}{MEMBERS.upper()}`.\n")
     return "".join(parts)
 

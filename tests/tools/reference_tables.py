@@ -110,15 +110,14 @@ def shared_options() -> str:
 
 
 def command_line() -> str:
-    """List every command with its help text, without the examples, and its own options."""
+    """List every command with its summary and its own options, which `--help` explains."""
     shared = _shared_options()
     rows = []
     for name, command in _commands(raftkv_command):
-        paragraphs = inspect.cleandoc(command.help or "").split("\n\n")
-        text = " ".join(one for one in paragraphs if not one.startswith("\b"))
-        rows.append((f"`{_usage(name, command)}`", "", text))
-        rows += [("", *option) for option in _options(command) if option not in shared]
-    return table(("command", "option", "meaning"), rows)
+        text = inspect.cleandoc(command.help or "").partition("\n\n")[0]
+        options = ", ".join(option[0] for option in _options(command) if option not in shared)
+        rows.append((f"`{_usage(name, command)}`", text, options))
+    return table(("command", "purpose", "options"), rows)
 
 
 def redis_commands() -> str:
@@ -231,13 +230,17 @@ def client_arguments() -> str:
 
 
 def client_methods() -> str:
-    """List the public methods of `Client`."""
-    rows = [
-        (f"`{name}`", summary(member))
+    """List the public methods of `Client`, with a summary unless Redis has such a command."""
+    commands = {spec.name.replace("|", "_") for spec in standard_commands().all()} - {"watch"}
+    methods = {
+        name: member
         for name, member in inspect.getmembers(raftkv.Client)
         if not name.startswith("_") and name not in ("converse", "decode", "run")
-    ]
-    return table(("name", "meaning"), rows)
+    }
+    rows = [(f"`{name}`", summary(one)) for name, one in methods.items() if name not in commands]
+    names = ", ".join(f"`{name}`" for name in methods if name in commands)
+    rest = textwrap.fill(f"These send the Redis command of the same name: {names}.", 120)
+    return f"{table(('name', 'meaning'), rows)}\n{rest}\n"
 
 
 def client_errors() -> str:
