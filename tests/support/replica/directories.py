@@ -18,8 +18,8 @@ from raftkv.storage.identity import Identity, save_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import SEGMENT_BYTES_MIN, Wal
 from raftkv.types import Configuration, Member, MemberRole
+from tests.support.fakes import FakeObserver
 from tests.support.kv.commands import command
-from tests.support.storage.crashing_disk import EventList
 from tests.support.storage.wal_steps import mark, sync
 
 START_MS = 1_700_000_000_000
@@ -72,7 +72,7 @@ def write_directory(disk, node, terms, *, commit=None, snapshots=(), base=0, clu
     wal, _ = Wal.recover(
         disk,
         segment_bytes=SEGMENT_BYTES_MIN,
-        observer=EventList(),
+        observer=FakeObserver(),
         cluster_id=cluster,
         disk_id=identity.disk_id,
     )

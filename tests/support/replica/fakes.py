@@ -32,26 +32,6 @@ class TestSlot:
         return self.answers[0]
 
 
-class FakeClock:
-    def __init__(self, now: int = 0, wall: int = 1_000_000) -> None:
-        self.now = now
-        self.wall = wall
-        self.boots = 1
-
-    def boot(self) -> str:
-        return str(self.boots)
-
-    def now_ms(self) -> int:
-        return self.now
-
-    def wall_ms(self) -> int:
-        return self.wall
-
-    def advance(self, duration_ms: int) -> None:
-        self.now += duration_ms
-        self.wall += duration_ms
-
-
 class FakeNetwork:
     def __init__(self) -> None:
         self.sent: list[tuple[NodeId, int, bytes]] = []
@@ -66,17 +46,6 @@ class FakeNetwork:
 
     def announce(self, kind: int, body: bytes) -> None:
         self.announced.append((kind, body))
-
-
-class FakeObserver:
-    def __init__(self) -> None:
-        self.events: list[tuple[str, dict[str, object]]] = []
-
-    def event(self, name: str, /, **fields: object) -> None:
-        self.events.append((name, fields))
-
-    def names(self) -> list[str]:
-        return [name for name, _ in self.events]
 
 
 class StepWorker:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Container, Iterable, Sequence
-from dataclasses import dataclass, field
 
 from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
 from raftkv.kv.apply.batch_codec import encode_batch
@@ -34,6 +33,7 @@ from raftkv.types import (
     Status,
     Term,
 )
+from tests.support.fakes import FakeClock
 from tests.support.kv.driver import apply_scripts, scripting
 
 
@@ -60,29 +60,6 @@ def config_for(member: Member, others: tuple[Member, ...], **sections: object) -
 
 
 PEER_SECRET = b"s" * 32
-
-
-class FakeClock:
-    """A clock that tests advance."""
-
-    def __init__(self) -> None:
-        self.ms = 1_000_000
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def wall_ms(self) -> int:
-        return 1_700_000_000_000 + self.ms
-
-
-@dataclass
-class FakeObserver:
-    """Records events."""
-
-    events: list[tuple[str, dict[str, object]]] = field(default_factory=list)
-
-    def event(self, name: str, /, **fields: object) -> None:
-        self.events.append((name, fields))
 
 
 class FakeNetwork:
@@ -124,7 +101,7 @@ class SharedStore:
         self.store = KvStore()
         # All members support the newest cluster version.
         self.store._keyspace.cluster_version = cluster_version.NEWEST
-        self.clock = clock or FakeClock()
+        self.clock = clock or FakeClock(now=1_000_000, wall=1_700_001_000_000)
         self.awaited: list[Container[bytes]] = []
         # What a node finds in its log when it starts.
         self.logged_users = None

@@ -25,10 +25,9 @@ from raftkv.config.schema import (
 from raftkv.server.listener import ClientListener
 from raftkv.server.net.connection import ClientConnection
 from raftkv.types import Configuration, MemberRole, NodeId
+from tests.support.fakes import FakeObserver
 from tests.support.server.fake_replica import (
-    FakeClock,
     FakeNetwork,
-    FakeObserver,
     FakeReplica,
     SharedStore,
     config_for,
@@ -179,7 +178,7 @@ class Node:
         configuration = Configuration("c" * 32, everyone)
         member = configuration.member(node_id)
         assert member is not None
-        self.shared = shared or SharedStore(FakeClock())
+        self.shared = shared or SharedStore()
         self.clock = self.shared.clock
         self.observer = FakeObserver()
         self.replica = FakeReplica(self.shared, configuration, node_id)
@@ -210,7 +209,7 @@ class Node:
 
     def wait(self, milliseconds: int) -> None:
         """Let time pass and the listener's timer fire."""
-        self.clock.ms += milliseconds
+        self.clock.advance(milliseconds)
         self.service.tick()
 
 
@@ -218,7 +217,7 @@ class Cluster:
     """Three front-ends on one store; forwards travel between them."""
 
     def __init__(self, leader: str | None = "n1", **options: Any) -> None:
-        shared = SharedStore(FakeClock())
+        shared = SharedStore()
         routes: dict[NodeId, Callable[..., None]] = {}
         self.nodes = {
             name: Node(name, shared=shared, routes=routes, leader=leader, **options)

@@ -46,7 +46,7 @@ def ask(node: Node, *lines: str) -> list[Any]:
 def ask_slowly(client: Client, data: bytes | str, taken_ms: int) -> Any:
     """Send requests whose replies are delayed."""
     client.send(data)
-    client.node.clock.ms += taken_ms
+    client.node.clock.advance(taken_ms)
     client.node.replica.turn()
     return client.replies()
 

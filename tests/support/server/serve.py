@@ -21,20 +21,14 @@ from raftkv.seams import Completion
 from raftkv.server.listener import ClientListener
 from raftkv.server.ports import Command
 from raftkv.types import Configuration
+from tests.support.fakes import FakeObserver, RunningClock
 from tests.support.server.fake_replica import (
-    FakeClock,
     FakeNetwork,
-    FakeObserver,
     FakeReplica,
     SharedStore,
     config_for,
     members,
 )
-
-
-class LoopClock(FakeClock):
-    def now_ms(self) -> int:
-        return int(asyncio.get_running_loop().time() * 1000) if self.ms else 0
 
 
 class PlainReplica(FakeReplica):
@@ -73,7 +67,7 @@ class PlainReplica(FakeReplica):
 
 
 async def serve(arguments: argparse.Namespace) -> None:
-    shared = SharedStore(LoopClock())
+    shared = SharedStore(RunningClock())
     everyone = members(arguments.ports)
     routes: dict = {}
     listeners = []

@@ -17,7 +17,7 @@ from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
 from raftkv.server.listener import TICK_S, ClientListener
 from raftkv.types import NodeId
-from tests.support.server.fake_replica import FakeObserver
+from tests.support.fakes import FakeObserver
 from tests.support.server.harness import Client
 from tests.support.sim.faults.versions import EVERY_SEEDS
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of

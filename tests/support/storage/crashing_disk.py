@@ -232,16 +232,3 @@ class CrashingDisk:
         """Change one bit of a file, durably."""
         for data in (self.seen[name].seen, self.seen[name].durable):
             data[position] ^= 1 << bit
-
-
-class EventList:
-    """Records events; implements `seams.Observer`."""
-
-    def __init__(self) -> None:
-        self.events: list[tuple[str, dict[str, object]]] = []
-
-    def event(self, name: str, /, **fields: object) -> None:
-        self.events.append((name, fields))
-
-    def names(self) -> list[str]:
-        return [name for name, _ in self.events]

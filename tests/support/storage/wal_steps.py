@@ -7,7 +7,8 @@ from raftkv.seams import Disk
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import parse_segment_name, segment_name
 from raftkv.types import Index, NodeId, Term, WriteSequence
-from tests.support.storage.crashing_disk import CrashingDisk, EventList
+from tests.support.fakes import FakeObserver
+from tests.support.storage.crashing_disk import CrashingDisk
 
 DISK_ID = "d" * 32
 CLUSTER_ID = "c" * 32
@@ -15,12 +16,12 @@ SEGMENT_BYTES = 4096
 
 
 def recover(
-    disk: Disk, *, observer: EventList | None = None, segment_bytes: int = SEGMENT_BYTES
+    disk: Disk, *, observer: FakeObserver | None = None, segment_bytes: int = SEGMENT_BYTES
 ) -> tuple[Wal, RecoveredLog]:
     return Wal.recover(
         disk,
         segment_bytes=segment_bytes,
-        observer=observer or EventList(),
+        observer=observer or FakeObserver(),
         cluster_id=CLUSTER_ID,
         disk_id=DISK_ID,
     )

@@ -24,6 +24,7 @@ from raftkv.transport.handshake import (
 )
 from raftkv.transport.mesh import MeshTiming, PeerMesh, TlsContexts
 from raftkv.types import Member, NodeId
+from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
 
 SECRET = b"0123456789abcdef0123456789abcdef"
@@ -76,19 +77,6 @@ async def until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.002)
 
 
-class RecordingObserver:
-    """Records every event."""
-
-    def __init__(self) -> None:
-        self.events: list[tuple[str, dict[str, object]]] = []
-
-    def event(self, name: str, /, **fields: object) -> None:
-        self.events.append((name, fields))
-
-    def named(self, name: str) -> list[dict[str, object]]:
-        return [fields for event, fields in self.events if event == name]
-
-
 class Node:
     """One mesh and everything that it reported."""
 
@@ -111,7 +99,7 @@ class Node:
         self.receiving: list[str] = []
         self.batches: list[tuple[str, list[Frame]]] = []
         self.refusals: list[tuple[str, Refusal]] = []
-        self.observer = RecordingObserver()
+        self.observer = FakeObserver()
         # True while the test is inside a call that must not run callbacks.
         self.in_call = False
         self.mesh = PeerMesh(

@@ -86,9 +86,9 @@ def test_polling_asks_neither_the_leader_nor_for_a_hash(monkeypatch: pytest.Monk
     async def scenario(port: AdminPort) -> None:
         for _ in range(3):
             assert await port.see_status("bob", "pw") == "200 n1"
-            node.clock.ms += 50_000
+            node.clock.advance(50_000)
         assert len(began) == 1
-        node.clock.ms += 20_000
+        node.clock.advance(20_000)
         assert await port.see_status("bob", "pw") == "200 n1"
         assert len(began) == 2
         change(node, "ACL SETUSER bob resetpass >other")

@@ -12,14 +12,10 @@ import pytest
 
 from raftkv.admin import recovery_probes
 from raftkv.admin.recovery_probes import CONNECTIONS_MAX, REASON, answering_probes, response_to
+from tests.support.fakes import FakeObserver
 from tests.support.free_ports import can_listen, free_port
 
 WAIT_S = 30
-
-
-class Events(list):
-    def event(self, name, **fields):
-        self.append(name)
 
 
 def get(port, path):
@@ -43,7 +39,7 @@ def port(monkeypatch):
 
 
 def test_a_recovering_node_is_live_but_not_ready(port):
-    with answering_probes(f"127.0.0.1:{port}", None, Events(), int):
+    with answering_probes(f"127.0.0.1:{port}", None, FakeObserver(), int):
         assert get(port, "/livez") == (200, {"live": True, "reasons": []})
         status, document = get(port, "/readyz?allow_witness")
         assert (status, document["ready"], document["reasons"]) == (503, False, [REASON])
@@ -53,7 +49,7 @@ def test_a_recovering_node_is_live_but_not_ready(port):
 
 def test_a_failed_tls_handshake_logs_no_traceback(port, caplog):
     with (
-        answering_probes(f"127.0.0.1:{port}", ssl.create_default_context, Events(), int),
+        answering_probes(f"127.0.0.1:{port}", ssl.create_default_context, FakeObserver(), int),
         pytest.raises(ConnectionError),
     ):
         get(port, "/livez")
@@ -63,7 +59,7 @@ def test_a_failed_tls_handshake_logs_no_traceback(port, caplog):
 
 def test_idle_and_endless_requests_do_not_block_a_probe(port):
     with (
-        answering_probes(f"127.0.0.1:{port}", None, Events(), int),
+        answering_probes(f"127.0.0.1:{port}", None, FakeObserver(), int),
         contextlib.ExitStack() as stack,
     ):
         get(port, "/livez")
@@ -81,7 +77,7 @@ def test_idle_and_endless_requests_do_not_block_a_probe(port):
 def test_a_recovery_is_live_only_while_it_makes_progress(port, monkeypatch):
     monkeypatch.setattr(recovery_probes, "STALL_S", 0)
     reads = []
-    with answering_probes(f"127.0.0.1:{port}", None, Events(), lambda: len(reads)):
+    with answering_probes(f"127.0.0.1:{port}", None, FakeObserver(), lambda: len(reads)):
         status, document = get(port, "/livez")
         assert (status, document["live"]) == (503, False)
         assert document["reasons"][0].startswith("recovery has made no progress for ")

@@ -19,17 +19,10 @@ from raftkv.admin.server import (
     unready_reasons,
 )
 from raftkv.types import NodeId, Role, Status
+from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
 from tests.support.observe.statuses import LEADER, beside_witness, status
 from tests.support.server.admin_port import raw_reply
-
-
-class RecordingObserver:
-    def __init__(self) -> None:
-        self.names: list[str] = []
-
-    def event(self, name: str, /, **fields: object) -> None:
-        self.names.append(name)
 
 
 class Admin:
@@ -40,7 +33,7 @@ class Admin:
         self.status: Status = LEADER
         self.draining = False
         self.failure = ""
-        self.observer = RecordingObserver()
+        self.observer = FakeObserver()
         self.server = AdminServer(
             address=f"127.0.0.1:{self.port}",
             version="1.2.3",

@@ -8,8 +8,8 @@ import pytest
 
 from raftkv.observe.health_watch import CALM_CHECKS, UNREACHABLE_CHECKS, HealthWatch
 from raftkv.types import Configuration, Role
+from tests.support.fakes import FakeObserver
 from tests.support.observe.statuses import LEADER, MEMBERS, beside_witness, status
-from tests.support.transport.wiring import RecordingObserver
 
 MIB = 1 << 20
 REFUSED = {"n2": "Connection refused"}
@@ -19,7 +19,7 @@ ALONE = status(role=Role.FOLLOWER, leader_id=None, peers=NO_LINKS)
 
 class Watched:
     def __init__(self) -> None:
-        self.observer = RecordingObserver()
+        self.observer = FakeObserver()
         self.watch = HealthWatch(self.observer)
 
     def check(self, times=1, shown=LEADER, unlinked=None, used_mib=10):

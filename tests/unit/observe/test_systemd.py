@@ -9,13 +9,9 @@ import pytest
 
 from raftkv.observe.systemd import Notifier
 from tests.support.deploy.systemd import WAIT_S, NotifySocket
+from tests.support.fakes import FakeObserver
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="systemd is for Linux")
-
-
-class Events(list):
-    def event(self, name, **fields):
-        self.append(name)
 
 
 @pytest.fixture
@@ -26,7 +22,7 @@ def manager():
 
 def notifier_for(name, events=None, watchdog_us="4000"):
     environment = {"NOTIFY_SOCKET": name, "WATCHDOG_USEC": watchdog_us}
-    return Notifier(environment, Events() if events is None else events)
+    return Notifier(environment, FakeObserver() if events is None else events)
 
 
 @pytest.mark.asyncio
@@ -69,11 +65,11 @@ async def test_only_a_running_event_loop_feeds_the_watchdog(manager):
 @pytest.mark.asyncio
 async def test_a_failure_is_logged_once_and_ready_is_sent_again(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    events = Events()
+    events = FakeObserver()
     notifier = notifier_for("notify", events)
     notifier.serving(lambda: "leader")
     await asyncio.sleep(0.005)
-    assert events == ["notify_failed"]
+    assert events.names() == ["notify_failed"]
     with NotifySocket("notify") as manager:
         await asyncio.sleep(0.005)
         assert manager.take()[0]["READY"] == "1"
@@ -100,9 +96,9 @@ def test_only_progress_extends_the_start_timeout(manager):
 
 @pytest.mark.asyncio
 async def test_nothing_runs_without_a_socket():
-    events = Events()
+    events = FakeObserver()
     notifier = Notifier({}, events)
     with notifier.recovering(lambda: pytest.fail("polled")):
         notifier.serving(lambda: pytest.fail("asked"))
     notifier.stopping()
-    assert events == []
+    assert events.names() == []

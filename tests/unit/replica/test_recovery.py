@@ -14,7 +14,7 @@ from raftkv.errors import DamagedDataError, IdentityRefusedError
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.recovery import Recovered, engine_settings, recover
 from raftkv.storage.identity import load_identity
-from tests.support.replica.fakes import FakeClock, FakeObserver
+from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
 
 LIMIT = 1 << 20

@@ -17,7 +17,7 @@ from raftkv.replica.writes.witness_store import NO_DATA
 from raftkv.seams import NOT_LEADER
 from raftkv.types import ChangeKind, MemberRole, MembershipChange
 from tests.support.engine.harness import members
-from tests.support.replica.fakes import FakeClock, FakeObserver
+from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.storage.crashing_disk import CrashingDisk
 

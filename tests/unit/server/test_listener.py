@@ -30,11 +30,10 @@ from raftkv.config.schema import Limits, TimingConfig, WritesConfig
 from raftkv.server.diagnostics.process_memory import resident_bytes
 from raftkv.server.listener import ClientListener
 from raftkv.types import Configuration, NodeId
+from tests.support.fakes import FakeObserver, RunningClock
 from tests.support.free_ports import free_port
 from tests.support.server.fake_replica import (
-    FakeClock,
     FakeNetwork,
-    FakeObserver,
     FakeReplica,
     SharedStore,
     config_for,
@@ -43,13 +42,6 @@ from tests.support.server.fake_replica import (
 from tests.support.server.harness import encode
 
 WAIT_S = 10.0
-
-
-class RealClock(FakeClock):
-    """Real milliseconds for timers; a fixed wall clock."""
-
-    def now_ms(self) -> int:
-        return int(time.monotonic() * 1000)
 
 
 def free_ports(count: int) -> list[int]:
@@ -66,7 +58,7 @@ class LiveCluster:
         self.loop = new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
-        self.shared = SharedStore(RealClock())
+        self.shared = SharedStore(RunningClock())
         self.listeners: dict[str, ClientListener] = {}
         self.replicas: dict[str, FakeReplica] = {}
         asyncio.run_coroutine_threadsafe(self._start(), self.loop).result(WAIT_S)

@@ -19,7 +19,7 @@ from raftkv.errors import (
 from raftkv.storage import disk as disk_module
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.wal import Wal
-from tests.support.storage.crashing_disk import EventList
+from tests.support.fakes import FakeObserver
 from tests.support.storage.wal_steps import append_entries, indexes, recover, sync
 
 
@@ -212,7 +212,7 @@ def test_a_wal_on_a_real_disk(disk: RealDisk) -> None:
 
 
 def test_a_segment_takes_its_whole_length_at_once(disk: RealDisk) -> None:
-    wal, _ = Wal.recover(disk, segment_bytes=16 << 20, observer=EventList())
+    wal, _ = Wal.recover(disk, segment_bytes=16 << 20, observer=FakeObserver())
     name = "wal/" + disk.names("wal")[0]
     assert os.stat(disk.path(name)).st_size == (16 << 20)
     wal.close()

@@ -21,7 +21,8 @@ from raftkv.storage.wal_format import (
     segment_name,
 )
 from raftkv.types import Index
-from tests.support.storage.crashing_disk import Content, CrashingDisk, EventList
+from tests.support.fakes import FakeObserver
+from tests.support.storage.crashing_disk import Content, CrashingDisk
 from tests.support.storage.snapshots import meta_at, pieces_of, read, sent, write
 from tests.support.storage.wal_steps import (
     SEGMENT_BYTES,
@@ -154,7 +155,7 @@ def test_a_frame_with_a_right_checksum_that_does_not_open_is_damage_and_not_torn
 
 def test_a_torn_end_is_dropped_as_in_a_plain_log() -> None:
     disk = filled()
-    observer = EventList()
+    observer = FakeObserver()
     wal, log = recover(disk.crash(lambda *_: (0, 100)), observer=observer)
     assert observer.names() == ["wal_tail_dropped"]
     assert indexes(log) == list(range(1, wal.last_index + 1))

@@ -18,8 +18,8 @@ from raftkv.storage.encryption_keys import DataKeys
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal
+from tests.support.fakes import FakeObserver
 from tests.support.repo import GOLDEN
-from tests.support.storage.crashing_disk import EventList
 from tests.tools.golden import write_storage as golden
 
 CONTENT_ID = "9a2f61c8fd1a5a44d4d3e76330986afa"
@@ -62,7 +62,7 @@ def test_identity(tmp_path: Path) -> None:
 
 
 def test_wal(disk: RealDisk) -> None:
-    observer = EventList()
+    observer = FakeObserver()
     wal, log = Wal.recover(
         disk,
         segment_bytes=golden.SEGMENT_BYTES,

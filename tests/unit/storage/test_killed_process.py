@@ -11,8 +11,8 @@ import pytest
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.snapshots import SnapshotStore, snapshot_name
 from raftkv.types import Index
+from tests.support.fakes import FakeObserver
 from tests.support.repo import ROOT
-from tests.support.storage.crashing_disk import EventList
 from tests.support.storage.snapshots import WHOLE_META, meta_at, pieces_of
 from tests.support.storage.wal_steps import append_entries, entry, recover, sync
 
@@ -90,7 +90,7 @@ def test_a_prepared_segment_is_used_on_a_real_disk(tmp_path: Path) -> None:
         append_entries(wal, 1)
     sync(wal)
     wal.close()
-    observer = EventList()
+    observer = FakeObserver()
     again, log = recover(disk, observer=observer)
     assert len(log.entries) == again.last_index
     assert observer.events == []

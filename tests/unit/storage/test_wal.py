@@ -9,7 +9,8 @@ from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.storage.wal import RESERVE_BYTES, SEGMENT_BYTES_MIN, Wal
 from raftkv.storage.wal_format import MARK_SIZE, SEGMENT_HEADER_SIZE_MAX, segment_name
 from raftkv.types import HardState, Index, Term, WriteSequence
-from tests.support.storage.crashing_disk import CrashingDisk, EventList
+from tests.support.fakes import FakeObserver
+from tests.support.storage.crashing_disk import CrashingDisk
 from tests.support.storage.wal_steps import (
     SEGMENT_BYTES,
     append,
@@ -116,7 +117,7 @@ def test_a_write_sequence_number_is_never_used_twice() -> None:
 
 def test_a_segment_too_small_is_refused() -> None:
     with pytest.raises(ValueError, match="segment_bytes"):
-        Wal.recover(CrashingDisk(), segment_bytes=SEGMENT_BYTES_MIN - 1, observer=EventList())
+        Wal.recover(CrashingDisk(), segment_bytes=SEGMENT_BYTES_MIN - 1, observer=FakeObserver())
 
 
 # ------------------------------------------------------------------- rotating
@@ -168,12 +169,12 @@ def test_a_changed_segment_size_concerns_new_segments_only() -> None:
 
 def test_a_cluster_that_gets_its_id_later_names_it_in_new_segments() -> None:
     disk = CrashingDisk()
-    wal, _ = Wal.recover(disk, segment_bytes=SEGMENT_BYTES, observer=EventList())
+    wal, _ = Wal.recover(disk, segment_bytes=SEGMENT_BYTES, observer=FakeObserver())
     append_entries(wal, 5)
     wal.set_cluster_id("e" * 32)
     append_entries(wal, 60)
     again = disk.kill()
-    Wal.recover(again, segment_bytes=SEGMENT_BYTES, observer=EventList(), cluster_id="e" * 32)
+    Wal.recover(again, segment_bytes=SEGMENT_BYTES, observer=FakeObserver(), cluster_id="e" * 32)
     assert b"e" * 32 in disk.seen[segment_name(2)].seen[:400]
     assert b"e" * 32 not in disk.seen[segment_name(1)].seen
 
@@ -235,7 +236,7 @@ def test_a_mark_is_written_once_when_all_is_synced() -> None:
     append_entries(wal, 1)
     sync(wal)
     mark(wal)
-    observer = EventList()
+    observer = FakeObserver()
     again, log = recover(disk.crash(), observer=observer)
     assert indexes(log) == [1, 2]
     # The files end with a mark already; recovery adds none.

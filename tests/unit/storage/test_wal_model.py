@@ -34,12 +34,8 @@ from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import HardState, Index, NodeId, Term, WriteSequence
-from tests.support.storage.crashing_disk import (
-    CrashingDisk,
-    EventList,
-    NameChooser,
-    PowerCutError,
-)
+from tests.support.fakes import FakeObserver
+from tests.support.storage.crashing_disk import CrashingDisk, NameChooser, PowerCutError
 
 SEGMENT_BYTES = 4096
 DISK_ID = "d" * 32
@@ -118,7 +114,7 @@ class WalMachine(RuleBasedStateMachine):
         self.wal, log = Wal.recover(
             self.disk,
             segment_bytes=SEGMENT_BYTES,
-            observer=EventList(),
+            observer=FakeObserver(),
             disk_id=DISK_ID,
             memory_bytes_max=budget,
         )

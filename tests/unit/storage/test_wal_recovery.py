@@ -23,13 +23,8 @@ from raftkv.storage.wal_format import (
 )
 from raftkv.storage.wal_segments import write_preallocated
 from raftkv.types import HardState, Index, Term
-from tests.support.storage.crashing_disk import (
-    Content,
-    CrashingDisk,
-    CrashingFile,
-    EventList,
-    PowerCutError,
-)
+from tests.support.fakes import FakeObserver
+from tests.support.storage.crashing_disk import Content, CrashingDisk, CrashingFile, PowerCutError
 from tests.support.storage.wal_steps import (
     CLUSTER_ID,
     DISK_ID,
@@ -102,7 +97,7 @@ def test_a_cut_at_every_byte_keeps_the_whole_frames_before_it(
             return 0, taken
 
         after = disk.crash(choose)
-        observer = EventList()
+        observer = FakeObserver()
         _, log = recover(after, observer=observer)
         assert indexes(log) == list(range(1, len(log.entries) + 1))
         assert len(log.entries) >= synced
@@ -113,7 +108,7 @@ def test_a_cut_at_every_byte_keeps_the_whole_frames_before_it(
         if cut % 5:
             continue
         # A second recovery finds nothing left to drop.
-        again = EventList()
+        again = FakeObserver()
         assert recover(after.kill(), observer=again)[1].entries == log.entries
         assert again.names() == []
     assert seen_counts == set(range(synced, synced + len(sizes) + 1))
@@ -125,7 +120,7 @@ def test_what_a_killed_process_wrote_is_kept_without_any_sync() -> None:
     wal, _ = recover(disk)
     append(wal, hard_state(3, "n2"))
     append_entries(wal, 60)
-    observer = EventList()
+    observer = FakeObserver()
     wal, log = recover(disk.kill(), observer=observer)
     assert indexes(log) == list(range(1, 61))
     assert log.hard_state == (3, "n2")
@@ -167,7 +162,7 @@ def test_bytes_behind_a_tear_do_not_come_back_to_life() -> None:
     append(wal, entry(3, 200))
     # The first of the two is lost, the second is whole.
     torn = disk.crash(lambda name, ordinal, size: (0, size if ordinal == 1 else 0))
-    observer = EventList()
+    observer = FakeObserver()
     wal, log = recover(torn, observer=observer)
     assert indexes(log) == [1]
     assert observer.names() == ["wal_tail_dropped"]
@@ -184,7 +179,7 @@ def test_a_dropped_tail_is_reported() -> None:
     start = wal._segments[-1].end
     append_entries(wal, 2)
     torn = disk.crash(lambda name, ordinal, size: (0, size if ordinal == 0 else size // 2))
-    observer = EventList()
+    observer = FakeObserver()
     recover(torn, observer=observer)
     name, fields = observer.events[0]
     assert name == "wal_tail_dropped"
@@ -207,7 +202,7 @@ def test_a_new_segment_that_was_never_synced_may_be_torn() -> None:
     torn = disk.crash(
         lambda name, ordinal, size: (0, size if name == segment_name(1) or ordinal else 0)
     )
-    observer = EventList()
+    observer = FakeObserver()
     wal, log = recover(torn, observer=observer)
     assert indexes(log) == list(range(1, len(log.entries) + 1))
     assert len(log.entries) >= last
@@ -287,7 +282,7 @@ def test_damage_behind_the_last_mark_is_dropped_and_reported() -> None:
     ]:
         disk = copy_of(original)
         disk.flip(name, position, chance.randrange(8))
-        observer = EventList()
+        observer = FakeObserver()
         _, log = recover(disk, observer=observer)
         assert observer.names() == ["wal_tail_dropped"]
         assert log.entries[: len(before.entries)] == before.entries
@@ -351,7 +346,7 @@ def test_a_missing_first_segment_shows_in_the_base() -> None:
 def test_no_segment_at_all_is_damage_when_there_was_one() -> None:
     with pytest.raises(DamagedDataError, match="missing"):
         Wal.recover(
-            CrashingDisk(), segment_bytes=SEGMENT_BYTES, observer=EventList(), must_exist=True
+            CrashingDisk(), segment_bytes=SEGMENT_BYTES, observer=FakeObserver(), must_exist=True
         )
 
 
@@ -390,7 +385,7 @@ def test_a_foreign_segment_is_refused(what: str) -> None:
         Wal.recover(
             disk,
             segment_bytes=SEGMENT_BYTES,
-            observer=EventList(),
+            observer=FakeObserver(),
             cluster_id="e" * 32 if what == "cluster" else CLUSTER_ID,
             disk_id="e" * 32 if what == "data directory" else DISK_ID,
         )

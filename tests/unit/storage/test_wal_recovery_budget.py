@@ -10,7 +10,8 @@ from raftkv.errors import DamagedDataError
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import segment_name
 from raftkv.types import Index, WriteSequence
-from tests.support.storage.crashing_disk import CrashingDisk, EventList
+from tests.support.fakes import FakeObserver
+from tests.support.storage.crashing_disk import CrashingDisk
 from tests.support.storage.wal_steps import (
     CLUSTER_ID,
     DISK_ID,
@@ -43,7 +44,7 @@ def recover_within(disk: CrashingDisk, memory_bytes_max: int) -> tuple[Wal, Reco
     return Wal.recover(
         disk,
         segment_bytes=SEGMENT_BYTES,
-        observer=EventList(),
+        observer=FakeObserver(),
         cluster_id=CLUSTER_ID,
         disk_id=DISK_ID,
         memory_bytes_max=memory_bytes_max,

@@ -13,16 +13,9 @@ from raftkv.deploy.ca import write_certificates
 from raftkv.transport.credential_reload import TLS_METRICS, CredentialReloader
 from raftkv.transport.peer_secret import PeerSecrets
 from raftkv.types import Member, NodeId
+from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import (
-    SECRET,
-    Cluster,
-    Node,
-    RecordingObserver,
-    make_nodes,
-    run,
-    until,
-)
+from tests.support.transport.wiring import SECRET, Cluster, Node, make_nodes, run, until
 
 NOW = datetime.now(UTC)
 NEW = b"fedcba9876543210fedcba9876543210"
@@ -72,7 +65,7 @@ class Files:
         self.secret = home / "peer.secret"
         self.secret.write_bytes(SECRET)
         self.secret.chmod(0o600)
-        self.observer = RecordingObserver()
+        self.observer = FakeObserver()
         member = Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101")
         config = Config(
             node=NodeConfig(id=member.id, data_dir="data"),

@@ -15,8 +15,9 @@ import pytest
 from raftkv.deploy.ca import write_certificates
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import HANDSHAKES_MAX, SocketListener
+from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import RawPeer, RecordingObserver, run, until
+from tests.support.transport.wiring import RawPeer, run, until
 
 
 class Greeter(asyncio.Protocol):
@@ -29,14 +30,14 @@ class Greeter(asyncio.Protocol):
         transport.close()
 
 
-def make_listener(address: str) -> tuple[SocketListener, list[Greeter], RecordingObserver]:
+def make_listener(address: str) -> tuple[SocketListener, list[Greeter], FakeObserver]:
     greeters: list[Greeter] = []
 
     def make() -> Greeter:
         greeters.append(Greeter())
         return greeters[-1]
 
-    observer = RecordingObserver()
+    observer = FakeObserver()
     return SocketListener(address, make, observer, port=Port.CLIENT), greeters, observer
 
 
@@ -135,10 +136,10 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @contextlib.asynccontextmanager
 async def encrypted(
     certificates: Path, *, allows_plain: bool = False
-) -> AsyncIterator[tuple[SocketListener, int, RecordingObserver]]:
+) -> AsyncIterator[tuple[SocketListener, int, FakeObserver]]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificates / "node1.pem", certificates / "node1-key.pem")
-    port, observer = free_port(), RecordingObserver()
+    port, observer = free_port(), FakeObserver()
     listener = SocketListener(
         f"127.0.0.1:{port}", Greeter, observer, port=Port.CLIENT,
         tls=lambda: context, allows_plain=allows_plain,

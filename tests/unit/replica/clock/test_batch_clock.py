@@ -15,7 +15,7 @@ from raftkv.replica.clock.batch_clock import (
 )
 from raftkv.replica.clock.log_time import SLEW_RATE
 from raftkv.types import Term
-from tests.support.replica.fakes import FakeClock
+from tests.support.fakes import FakeClock
 
 
 class FakeStore:

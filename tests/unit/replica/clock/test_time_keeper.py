@@ -8,7 +8,7 @@ from raftkv.replica.clock.time_keeper import DECAY, WATCH_INTERVAL_MS, TimeKeepe
 from raftkv.storage.clock_anchor import ANCHOR_NAME, ClockAnchor, load_anchor, save_anchor
 from raftkv.storage.disk import RealDisk
 from raftkv.types import CLOCK_ERROR_MS_MAX
-from tests.support.replica.fakes import FakeClock, FakeObserver
+from tests.support.fakes import FakeClock, FakeObserver
 
 STAMP = 1_700_000_000_000
 HOUR_MS = 3_600_000

@@ -5,7 +5,7 @@ import pytest
 from raftkv.engine.ready import PeerHello
 from raftkv.replica.cluster.address_check import RETRY_MS, AddressCheck
 from raftkv.types import Configuration, Member, MemberRole, NodeId
-from tests.support.replica.fakes import FakeObserver
+from tests.support.fakes import FakeObserver
 
 A, B, C = map(NodeId, "abc")
 

@@ -10,6 +10,7 @@ from raftkv.errors import IdentityRefusedError
 from raftkv.replica.cluster.admission import Admission
 from raftkv.storage.identity import Identity, load_identity
 from raftkv.types import Configuration, Member, NodeId, WriteSequence
+from tests.support.fakes import FakeObserver
 from tests.support.sim.cluster import Cluster
 from tests.support.sim.disk import SimDisk
 from tests.support.sim.world import World
@@ -24,17 +25,12 @@ class FakeWal:
         self.cluster_id = cluster_id
 
 
-class Observer:
-    def event(self, name: str, /, **fields: object) -> None:
-        """Discard the event."""
-
-
 def member(disk_id: str) -> Member:
     return Member(id=NodeId("n1"), client="", peer="", disk_id=disk_id)
 
 
 def admission(disk: SimDisk, identity: Identity = MINE) -> Admission:
-    return Admission(disk, identity, FakeWal(), Observer())  # type: ignore[arg-type]
+    return Admission(disk, identity, FakeWal(), FakeObserver())  # type: ignore[arg-type]
 
 
 def saved(disk: SimDisk) -> Identity | None:

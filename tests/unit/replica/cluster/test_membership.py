@@ -11,6 +11,7 @@ from raftkv.replica.cluster.membership import Membership, PendingChange
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, SHUTTING_DOWN, TIMEOUT, Failure
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import ChangeKind, Configuration, Member, MemberRole, MembershipChange, NodeId
+from tests.support.fakes import FakeObserver
 from tests.support.replica.fakes import TestSlot
 
 UNKNOWN = RefusalReason.UNKNOWN_NODE
@@ -40,14 +41,6 @@ class FakeCore:
     serves: bool = True
     is_removed: bool = False
     admitted: bool = True
-
-
-class FakeObserver:
-    def __init__(self) -> None:
-        self.events: list[str] = []
-
-    def event(self, name: str, /, **_: object) -> None:
-        self.events.append(name)
 
 
 def membership(core: FakeCore | None = None) -> Membership:
@@ -133,7 +126,7 @@ class TestRefusals:
         one = Membership(core, observer, 1000)  # type: ignore[arg-type]
         for name in ("n1", "n2"):
             assert one.refused(NodeId(name), UNKNOWN) is None
-        assert observer.events == ["waiting_to_be_added"]
+        assert observer.names() == ["waiting_to_be_added"]
         assert one.waits_to_be_added
         one.linked(NodeId("n1"))
         assert not one.waits_to_be_added

@@ -11,7 +11,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.seams import NOT_LEADER
 from raftkv.types import Configuration, Member, MemberRole, NodeId
-from tests.support.replica.fakes import FakeObserver
+from tests.support.fakes import FakeObserver
 
 A, B, C = map(NodeId, "abc")
 OLD, NEW = cluster_version.VERSION_2, cluster_version.NEWEST

@@ -17,7 +17,8 @@ from raftkv.engine.ready import (
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.replica.log.disk_space import RETRY_MS, DiskSpaceGuard, needed_bytes
 from raftkv.types import Index, NodeId, Term
-from tests.support.replica.fakes import FakeClock, FakeObserver, StepWorker
+from tests.support.fakes import FakeClock, FakeObserver
+from tests.support.replica.fakes import StepWorker
 from tests.support.storage.crashing_disk import CrashingDisk
 from tests.support.storage.wal_steps import recover
 

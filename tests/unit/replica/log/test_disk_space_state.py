@@ -7,6 +7,7 @@ from typing import Any
 
 from raftkv.errors import DiskFullError
 from raftkv.replica.log.disk_space import RETRY_MS, DiskSpaceGuard
+from tests.support.fakes import FakeClock, FakeObserver
 
 SEGMENT_BYTES = 1000
 
@@ -39,13 +40,6 @@ class FakeWal:
         self.prepared = True
 
 
-class Clock:
-    now = 0
-
-    def now_ms(self) -> int:
-        return self.now
-
-
 class Worker:
     def submit(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
         raise AssertionError("not used here")
@@ -69,16 +63,8 @@ class BusyWorker:
                 done(error)
 
 
-class Observer:
-    def __init__(self) -> None:
-        self.events: list[str] = []
-
-    def event(self, name: str, **fields: object) -> None:
-        self.events.append(name)
-
-
 def test_the_state_does_not_come_and_go_with_the_size_of_a_write() -> None:
-    wal, clock, observer = FakeWal(), Clock(), Observer()
+    wal, clock, observer = FakeWal(), FakeClock(), FakeObserver()
     guard = DiskSpaceGuard(
         wal=wal, background=Worker(), observer=observer, clock=clock, fail=lambda error: None
     )  # type: ignore[arg-type]  # fmt: skip
@@ -95,12 +81,12 @@ def test_the_state_does_not_come_and_go_with_the_size_of_a_write() -> None:
     clock.now = RETRY_MS
     assert guard.check(10)
     assert not guard.full
-    assert observer.events == ["disk_full", "disk_space_returned"]
+    assert observer.names() == ["disk_full", "disk_space_returned"]
 
 
 def test_a_disk_that_fills_up_while_the_worker_is_busy_is_seen_before_a_write() -> None:
     """A rotation that finds no space would stop the node, although the disk has not failed."""
-    wal, clock, observer, worker = FakeWal(), Clock(), Observer(), BusyWorker()
+    wal, clock, observer, worker = FakeWal(), FakeClock(), FakeObserver(), BusyWorker()
     guard = DiskSpaceGuard(
         wal=wal, background=worker, observer=observer, clock=clock, fail=lambda error: None
     )  # type: ignore[arg-type]  # fmt: skip

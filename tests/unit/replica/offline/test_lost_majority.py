@@ -22,8 +22,8 @@ from raftkv.replica.snapshots.corruption_check import REPORT_NAME
 from raftkv.storage.clock_anchor import ClockAnchor, save_anchor
 from raftkv.storage.replacement import Subdirectory, kept_name, unfinished_token
 from raftkv.types import MemberRole
+from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.replica.directories import MEMBERS, terms_in, time_of, write_directory
-from tests.support.replica.fakes import FakeClock, FakeObserver
 from tests.support.storage.crashing_disk import CrashingDisk, PowerCutError
 
 LIMITS = Limits(wal_segment_bytes=4096, disk_reserve_bytes_max=0)

@@ -23,9 +23,9 @@ from raftkv.replica.offline.new_cluster import (
 from raftkv.replica.recovery import recover
 from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
 from raftkv.types import Member, MemberRole
+from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.kv.commands import command, grant, leased_set
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
-from tests.support.replica.fakes import FakeClock, FakeObserver
 from tests.support.repo import GOLDEN
 from tests.support.storage.crashing_disk import CrashingDisk, PowerCutError
 

@@ -15,7 +15,8 @@ from raftkv.replica.reads.follower_reads import FollowerReads
 from raftkv.replica.reads.linearizable import Reads
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN
 from raftkv.types import Index, Term, WriteSequence
-from tests.support.replica.fakes import FakeClock, TestSlot
+from tests.support.fakes import FakeClock
+from tests.support.replica.fakes import TestSlot
 
 GET = (1, b"key")
 

@@ -18,7 +18,8 @@ from raftkv.replica.runtime.stalls import (
 )
 from raftkv.seams import PEER_BUSY, PEER_RAFT
 from tests.support.engine.harness import Cluster
-from tests.support.replica.fakes import FakeClock, FakeNetwork, FakeObserver
+from tests.support.fakes import FakeClock, FakeObserver
+from tests.support.replica.fakes import FakeNetwork
 from tests.support.repo import GOLDEN
 
 TIMEOUT_MS = 300

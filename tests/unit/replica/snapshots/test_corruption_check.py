@@ -25,7 +25,8 @@ from raftkv.replica.snapshots.corruption_check import (
 from raftkv.seams import PEER_STATE
 from raftkv.storage.encryption_keys import DataKeys, make_key
 from raftkv.types import Configuration, Member, MemberRole, NodeId
-from tests.support.replica.fakes import FakeNetwork, FakeObserver
+from tests.support.fakes import FakeObserver
+from tests.support.replica.fakes import FakeNetwork
 from tests.support.storage.crashing_disk import CrashingDisk
 
 MINE, OTHER, THIRD = b"m" * 16, b"o" * 16, b"t" * 16

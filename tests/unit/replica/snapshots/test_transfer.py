@@ -23,7 +23,8 @@ from raftkv.replica.snapshots.transfer import (
 )
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Configuration, Index, NodeId, SnapshotMeta, Term
-from tests.support.replica.fakes import FakeNetwork, FakeObserver, StepWorker
+from tests.support.fakes import FakeObserver
+from tests.support.replica.fakes import FakeNetwork, StepWorker
 from tests.support.sim.disk import SimDisk, SimFile
 from tests.support.sim.world import World
 

@@ -14,7 +14,7 @@ from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.auth.provisional import ALLOWED, UNCONFIRMED
 from raftkv.server.clients.session import ClientSession
 from tests.support.server.command_table import TABLE, request_for
-from tests.support.server.fake_replica import FakeClock, SharedStore
+from tests.support.server.fake_replica import SharedStore
 from tests.support.server.harness import Node, encode
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.sim.faults.scenarios import around
@@ -26,7 +26,7 @@ CLOSE = (int(Opcode.ACL_SETUSER), b"default", b"off")
 
 @pytest.fixture
 def node():
-    shared = SharedStore(FakeClock())
+    shared = SharedStore()
     shared.is_new = True
     return Node(shared=shared, leader="n2")
 

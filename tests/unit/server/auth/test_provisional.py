@@ -13,7 +13,7 @@ from raftkv.server.auth.logins import NO_LEADER, UNKNOWN_PASSWORD
 from raftkv.server.auth.provisional import ALLOWED, UNCONFIRMED
 from raftkv.server.net.connection import ClientConnection
 from tests.support.server.command_table import TABLE, request_for
-from tests.support.server.fake_replica import FakeClock, SharedStore
+from tests.support.server.fake_replica import SharedStore
 from tests.support.server.harness import Node, encode, pipeline
 from tests.support.server.requests import logged_in, settle
 
@@ -208,7 +208,7 @@ class TestAfterRestart:
     """The log ends with a change of `default`, which the node does not know to be committed."""
 
     def restarted(self, *rules, applied=(), **options):
-        shared = SharedStore(FakeClock())
+        shared = SharedStore()
         if applied:
             shared.apply([(int(Opcode.ACL_SETUSER), b"default", *applied)])
         store = shared.store

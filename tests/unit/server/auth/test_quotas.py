@@ -35,8 +35,8 @@ def test_without_limits_nobody_has_a_quota() -> None:
 def test_whoever_is_above_the_rate_is_read_later_and_gets_no_error() -> None:
     node = Node(limits=Limits(address_commands_per_second_max=100))
     greedy, other = node.client(GREEDY), node.client()
-    done, second = 0, node.clock.ms + 1000
-    while node.clock.ms < second + 9000:
+    done, second = 0, node.clock.now + 1000
+    while node.clock.now < second + 9000:
         for _ in range(20):
             if greedy.transport.reading:
                 assert greedy.ask("INCR count") == done + 1

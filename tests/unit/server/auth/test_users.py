@@ -18,7 +18,7 @@ from raftkv.server.auth.logins import WRONG_PASSWORD
 from raftkv.server.net.connection import ClientConnection
 from raftkv.types import NodeId
 from tests.support.server.databases import Session, cluster_at
-from tests.support.server.fake_replica import FakeClock, SharedStore
+from tests.support.server.fake_replica import SharedStore
 from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
 from tests.support.server.requests import logged_in
 
@@ -167,9 +167,7 @@ class TestOtherNodes:
     def setup_method(self) -> None:
         routes: dict[NodeId, Any] = {}
         self.leader = Node("n1", routes=routes)
-        self.behind = Node(
-            "n2", routes=routes, shared=SharedStore(FakeClock()), on_follower="proxy"
-        )
+        self.behind = Node("n2", routes=routes, shared=SharedStore(), on_follower="proxy")
         for node, other in ((self.leader, "n2"), (self.behind, "n1")):
             node.listener.peer_up(NodeId(other))
             # Both begin with the same user.

@@ -494,7 +494,7 @@ class TestProxied:
 
     def test_a_leader_that_steps_down_sends_the_rest_of_the_wait_to_the_next(self) -> None:
         cluster, client = self.cluster()
-        cluster["n1"].clock.ms += 10_000
+        cluster["n1"].clock.advance(10_000)
         cluster.lead("n3")
         for _ in range(4):
             cluster.turn()

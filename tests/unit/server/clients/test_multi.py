@@ -291,7 +291,7 @@ class TestWatch:
         node = Node()
         client = node.client()
         ask(client, "SET a 1 PX 1000", "WATCH a")
-        node.clock.ms += 1001
+        node.clock.advance(1001)
         assert ask(client, "MULTI", "SET b 1", "EXEC")[-1] is None
 
     def test_reads_between_are_linearizable_whatever_the_level(self) -> None:

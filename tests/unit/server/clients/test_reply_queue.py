@@ -11,7 +11,8 @@ from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import Run, SlicedRun
 from raftkv.server.clients.session import ClientSession
 from raftkv.types import PairList, Pairs, Table
-from tests.support.server.fake_replica import FakeClock, config_for, members
+from tests.support.fakes import FakeClock
+from tests.support.server.fake_replica import config_for, members
 
 MEMBERS = members([7001])
 CONFIG: Config = config_for(MEMBERS[0], MEMBERS)
@@ -22,7 +23,7 @@ class FakeAsker:
 
     def __init__(self) -> None:
         self.session = ClientSession(CONFIG)
-        self.clock = FakeClock()
+        self.clock = FakeClock(now=1_000_000)
         self.waiting_since_ms = 0
         self.quitting = False
         self.finished = 0

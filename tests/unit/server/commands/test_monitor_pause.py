@@ -101,7 +101,7 @@ class TestPause:
         client, other = node.client(), node.client()
         other.ask("CLIENT PAUSE 50")
         client.send("PING")
-        node.service.pauses.begin([], node.clock.ms + 100, all_requests=False)
+        node.service.pauses.begin([], node.clock.now + 100, all_requests=False)
         node.wait(60)
         assert client.replies() == []
         node.wait(40)

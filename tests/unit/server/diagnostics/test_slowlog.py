@@ -32,7 +32,7 @@ def test_a_slow_one_among_many_clients_is_found() -> None:
     node = Node()
     for client in [node.client() for _ in range(20)]:
         client.send("GET a")
-    node.clock.ms += 11
+    node.clock.advance(11)
     node.replica.turn()
     assert node.client().ask("SLOWLOG LEN") == 20
 
@@ -74,7 +74,7 @@ def test_a_blocking_wait_is_not_logged() -> None:
     client, other = node.client(), node.client()
     client.send("BLPOP l 0")
     node.replica.turn()
-    node.clock.ms += 5000
+    node.clock.advance(5000)
     other.ask("RPUSH l x")
     node.replica.turn()
     assert client.replies() == [[b"l", b"x"]]
@@ -85,7 +85,7 @@ def test_a_forwarded_request_is_logged_where_its_client_is() -> None:
     cluster = Cluster(on_follower="proxy")
     client = cluster["n2"].client()
     client.send("SET a 1")
-    cluster["n1"].clock.ms += 10
+    cluster["n1"].clock.advance(10)
     cluster.turn()
     cluster.turn()
     assert client.replies() == [b"OK"]
@@ -173,7 +173,7 @@ def test_a_snapshot_that_a_client_asked_for() -> None:
     client = Node().client()
     assert client.ask("BGSAVE") == b"Background saving started"
     before = client.ask("LASTSAVE")
-    client.node.clock.ms += 5000
+    client.node.clock.advance(5000)
     assert client.ask("SAVE") == b"OK"
     assert client.ask("LASTSAVE") == before + 5
     assert b"rdb_last_save_time:%d\r\n" % (before + 5) in client.ask("INFO persistence")

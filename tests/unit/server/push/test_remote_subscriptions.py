@@ -157,7 +157,7 @@ def test_the_bytes_of_subscriber_counts_never_change():
 
 def test_the_bytes_of_a_question_for_clients_and_its_answer_never_change():
     node = Cluster()["n1"]
-    node.network.is_holding, node.clock.ms = True, 6
+    node.network.is_holding, node.clock.now = True, 6
     clients = RemoteClients(node.service._context, node.network, lambda: [(3, True, b"id=3\n")])
     clients.ask(list)
     clients.received("n2", node.network.frames[0][2])
