@@ -55,6 +55,9 @@ within a section is an error, except those that Kubernetes creates for a Service
 * TLS needs `tls.cert_file` and `tls.key_file`; `tls.peers` and `tls.client_certificates` also need
   `tls.ca_file`.
 
+Unset limits adapt to those that you set: raising `limits.value_bytes_max` alone allows larger
+values, and lowering `limits.request_bytes_max` lowers the value limit.
+
 Write IPv6 addresses as `[::1]:7001`. Relative paths start at the working directory.
 
 ## Change a setting at run time

@@ -3,7 +3,7 @@
 An edit turns the value after a write into the value before it. A command passes it to the keyspace,
 which packs it; the value's `reverted` method applies it. Each type defines its own edits. Their
 bytes are counted and written to snapshots, so they must follow from the value's content and the
-command alone. See ADR 61.
+command alone. See ADR 24.
 """
 
 from __future__ import annotations
