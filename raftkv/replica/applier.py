@@ -6,21 +6,17 @@ new configuration or a new cluster version.
 
 from __future__ import annotations
 
-from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, CommittedEntry, Ready
 from raftkv.errors import StorageError
 from raftkv.kv.store import KvStore
-from raftkv.replica.clock.time_keeper import TimeKeeper
-from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.membership import PendingChange
-from raftkv.replica.cluster.version_upgrade import VersionUpgrade
+from raftkv.replica.cluster_manager import ClusterManager
+from raftkv.replica.context import ReplicaContext
 from raftkv.replica.ports import Collector, ReplicaListener, Stopwatches
 from raftkv.replica.snapshot_manager import SnapshotManager
-from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.writes.apply import EntryFailedError
 from raftkv.replica.writes.proposals import Batch, Batches
-from raftkv.seams import Clock, Observer
 from raftkv.storage.apply_marker import APPLYING
 from raftkv.types import Term
 
@@ -37,32 +33,25 @@ class Applier:
 
     def __init__(
         self,
+        context: ReplicaContext,
         *,
-        core: RaftCore,
-        clock: Clock,
-        observer: Observer,
         batches: Batches,
         snapshots: SnapshotManager,
-        corruption_check: CorruptionCheck,
+        cluster: ClusterManager,
         admission: Admission,
-        address_check: AddressCheck,
-        version_upgrade: VersionUpgrade,
-        time_keeper: TimeKeeper,
         collector: Collector | None,
         stopwatches: Stopwatches,
     ) -> None:
-        self._core = core
-        self._clock = clock
-        self._observer = observer
+        self._core = context.core
+        self._clock = context.clock
+        self._observer = context.observer
+        self._time_keeper = context.time_keeper
         self._batches = batches
         self._snapshotter = snapshots.snapshotter
         self._checkpoints = snapshots.checkpoints
-        self._corruption_check = corruption_check
+        self._cluster = cluster
         self._admission = admission
-        self._address_check = address_check
-        self._version_upgrade = version_upgrade
-        self._time_keeper = time_keeper
-        self._collector = collector
+        self.collector = collector
         self._stopwatches = stopwatches
         self.applied_term = Term(0)
 
@@ -79,7 +68,7 @@ class Applier:
             if commit is not None and type(entry.token) is Batch:
                 commit.end(entry.token.begun_s, 1)
         begun_s = 0.0 if apply is None else apply.begin()
-        collector = self._collector
+        collector = self.collector
         if collector is None or size < BULK_BYTES_MIN:
             self._apply(ready, store, listener)
         else:
@@ -90,7 +79,7 @@ class Applier:
             apply.end(begun_s, 1)
 
     def _apply(self, ready: Ready, store: KvStore, listener: ReplicaListener | None) -> None:
-        corruption_check = self._corruption_check
+        corruption_check = self._cluster.corruption_check
         stamped, version, skipped = 0, store.cluster_version, self._admission.identity.skipped
         begun_ms = self._clock.now_ms()
         for entry in ready.committed:
@@ -105,7 +94,7 @@ class Applier:
                 self._apply_commands(entry, store, listener)
             if store.cluster_version != version:
                 version = store.cluster_version
-                self._version_upgrade.raised(version, entry.index)
+                self._cluster.version_upgrade.raised(version, entry.index)
             self.applied_term = entry.term
             corruption_check.note_applied(entry.index, store.state_hash)
             if store.at_checkpoint:
@@ -146,8 +135,7 @@ class Applier:
         """Apply a configuration or a no-op."""
         store.skip(entry.index)
         if entry.kind == KIND_CONFIGURATION:
-            self._admission.note_committed(self._core.committed_configuration)
-            self._address_check.compare(self._core.committed_configuration)
+            self._cluster.note_committed(self._core.committed_configuration)
         if type(entry.token) is PendingChange:
             entry.token.resolve()
 

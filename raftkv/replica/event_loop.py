@@ -317,7 +317,7 @@ class TurnScheduler:
             self.wake()
             return
         replica.turn()
-        if replica.stopped is None and not self._wanted:
+        if replica.context.stopped is None and not self._wanted:
             self._arm(replica.next_deadline_ms())
 
     def _arm(self, deadline_ms: int) -> None:

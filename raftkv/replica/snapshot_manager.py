@@ -9,21 +9,22 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.config.schema import Config
-from raftkv.engine.core import RaftCore
+from raftkv.config.limits import Limits
 from raftkv.engine.ready import Inbound, SnapshotReceived, SnapshotTaken
 from raftkv.kv.store import KvStore
+from raftkv.replica.context import ReplicaContext
+from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.log.disk_reserve import store_bytes
-from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.recovery import Recovered
 from raftkv.replica.snapshots import shutdown, transfer
+from raftkv.replica.snapshots.backups import Backups
 from raftkv.replica.snapshots.checkpoints import Checkpoints
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.snapshots.interval import shortens_restart
 from raftkv.replica.snapshots.keyless import KeylessSnapshots
 from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.replica.writes.witness_store import WitnessStore
-from raftkv.seams import Clock, Network, Observer, Worker
+from raftkv.seams import SHUTTING_DOWN, Completion
 from raftkv.types import Index, NodeId, SnapshotMeta
 
 
@@ -32,45 +33,48 @@ class SnapshotManager:
 
     def __init__(
         self,
-        *,
-        config: Config,
+        context: ReplicaContext,
         recovered: Recovered,
-        clock: Clock,
-        network: Network,
-        background: Worker,
-        observer: Observer,
+        *,
+        log: DurableLog,
         corruption_check: CorruptionCheck,
-        space: DiskSpaceGuard,
         step_now: Callable[[Inbound], bool],
         discard: Callable[[KvStore], None],
-        backups_pinned: Callable[[], Index | None],
-        wake: Callable[[], None],
-        fail: Callable[[BaseException], None],
+        catch_up: Callable[[Completion], None],
     ) -> None:
         """Build the snapshot components.
 
         Args:
-            config: Validated settings of this node.
+            context: The replica's shared state.
             recovered: State read from the data directory.
-            clock: This node's clock.
-            network: Carries snapshot chunks.
-            background: Runs the file I/O.
-            observer: Receives log events.
+            log: Reports a full disk, which makes a snapshot due.
             corruption_check: Confirms that a quorum has the same data as a new snapshot.
-            space: Reports a full disk, which makes a snapshot due.
             step_now: Calls `Replica.turn` with this input first; returns False if it has stopped.
             discard: Frees a loaded store that the engine rejected.
-            backups_pinned: Returns the index after which a backup client needs the log.
-            wake: Schedules a replica iteration.
-            fail: Stops the node.
+            catch_up: Completes once this node has applied every acknowledged write.
         """
-        self._core: RaftCore = recovered.core
-        self._clock = clock
+        config, clock, network = context.config, context.clock, context.network
+        background, observer, fail = context.background, context.observer, context.fail
+        self._context = context
+        self._core = context.core
         self._files = recovered.snapshots
         self._corruption_check = corruption_check
         self._step_now = step_now
         self._discard = discard
-        self._backups_pinned = backups_pinned
+        self.backups = Backups(
+            core=context.core,
+            wal=context.wal,
+            snapshots=recovered.snapshots,
+            background=background,
+            observer=observer,
+            reply_bytes_max=config.limits.output_buffer_bytes_max,
+            store=lambda: context.store,
+            identity=lambda: log.admission.identity,
+            state_hash_at=corruption_check.state_hash_at,
+            present_ms=context.time_keeper.present_ms,
+            catch_up=catch_up,
+            take_snapshot=self.take,
+        )
         self._loaded: tuple[SnapshotMeta, KvStore] | None = None
         sender = partial(
             transfer.SnapshotSender,
@@ -96,8 +100,8 @@ class SnapshotManager:
             deliver=self._on_taken,
             fail=fail,
             corruption_check=corruption_check,
-            space=space,
-            wake=wake,
+            space=log.space,
+            wake=context.wake,
             log_bytes=recovered.applied_bytes,
             replay_ms=recovered.replay_ms,
             snapshot_index=recovered.snapshot_index,
@@ -120,6 +124,23 @@ class SnapshotManager:
             fail=fail,
         )
 
+    def take(self, completion: Completion) -> None:
+        """Write a snapshot of this node's store; `completion` receives its log index."""
+        if self._context.stopped is not None:
+            completion.fail(SHUTTING_DOWN)
+            return
+        self.snapshotter.request(completion)
+        self._context.wake()
+
+    @property
+    def limits(self) -> Limits:
+        """The limits that decide when a snapshot is due; they may be replaced at any time."""
+        return self.snapshotter.limits
+
+    @limits.setter
+    def limits(self, limits: Limits) -> None:
+        self.snapshotter.limits = limits
+
     def send(self, peers: tuple[NodeId, ...], store: KvStore, now_ms: int) -> None:
         """Send snapshots to exactly these peers: the newest file, or to witnesses no keys."""
         if not peers and not self._was_sending:
@@ -130,17 +151,22 @@ class SnapshotManager:
         self.sender.turn(tuple(node for node in peers if node not in witnesses), core.term, now_ms)
         self._witness_sender.turn(self._keyless.prepare(witnesses, store), core.term, now_ms)
 
-    def at_shutdown(self, store: KvStore) -> shutdown.Jobs | None:
-        """Return the jobs that write a shutdown snapshot; None if the replay would be short."""
+    def at_shutdown(self) -> shutdown.Jobs | None:
+        """Return the jobs that write a snapshot after the last turn; None if none is wanted."""
+        if self._context.stopped is not None:
+            return None
+        store = self._context.store
         limits, replay_ms = self.snapshotter.limits, self.snapshotter.replay_ms
         if self._core.is_witness or not shortens_restart(limits, store_bytes(store), replay_ms):
             return None
         return shutdown.writing_jobs(self._core, store, self._files)
 
-    def stop_sending(self) -> None:
-        """End every transfer."""
+    def close(self) -> None:
+        """End every request, transfer and backup."""
+        self.snapshotter.close(SHUTTING_DOWN)
         self.sender.stop()
         self._witness_sender.stop()
+        self.backups.close()
 
     def receive(
         self, node: NodeId, message: transfer.SnapshotChunk | transfer.SnapshotAnswer
@@ -154,7 +180,7 @@ class SnapshotManager:
                 self._inbox.received(node, message)
         elif type(message) is transfer.SnapshotAnswer and core.is_leader:
             sender = self._witness_sender if core.is_witness_peer(node) else self.sender
-            sender.answered(node, message, self._clock.now_ms())
+            sender.answered(node, message, self._context.clock.now_ms())
 
     def take_loaded(self, meta: SnapshotMeta) -> KvStore:
         """Return the store loaded from the snapshot that the engine has accepted."""
@@ -170,7 +196,7 @@ class SnapshotManager:
         self.snapshotter.note_installed(meta)
 
     def _pinned_index(self) -> Index | None:
-        indexes = (self.sender.pinned_index(), self._backups_pinned())
+        indexes = (self.sender.pinned_index(), self.backups.pinned_index())
         return min((index for index in indexes if index is not None), default=None)
 
     def _on_taken(self, taken: SnapshotTaken) -> None:

@@ -2,38 +2,30 @@
 
 from __future__ import annotations
 
-from raftkv.config.schema import Config
-from raftkv.engine.core import RaftCore
-from raftkv.kv.store import KvStore
 from raftkv.replica.clock.backup_age import age_ms, archive_warning, backup_warning
+from raftkv.replica.cluster import belonging
+from raftkv.replica.cluster_manager import ClusterManager
+from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
-from raftkv.types import Index, NodeId, SnapshotStats, Status
+from raftkv.replica.node_warnings import Warnings
+from raftkv.replica.snapshots.snapshotter import Snapshotter
+from raftkv.replica.writes.settings import settings_warning
+from raftkv.types import Index, Status
 
 
 def build_status(
-    *,
-    config: Config,
-    present_ms: int,
-    core: RaftCore,
-    store: KvStore,
-    snapshot_index: Index,
+    context: ReplicaContext,
+    cluster: ClusterManager,
+    snapshotter: Snapshotter,
     space: DiskSpaceGuard,
-    saving: SnapshotStats,
-    leader_commit_index: int,
-    is_behind: bool,
-    apply_lag_ms: int,
-    upgrade_waits_for: tuple[NodeId, ...] = (),
-    clock_error_ms: int = 0,
-    address_warning: str = "",
-    certificate_warning: str = "",
-    password_warning: str = "",
-    memory_warning: str = "",
-    peer_warning: str = "",
-    settings_warning: str = "",
-    pin_warning: str = "",
-    waits_to_be_added: bool = False,
+    warnings: Warnings,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
+    config, core, store, clock = context.config, context.core, context.store, context.clock
+    # On a new disk, there is no estimate until the next write.
+    present_ms = context.time_keeper.present_ms() or clock.wall_ms()
+    leader_commit_index = cluster.corruption_check.commit_index_of(core.leader_id)
+    waits_to_be_added = cluster.membership.waits_to_be_added
     log, times, version = core.log, store.backup_times, store.cluster_version
     backup_age_ms, archive_lag_ms = (age_ms(time_ms, present_ms) for time_ms in times)
     return Status(
@@ -46,7 +38,7 @@ def build_status(
         first_index=Index(log.base_index + 1),
         last_index=log.last_index,
         durable_index=log.durable_index(),
-        snapshot_index=snapshot_index,
+        snapshot_index=snapshotter.snapshot_index,
         configuration=core.configuration,
         state_hash="" if core.is_witness else store.state_hash.hex(),
         state_hash_index=Index(store.applied_index),
@@ -63,14 +55,14 @@ def build_status(
         disk_full=space.full,
         disk_missing_bytes=space.missing_bytes,
         data_dir=space.path,
-        saving=saving,
+        saving=snapshotter.saving(store.revision),
         ttl_ms_average=store.average_ttl_ms,
         keyspace_hits=store.counts.hits,
         keyspace_misses=store.counts.misses,
         expired_keys=store.counts.expired,
         leader_commit_index=Index(max(leader_commit_index, core.named_commit_index)),
-        is_behind=is_behind,
-        apply_lag_ms=apply_lag_ms,
+        is_behind=cluster.catch_up.is_behind,
+        apply_lag_ms=cluster.catch_up.lag_ms(store.applied_index, clock.now_ms()),
         admitted=core.admitted,
         waiting_for=() if waits_to_be_added else core.waiting_for,
         peers=core.peer_statuses(),
@@ -82,15 +74,15 @@ def build_status(
         archive_lag_ms=archive_lag_ms,
         backup_warning=backup_warning(backup_age_ms, config.backup, version),
         archive_warning=archive_warning(archive_lag_ms, config.backup, version),
-        settings_warning=settings_warning,
+        settings_warning=settings_warning(store.settings, config),
         level=version,
-        upgrade_waits_for=upgrade_waits_for,
-        clock_error_ms=clock_error_ms,
-        address_warning=address_warning,
-        certificate_warning=certificate_warning,
-        password_warning=password_warning,
-        memory_warning=memory_warning,
-        peer_warning=peer_warning,
-        pin_warning=pin_warning,
+        upgrade_waits_for=cluster.version_upgrade.held_back_by(version, core.configuration),
+        clock_error_ms=context.time_keeper.error_ms(clock.now_ms()),
+        address_warning=cluster.address_check.warning,
+        certificate_warning=warnings.text("certificate"),
+        password_warning=warnings.text("password"),
+        memory_warning=warnings.text("memory"),
+        peer_warning=warnings.text("peer"),
+        pin_warning=belonging.pin_warning(config, core.configuration),
         waits_to_be_added=waits_to_be_added,
     )

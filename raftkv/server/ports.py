@@ -20,6 +20,7 @@ from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import History
 from raftkv.kv.state.script_cache import ScriptCache
 from raftkv.kv.state.settings import Settings
+from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.writes.logged_users import LoggedUsers
 from raftkv.seams import Completion, Network
 from raftkv.types import Configuration, Index, Member, MembershipChange, NodeId, Status, Term
@@ -133,8 +134,120 @@ class Backups(Protocol):
         ...
 
 
+class Reads(Protocol):
+    """Serves reads at every read level; see `replica.read_path`."""
+
+    def read(self, commands: Sequence[Command], slot: Completion) -> None:
+        """Evaluate reads on the leader, linearizably."""
+        ...
+
+    def read_leased(self, commands: Sequence[Command], slot: Completion) -> None:
+        """Evaluate reads linearizably on the leader, at once if its read lease is valid."""
+        ...
+
+    @property
+    def can_read_by_index(self) -> bool:
+        """Whether this follower can request a read index and its store is nearly up to date."""
+        ...
+
+    def read_by_index(self, commands: Sequence[Command], slot: Completion) -> None:
+        """Evaluate reads linearizably on a follower, using a read index from the leader."""
+        ...
+
+    def read_stale(self, command: Command) -> object:
+        """Evaluate one read on this node's store, at once."""
+        ...
+
+    def read_in_turn(self, commands: Sequence[Command], completion: Completion) -> None:
+        """Evaluate reads on this node's store, after the clients that already wait."""
+        ...
+
+    def read_local(self, command: Command, bound_ms: int | None, floor_index: Index) -> object:
+        """Evaluate one read on this node's store, or return an `ErrorReply`."""
+        ...
+
+    def local_refusal(self, bound_ms: int | None, floor_index: Index) -> object:
+        """Return the error to reply if this node's store is too stale for a read, or None."""
+        ...
+
+    def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
+        """Read the whole store incrementally, and resolve with the combined result."""
+        ...
+
+    def staleness_ms(self) -> int | None:
+        """Return an upper bound on the staleness of this node's store; None if unknown."""
+        ...
+
+    def take_token(self, slot: Completion, *, ask: bool) -> None:
+        """Resolve with a token: a log position that covers every reply sent so far.
+
+        With `ask`, query the leader, to include replies that other nodes have sent.
+        """
+        ...
+
+    def await_token(self, term: Term, index: Index, slot: Completion) -> None:
+        """Resolve once this node has applied the log position in a token from `take_token`."""
+        ...
+
+    def await_keys(self, keys: Collection[bytes]) -> None:
+        """Start recording writes that may unblock clients waiting on `keys`."""
+        ...
+
+    def take_ready(self) -> Iterable[bytes]:
+        """Return the keys whose blocked clients may have become ready since the last call."""
+        ...
+
+
+class Writes(Protocol):
+    """Accepts writes; see `replica.write_path`."""
+
+    def propose(self, commands: Sequence[Command], slot: Completion) -> None:
+        """Propose consecutive commands, which may include reads, to the log."""
+        ...
+
+    def host_scripts(self, host: ScriptHost) -> None:
+        """Give the scripts that run on this node access to `host`."""
+        ...
+
+    def expect_large(self) -> None:
+        """Announce that a large write is arriving, so that write sizes are checked for a while."""
+        ...
+
+
+class Snapshots(Protocol):
+    """Takes snapshots and backups; see `replica.snapshot_manager`."""
+
+    limits: Limits
+
+    @property
+    def backups(self) -> Backups:
+        """The node's side of RAFT BACKUP."""
+        ...
+
+    def take(self, slot: Completion) -> None:
+        """Write a snapshot, and resolve with its log index."""
+        ...
+
+
+class ClusterControl(Protocol):
+    """Changes members and leaders; see `replica.cluster_manager`."""
+
+    @property
+    def is_raising_cluster_version(self) -> bool:
+        """Whether the cluster version is about to rise, as it does in a new cluster."""
+        ...
+
+    def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
+        """Transfer leadership, and resolve with the id of the new leader."""
+        ...
+
+    def change_membership(self, change: MembershipChange, slot: Completion) -> None:
+        """Propose a membership change, and resolve once it is committed."""
+        ...
+
+
 class ReplicaControl(Protocol):
-    """The part of the replica that commands may use: status, local reads and administration."""
+    """The part of the replica that commands may use: status, reads and administration."""
 
     @property
     def node_id(self) -> NodeId:
@@ -162,47 +275,18 @@ class ReplicaControl(Protocol):
         ...
 
     @property
-    def backups(self) -> Backups:
-        """The node's side of RAFT BACKUP."""
+    def reads(self) -> Reads:
+        """Reads and consistency tokens."""
         ...
 
-    def read_stale(self, command: Command) -> object:
-        """Evaluate one read on this node's store, at once."""
+    @property
+    def snapshots(self) -> Snapshots:
+        """Snapshots and backups."""
         ...
 
-    def read_in_turn(self, commands: Sequence[Command], completion: Completion) -> None:
-        """Evaluate reads on this node's store, after the clients that already wait."""
-        ...
-
-    def staleness_ms(self) -> int | None:
-        """Return an upper bound on the staleness of this node's store; None if unknown."""
-        ...
-
-    def take_token(self, slot: Completion, *, ask: bool) -> None:
-        """Resolve with a token: a log position that covers every reply sent so far.
-
-        With `ask`, query the leader, to include replies that other nodes have sent.
-        """
-        ...
-
-    def await_token(self, term: Term, index: Index, slot: Completion) -> None:
-        """Resolve once this node has applied the log position in a token from `take_token`."""
-        ...
-
-    def read_sliced(self, command: Command, slot: Completion, *, linearizable: bool) -> None:
-        """Read the whole store incrementally, and resolve with the combined result."""
-        ...
-
-    def take_snapshot(self, slot: Completion) -> None:
-        """Write a snapshot, and resolve with its log index."""
-        ...
-
-    def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
-        """Transfer leadership, and resolve with the id of the new leader."""
-        ...
-
-    def change_membership(self, change: MembershipChange, slot: Completion) -> None:
-        """Propose a membership change, and resolve once it is committed."""
+    @property
+    def cluster(self) -> ClusterControl:
+        """Members, leadership and the cluster version."""
         ...
 
     def status(self) -> Status:
@@ -214,8 +298,12 @@ class Replica(ReplicaControl, Protocol):
     """The replicated store, as the server uses it."""
 
     listener: ReplicaListener | None
-    password_warning: str
-    snapshot_limits: Limits
+    warnings: Warnings
+
+    @property
+    def writes(self) -> Writes:
+        """Proposals to the log."""
+        ...
 
     @property
     def term(self) -> Term:
@@ -252,11 +340,6 @@ class Replica(ReplicaControl, Protocol):
         ...
 
     @property
-    def is_raising_cluster_version(self) -> bool:
-        """Whether the cluster version is about to rise, as it does in a new cluster."""
-        ...
-
-    @property
     def busy_ms(self) -> int:
         """Total time that this node or its leader has spent executing long commands."""
         ...
@@ -272,49 +355,4 @@ class Replica(ReplicaControl, Protocol):
 
     def logged_users(self) -> LoggedUsers | None:
         """Return the users at the end of the log; None if no unapplied entry changes them."""
-        ...
-
-    def host_scripts(self, host: ScriptHost) -> None:
-        """Give the scripts that run on this node access to `host`."""
-        ...
-
-    def expect_large(self) -> None:
-        """Announce that a large write is arriving, so that write sizes are checked for a while."""
-        ...
-
-    def propose(self, commands: Sequence[Command], slot: Completion) -> None:
-        """Propose consecutive commands, which may include reads, to the log."""
-        ...
-
-    def read(self, commands: Sequence[Command], slot: Completion) -> None:
-        """Evaluate reads on the leader, linearizably."""
-        ...
-
-    def read_leased(self, commands: Sequence[Command], slot: Completion) -> None:
-        """Evaluate reads linearizably on the leader, at once if its read lease is valid."""
-        ...
-
-    @property
-    def can_read_by_index(self) -> bool:
-        """Whether this follower can request a read index and its store is nearly up to date."""
-        ...
-
-    def read_by_index(self, commands: Sequence[Command], slot: Completion) -> None:
-        """Evaluate reads linearizably on a follower, using a read index from the leader."""
-        ...
-
-    def read_local(self, command: Command, bound_ms: int | None, floor_index: Index) -> object:
-        """Evaluate one read on this node's store, or return an `ErrorReply`."""
-        ...
-
-    def local_refusal(self, bound_ms: int | None, floor_index: Index) -> object:
-        """Return the error to reply if this node's store is too stale for a read, or None."""
-        ...
-
-    def await_keys(self, keys: Collection[bytes]) -> None:
-        """Start recording writes that may unblock clients waiting on `keys`."""
-        ...
-
-    def take_ready(self) -> Iterable[bytes]:
-        """Return the keys whose blocked clients may have become ready since the last call."""
         ...

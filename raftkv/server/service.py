@@ -185,7 +185,7 @@ class Service(Generic[C]):
         self._build_push()
         self._build_pipelines(network)
         self._build_commands()
-        replica.host_scripts(
+        replica.writes.host_scripts(
             NodeScriptHost(self._node_context, observer, self.monitors, self.tracking)
         )
         self._warn_if_open()
@@ -340,12 +340,12 @@ class Service(Generic[C]):
     def _warn_if_open(self) -> None:
         """Warn if other machines can connect without a password."""
         address = open_address(self.config) if self.accounts.is_open else ""
-        if address and not self.replica.password_warning:
-            self.observer.event("no_password", address=address)
-        self.replica.password_warning = address and (
+        warning = address and (
             f"anyone who can reach {address} can read and write everything: set a password with "
             "ACL SETUSER default"
         )
+        if self.replica.warnings.report("password", warning):
+            self.observer.event("no_password", address=address)
 
     def _recheck_clients(self) -> None:
         """Apply changed permissions to every client, and disconnect those that lost access."""
@@ -424,7 +424,7 @@ class Service(Generic[C]):
             self.holding.retry()
         if (
             self.leader_tracker.awaits_cluster_version
-            and not self.replica.is_raising_cluster_version
+            and not self.replica.cluster.is_raising_cluster_version
         ):
             self.leader_tracker.awaits_cluster_version = False
             self.holding.retry()

@@ -60,7 +60,7 @@ def play(seed):
         expected[kind] = max(expected[kind], time_ms)
         settle(cluster)
         for node in dice.sample(nodes, 2):
-            node.replica.take_snapshot(SimSlot(lambda _results, _failure: None))
+            node.replica.snapshots.take(SimSlot(lambda _results, _failure: None))
         cluster.run(500)
         down = ([leader_of(cluster)], nodes, [dice.choice(nodes)])[number % 3]
         restart(cluster, down, wipes=number % 3 == 2)

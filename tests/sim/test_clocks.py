@@ -43,7 +43,7 @@ def ask(cluster: Cluster, command: Any) -> Any:
     def answered(results: Any, failure: Any) -> None:
         answers.append(results[0] if failure is None else failure)
 
-    leader_of(cluster).replica.propose([command], SimSlot(answered))
+    leader_of(cluster).replica.writes.propose([command], SimSlot(answered))
     cluster.run_until(lambda: bool(answers))
     return answers[0]
 
@@ -56,7 +56,7 @@ def change_leader(cluster: Cluster, *, by_crash: bool) -> None:
     else:
         names = sorted(cluster.nodes)
         target = names[(names.index(before.name) + 1) % len(names)]
-        before.replica.transfer_leadership(target, SimSlot(lambda _results, _failure: None))
+        before.replica.cluster.transfer_leadership(target, SimSlot(lambda _results, _failure: None))
         cluster.foresight.handed_over_ms = cluster.world.now_ms
 
     def changed() -> bool:

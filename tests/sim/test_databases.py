@@ -45,7 +45,7 @@ def ask(cluster, words):
     told, leader = [], cluster.leader()
     slot = SimSlot(lambda results, _failure: told.extend(results or ()), leader)
     command = TABLE.resolve(words).parse(words, Limits())
-    leader.guarded(lambda: leader.replica.propose([command], slot))
+    leader.guarded(lambda: leader.replica.writes.propose([command], slot))
     return told
 
 

@@ -38,7 +38,7 @@ def write(cluster: Cluster, *commands: Command) -> None:
         leader = cluster.leader()
         if leader is not None and not answers:
             slot = SimSlot(lambda results, failure: answers.append(results))
-            leader.replica.propose(list(commands), slot)
+            leader.replica.writes.propose(list(commands), slot)
             cluster.run(50)
         return bool(answers) and answers[-1] is not None
 
@@ -172,7 +172,7 @@ def ask_for_snapshot(cluster: Cluster, node: SimNode | None = None) -> list[Any]
     answers: list[Any] = []
     node = node or cluster.leader()
     if node is not None:
-        node.replica.take_snapshot(
+        node.replica.snapshots.take(
             SimSlot(lambda results, failure: answers.append(results or failure))
         )
     return answers

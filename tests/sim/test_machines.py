@@ -27,7 +27,7 @@ def test_a_process_owes_an_answer_for_as_long_as_it_lives() -> None:
     slot = SimSlot(lambda results, failure: None, asked=node)
     lost = SimSlot(lambda results, failure: None, asked=node)
     assert not cluster.owes_nothing()
-    node.replica.propose([(Opcode.SET, b"key", b"value")], slot)
+    node.replica.writes.propose([(Opcode.SET, b"key", b"value")], slot)
     cluster.run(1000)
     assert node.debts == {lost}
     node.crash(power_cut=False)
@@ -138,7 +138,7 @@ def test_a_node_whose_sync_fails_stops_and_comes_back() -> None:
     leader.disk.sync_fails = True
     answers: list[object] = []
     slot = SimSlot(lambda results, failure: answers.append(results), leader)
-    leader.replica.propose([(Opcode.SET, b"key", b"value")], slot)
+    leader.replica.writes.propose([(Opcode.SET, b"key", b"value")], slot)
     cluster.run_until(lambda: not leader.alive, 2000)
     assert [name for name, _ in cluster.stops] == [leader.name]
     leader.start()
@@ -162,7 +162,7 @@ def test_rot_is_refused_and_the_advice_followed(seed: int) -> None:
     cluster.run_until(cluster.converged)
     assert cluster.noted["rot_noticed"] == 1
     assert victim.replica.disk_id != before
-    assert victim.replica.read_stale((Opcode.GET, b"key")) == b"4"
+    assert victim.replica.reads.read_stale((Opcode.GET, b"key")) == b"4"
 
 
 # ------------------------------------------------------------ clocks, processes
@@ -194,7 +194,7 @@ def test_a_frozen_leader_is_replaced_and_steps_down_when_it_wakes() -> None:
     answers: list[object] = []
     slot = SimSlot(lambda results, failure: answers.append(failure), old)
     cluster.world.after(
-        501, lambda: old.guarded(lambda: old.replica.read([(Opcode.GET, b"k")], slot))
+        501, lambda: old.guarded(lambda: old.replica.reads.read([(Opcode.GET, b"k")], slot))
     )
     cluster.run(1500)
     assert len(answers) == 1
@@ -216,7 +216,7 @@ def test_a_process_ends_before_each_kind_of_effect(kind: str) -> None:
     leader.effect = leader.disk.effect = effect  # type: ignore[method-assign]
     answers: list[object] = []
     slot = SimSlot(lambda results, failure: answers.append(results), leader)
-    leader.guarded(lambda: leader.replica.propose([(Opcode.SET, b"key", b"value")], slot))
+    leader.guarded(lambda: leader.replica.writes.propose([(Opcode.SET, b"key", b"value")], slot))
     cluster.run_until(lambda: not leader.alive, 2000)
     assert effects[-1] == kind
     # An entry is answered when it is applied, before the next one is.

@@ -29,7 +29,7 @@ def _recorded(*entries: list[Command]) -> PastRecord:
     for number, commands in enumerate(entries, 1):
         leader = cluster.leader()
         assert leader is not None
-        leader.replica.propose(commands, SimSlot(lambda results, _: answers.append(results)))
+        leader.replica.writes.propose(commands, SimSlot(lambda results, _: answers.append(results)))
         cluster.run_until(lambda number=number: len(answers) == number)
     return readers.record
 

@@ -34,7 +34,7 @@ def read_one_by_one(cluster, leader) -> None:
     def read_next(*outcome) -> None:
         done.append(outcome)
         if len(done) <= READS:
-            leader.replica.read([(int(Opcode.GET), b"key")], SimSlot(read_next, asked=leader))
+            leader.replica.reads.read([(int(Opcode.GET), b"key")], SimSlot(read_next, asked=leader))
 
     read_next()
     cluster.run_until(lambda: len(done) > READS)

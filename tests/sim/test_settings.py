@@ -53,9 +53,9 @@ def wrong_limits(seed):
         leader = leader_of(cluster)
         value = None if number % 3 == 2 else b"%d" % dice.choice([0, 5000, 1 << 40])
         command = (int(Opcode.CONFIGURE), 1, MAXMEMORY, value)
-        assert ask(cluster, partial(leader.replica.propose, [command])) == "OK"
+        assert ask(cluster, partial(leader.replica.writes.propose, [command])) == "OK"
         if dice.random() < 0.5:
-            ask(cluster, leader.replica.take_snapshot)
+            ask(cluster, leader.replica.snapshots.take)
         down = [leader] if number % 2 == 0 else [*cluster.nodes.values()]
         for node in down:
             node.crash(power_cut=dice.random() < 0.5)
@@ -91,5 +91,5 @@ def test_a_lower_snapshot_limit_takes_effect_at_once():
     write(cluster, b"x" * 70_000)
     cluster.run(1000)
     assert replica.status().snapshot_index == 0
-    replica.snapshot_limits = Limits(snapshot_log_bytes=65_536, snapshot_log_percent=0)
+    replica.snapshots.limits = Limits(snapshot_log_bytes=65_536, snapshot_log_percent=0)
     cluster.run_until(lambda: replica.status().snapshot_index > 0)

@@ -65,7 +65,7 @@ def test_nodes_that_are_as_slow_as_their_leader_stay_ready() -> None:
 def test_a_transfer_without_a_target_avoids_a_slow_follower() -> None:
     cluster, slow = with_backlog()
     leader, slot = leader_of(cluster), TestSlot()
-    leader.replica.transfer_leadership(None, slot)
+    leader.replica.cluster.transfer_leadership(None, slot)
     cluster.run_until(lambda: bool(slot.answers))
     assert slot.answer == [
         name.encode() for name in cluster.nodes.keys() - {leader.name, slow.name}

@@ -71,7 +71,9 @@ def test_messages_behind_a_long_frame_keep_the_leader_and_confirm_no_read(cluste
     occupy(cluster, [way[::step] for way in ways_from(leader)], 2000)
     cluster.run(700)
     answers: list[Any] = []
-    leader.replica.read([(Opcode.GET, b"key")], SimSlot(lambda *answer: answers.append(answer)))
+    leader.replica.reads.read(
+        [(Opcode.GET, b"key")], SimSlot(lambda *answer: answers.append(answer))
+    )
     cluster.run(1000)
     assert views(cluster) == before
     assert not answers

@@ -91,7 +91,7 @@ def test_a_leader_whose_frames_are_lost_is_replaced_and_follows(cluster: Cluster
 def under_way(cluster: Cluster) -> list[list[Any]]:
     """Let the leader begin a write and a read, and stall for longer than their timeout."""
     leader = leader_of(cluster)
-    answers = [ask(leader.replica.propose, [SET]), ask(leader.replica.read, [GET])]
+    answers = [ask(leader.replica.writes.propose, [SET]), ask(leader.replica.reads.read, [GET])]
     leader.replica.turn()
     stall(leader, 6000)
     return answers
@@ -142,20 +142,20 @@ class Collector:
 def test_a_turn_announces_a_long_apply_and_spares_the_collector(cluster: Cluster) -> None:
     leader = leader_of(cluster)
     replica, collector = leader.replica, Collector()
-    replica._collector = collector
+    replica._applier.collector = collector
     write(cluster)
     assert collector.freezes == 0
     apply, applying = replica._applier._apply, []
 
     def slow_apply(*arguments: Any) -> None:
         for _ in range(20):
-            replica.stalls.tick()
+            replica.context.stalls.tick()
             cluster.world.now_ms += 10
-        applying.append(replica.stalls.is_applying)
+        applying.append(replica.context.stalls.is_applying)
         apply(*arguments)
 
     replica._applier._apply = slow_apply
     write(cluster)
     assert applying == [True]
-    assert not replica.stalls.is_applying
+    assert not replica.context.stalls.is_applying
     assert collector.freezes == 1

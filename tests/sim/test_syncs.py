@@ -83,7 +83,7 @@ def test_a_process_ends_around_a_sync_on_its_loop(moment: str, power_cut: bool) 
     node.power_cut_on_crash = power_cut
     answers: list[object] = []
     slot = SimSlot(lambda results, failure: answers.append(results), node)
-    node.guarded(lambda: node.replica.propose([(Opcode.SET, b"key", b"v")], slot))
+    node.guarded(lambda: node.replica.writes.propose([(Opcode.SET, b"key", b"v")], slot))
     cluster.run_until(lambda: not node.alive, 2000)
     assert effects[-1] == "sync"
     assert not answers
@@ -102,7 +102,7 @@ def test_nothing_follows_a_sync_that_failed(leads: bool, quiet: bool) -> None:
     node = leader_of(cluster) if leads else follower_of(cluster)
     write(cluster)
     acts: list[str] = []
-    send, submit, turn = node.replica._network.send, node.syncer.submit, node.replica.turn
+    send, submit, turn = node.replica.context.network.send, node.syncer.submit, node.replica.turn
 
     def watched_send(*arguments: Any) -> None:
         acts.append("send")
@@ -114,17 +114,17 @@ def test_nothing_follows_a_sync_that_failed(leads: bool, quiet: bool) -> None:
 
     def watched_turn() -> None:
         # Each turn has something to send.
-        node.replica._corruption_check._urgent = True
+        node.replica.cluster.corruption_check._urgent = True
         turn()
 
-    node.replica._network.send = watched_send  # type: ignore[method-assign]
+    node.replica.context.network.send = watched_send  # type: ignore[method-assign]
     node.syncer.submit = watched_submit  # type: ignore[method-assign]
     node.replica.turn = watched_turn  # type: ignore[method-assign]
     use_loop(node, 1.0)
     if not quiet:
         node.disk.sync_fails = True
         slot = SimSlot(lambda results, failure: None)
-        leader_of(cluster).replica.propose([(Opcode.SET, b"key", b"v")], slot)
+        leader_of(cluster).replica.writes.propose([(Opcode.SET, b"key", b"v")], slot)
     else:
         # The next sync is that of the mark, long behind the last write.
         acts.clear()
@@ -147,9 +147,9 @@ def test_a_sync_that_hangs_holds_back_no_more_the_longer_it_takes() -> None:
     answers: list[object] = []
     for _ in range(250):
         slot = SimSlot(lambda results, failure: answers.append(results))
-        leader.guarded(partial(leader.replica.read, [(Opcode.GET, b"key")], slot))
+        leader.guarded(partial(leader.replica.reads.read, [(Opcode.GET, b"key")], slot))
         cluster.run(10)
-    outbox = follower.replica._outbox
+    outbox = follower.replica.log.outbox
     assert answers == [[b"value"]] * 250
     assert 0 < outbox.held_count < 10
     cluster.run_until(lambda: outbox.held_count == 0)
@@ -186,7 +186,7 @@ def test_a_node_that_cannot_save_a_snapshots_name_stops_and_comes_back(seed: int
     write(cluster)
     node = leader_of(cluster)
     node.disk.directory_sync_fails = True
-    node.guarded(lambda: node.replica.take_snapshot(SimSlot(lambda *_: None)))
+    node.guarded(lambda: node.replica.snapshots.take(SimSlot(lambda *_: None)))
     cluster.run_until(lambda: not node.alive, 5000)
     assert [name for name, _ in cluster.stops] == [node.name]
     assert "directory" in cluster.stops[0][1].reason

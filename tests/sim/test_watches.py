@@ -18,7 +18,7 @@ ENTRY_BYTES = 64
 
 
 def _propose(node: SimNode, command: Command) -> None:
-    node.replica.propose([command], SimSlot(lambda *_: None))
+    node.replica.writes.propose([command], SimSlot(lambda *_: None))
 
 
 def flush_behind_a_change(core_class: type[RaftCore] = RaftCore) -> Watchers:

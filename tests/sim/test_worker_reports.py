@@ -56,7 +56,7 @@ def test_while_a_snapshot_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         StateSnapshot, "slices", lambda image: (cut_off if image in own else slices)(image)
     )
-    node.guarded(lambda: node.replica.take_snapshot(SimSlot(lambda *_: None)))
+    node.guarded(lambda: node.replica.snapshots.take(SimSlot(lambda *_: None)))
     comes_back_after_a_stop(cluster, node, monkeypatch)
 
 
@@ -80,7 +80,7 @@ def test_while_a_sync_is_noted(monkeypatch: pytest.MonkeyPatch, on_loop: bool) -
     finished = Wal.finished
 
     def cut_off(wal: Wal, job: Any) -> None:
-        if wal is node.replica._wal:
+        if wal is node.replica.context.wal:
             no_memory()
         finished(wal, job)
 
@@ -92,15 +92,15 @@ def test_while_a_sync_is_noted(monkeypatch: pytest.MonkeyPatch, on_loop: bool) -
 def test_while_old_entries_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = healthy()
     leader = leader_of(cluster)
-    monkeypatch.setattr(leader.replica._reader, "_deliver", no_memory)
-    leader.guarded(lambda: leader.replica._reader.start([(1, 2, 1)]))
+    monkeypatch.setattr(leader.replica.log.reader, "_deliver", no_memory)
+    leader.guarded(lambda: leader.replica.log.reader.start([(1, 2, 1)]))
     comes_back_after_a_stop(cluster, leader, monkeypatch)
 
 
 def test_a_stop_that_cannot_be_reported_is_a_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = healthy()
     node = leader_of(cluster)
-    monkeypatch.setattr(node.replica._observer, "event", no_memory)
+    monkeypatch.setattr(node.replica.context.observer, "event", no_memory)
     with pytest.raises(MemoryError):
-        node.replica.fail(MemoryError("planted"))
+        node.replica.context.fail(MemoryError("planted"))
     assert [name for name, _ in cluster.stops] == [node.name]

@@ -108,6 +108,7 @@ class Follower:
 
     def __init__(self):
         self.calls = []
+        self.peers = self
 
     def receive(self, peer, kind, body):
         self.calls.append("receive")

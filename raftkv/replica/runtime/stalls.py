@@ -41,6 +41,8 @@ OTHER_MS_MAX: Final = 10_000
 TIMEOUT_FACTOR: Final = 2
 # Stalls of at least this length are logged.
 LOGGED_MS: Final = 1000
+# A stall is long if it exceeds the shortest election timeout divided by this.
+_LONG_DIVISOR: Final = 3
 
 # Term, hold in milliseconds, flags.
 _FRAME: Final = struct.Struct("<QIB")
@@ -104,6 +106,7 @@ class Stalls:
         is_applying: Committed entries are being applied; set by the owner.
         current: The stall in progress, or None.
         covered_ms: What `take_ms` has yet to report of earlier stalls.
+        long_ms: Length above which a stall is long. Timers tolerate shorter ones.
     """
 
     def __init__(
@@ -131,6 +134,7 @@ class Stalls:
         self._network = network
         self._observer = observer
         self._timeout_ms = timeout_ms
+        self.long_ms = timeout_ms // _LONG_DIVISOR
         self._applying_ms_max = max(APPLY_MS_MAX, TIMEOUT_FACTOR * command_ms)
         self.current: _Stall | None = None
         self.covered_ms = 0

@@ -111,7 +111,7 @@ class InitialPassword:
             and store.cluster_version >= cluster_version.USERS
         ):
             self._is_proposing = True
-            self._replica.propose(((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules),), self)
+            self._replica.writes.propose(((int(Opcode.ACL_SETUSER), DEFAULT, *self._rules),), self)
 
     def resolve(self, _results: Sequence[object]) -> None:
         self._is_proposing = False

@@ -164,9 +164,9 @@ class Logins:
         login.since_ms = login.since_ms or self._clock.now_ms()
         slot = _ReadBarrier(self, login)
         if self._replica.is_leader:
-            self._replica.read((_ANY_READ,), slot)
-        elif self._replica.can_read_by_index:
-            self._replica.read_by_index((_ANY_READ,), slot)
+            self._replica.reads.read((_ANY_READ,), slot)
+        elif self._replica.reads.can_read_by_index:
+            self._replica.reads.read_by_index((_ANY_READ,), slot)
         elif self._has_older_leader:
             self.caught_up(login)
         else:
@@ -176,7 +176,7 @@ class Logins:
     def can_confirm(self) -> bool:
         """Whether a login that begins now can be checked against the cluster's current users."""
         replica = self._replica
-        return replica.is_leader or replica.can_read_by_index or self._has_older_leader
+        return replica.is_leader or replica.reads.can_read_by_index or self._has_older_leader
 
     @property
     def _has_older_leader(self) -> bool:
@@ -186,7 +186,7 @@ class Logins:
             replica.store.cluster_version < cluster_version.USERS
             and replica.has_leader
             and replica.applied_term == replica.term
-            and not replica.is_raising_cluster_version
+            and not replica.cluster.is_raising_cluster_version
         )
 
     @property
@@ -194,7 +194,7 @@ class Logins:
         """Whether this node's own users are too stale for more than a provisional login."""
         if not self._accounts.are_committed:
             return True
-        staleness_ms = self._replica.staleness_ms()
+        staleness_ms = self._replica.reads.staleness_ms()
         if staleness_ms is None:
             return not self._has_older_leader
         return staleness_ms > _CUT_OFF_MS

@@ -161,14 +161,14 @@ class BlockedClients:
         # Keys to check before this replica iteration ends, and at the next tick.
         self._again: dict[bytes, None] = {}
         self._later: dict[bytes, None] = {}
-        self._replica.await_keys(self._waits.keys)
+        self._replica.reads.await_keys(self._waits.keys)
 
     def __len__(self) -> int:
         return len(self._waits)
 
     def type_at(self, key: bytes) -> object:
         """Return a key's type in the local store."""
-        return self._replica.read_stale((_TYPE, key))
+        return self._replica.reads.read_stale((_TYPE, key))
 
     # ------------------------------------------------------------ one wait
 
@@ -185,7 +185,7 @@ class BlockedClients:
             self.wait(run)
             self.serve()
         else:
-            self._replica.propose([command], run)
+            self._replica.writes.propose([command], run)
 
     def _fits(self, run: BlockedRun) -> bool:
         """Whether every key is missing or has the expected type."""
@@ -240,19 +240,19 @@ class BlockedClients:
         again, self._again = self._again, {}
         if not self._waits:
             return
-        for key in {**again, **dict.fromkeys(self._replica.take_ready())}:
+        for key in {**again, **dict.fromkeys(self._replica.reads.take_ready())}:
             type_name = str(self.type_at(key))
             for run in self._readers(key, is_stream=type_name == "stream"):
                 run.tried = key
-                self._replica.propose([run.pop.command], run)
+                self._replica.writes.propose([run.pop.command], run)
             opcode = _SIZE_OPCODES.get(type_name)
             if opcode is None:
                 continue
-            size = self._replica.read_stale((opcode, key))
+            size = self._replica.reads.read_stale((opcode, key))
             assert isinstance(size, int)
             for run in self._waits.first(key, type_name, size):
                 run.tried = key
-                self._replica.propose([run.pop.command_for(key)], run)
+                self._replica.writes.propose([run.pop.command_for(key)], run)
 
     def _readers(self, key: bytes, *, is_stream: bool) -> list[BlockedRun]:
         """Return the clients blocked on a stream that now has entries or has lost their group.
@@ -269,7 +269,7 @@ class BlockedClients:
         for run in waiting:
             group = run.pop.group
             if group is None:
-                if not isinstance(self._replica.read_stale(run.pop.command), NullArray):
+                if not isinstance(self._replica.reads.read_stale(run.pop.command), NullArray):
                     chosen.append(run)
                 continue
             if group not in new:
@@ -284,7 +284,9 @@ class BlockedClients:
 
         For a deleted group, return `limit`, so that all its consumers get the error.
         """
-        found = self._replica.read_stale((int(Opcode.XINFO), int(InfoKind.NEWS), key, group, limit))
+        found = self._replica.reads.read_stale(
+            (int(Opcode.XINFO), int(InfoKind.NEWS), key, group, limit)
+        )
         return found if isinstance(found, int) else limit
 
     def tick(self, now_ms: int) -> None:

@@ -29,7 +29,7 @@ class SaveTracker:
 
     def begin(self, slot: Completion | None = None) -> None:
         """Take a snapshot, and resolve `slot`, if given, with `OK` once it is written."""
-        self._replica.take_snapshot(_Save(self, slot))
+        self._replica.snapshots.take(_Save(self, slot))
 
     def completed(self) -> None:
         """Record that the newest snapshot is up to date now."""

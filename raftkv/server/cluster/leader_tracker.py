@@ -75,7 +75,7 @@ class LeaderTracker:
     @property
     def can_read_by_index(self) -> bool:
         """Whether this node can serve reads locally, given a read index from the leader."""
-        return self.replica.can_read_by_index and not self.is_witness
+        return self.replica.reads.can_read_by_index and not self.is_witness
 
     @property
     def leader(self) -> Member | None:
@@ -136,7 +136,7 @@ class LeaderTracker:
             return False
         # The wait is bounded: a full disk blocks the version change, and reads must continue.
         is_new = self._clock.now_ms() - self._leads_since_ms < self._grace_ms
-        if is_new and self.replica.is_raising_cluster_version:
+        if is_new and self.replica.cluster.is_raising_cluster_version:
             return False
         self.is_catching_up = False
         return True

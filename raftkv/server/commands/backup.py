@@ -97,7 +97,7 @@ def handle_backup(context: CommandContext, arguments: list[bytes]) -> object:
     if error := _denial(context):
         raise error
     context.require_data()
-    client, backups = context.client, context.node.replica.backups
+    client, backups = context.client, context.node.replica.snapshots.backups
     user = client.session.user.decode("utf-8", "backslashreplace")
     reader = f"{user} at {client.address}"
     start: Callable[[Completion], None]

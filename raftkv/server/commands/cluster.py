@@ -147,7 +147,7 @@ def handle_countkeysinslot(context: CommandContext, arguments: list[bytes]) -> o
         raise CommandError("ERR Invalid slot")
     command = (Opcode.COUNTKEYSINSLOT.value, slot)
     replica = context.node.replica
-    return DeferredResult(lambda slot: replica.read_sliced(command, slot, linearizable=False))
+    return DeferredResult(lambda slot: replica.reads.read_sliced(command, slot, linearizable=False))
 
 
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:

@@ -227,9 +227,9 @@ def _snapshot_limit(name: str) -> Setting:
 
     def change(owners: ParameterOwners, number: int) -> None:
         changes: dict[str, Any] = {field: number}
-        owners.replica.snapshot_limits = replace(owners.replica.snapshot_limits, **changes)
+        owners.replica.snapshots.limits = replace(owners.replica.snapshots.limits, **changes)
 
-    return _limit(name, lambda owners: getattr(owners.replica.snapshot_limits, field), change)
+    return _limit(name, lambda owners: getattr(owners.replica.snapshots.limits, field), change)
 
 
 def _cluster_limit(name: str) -> Setting:

@@ -211,7 +211,7 @@ def _keyspace(context: CommandContext) -> Fields:
         return {}
     status = node.replica.status()
     fields: Fields = {}
-    counts = node.replica.read_stale((int(Opcode.DBSIZE), None))
+    counts = node.replica.reads.read_stale((int(Opcode.DBSIZE), None))
     for database, keys, expiring in counts if isinstance(counts, list) else ():
         average = status.ttl_ms_average if expiring else 0
         fields[f"db{database}"] = f"keys={keys},expires={expiring},avg_ttl={average}"

@@ -209,7 +209,7 @@ def _bound_ms(arg: bytes) -> int:
 def handle_staleness(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT STALENESS"""
     context.require_data()
-    return context.node.replica.staleness_ms()
+    return context.node.replica.reads.staleness_ms()
 
 
 def handle_trace(context: CommandContext, arguments: list[bytes]) -> object:
@@ -233,7 +233,7 @@ def handle_token(context: CommandContext, arguments: list[bytes]) -> object:
     elsewhere = ask and not replica.is_leader
     if elsewhere and context.client.leader_wait_expired:
         raise CommandError(NO_LEADER)
-    return DeferredResult(lambda slot: replica.take_token(slot, ask=ask), forwarded=elsewhere)
+    return DeferredResult(lambda slot: replica.reads.take_token(slot, ask=ask), forwarded=elsewhere)
 
 
 def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
@@ -247,12 +247,12 @@ def handle_after(context: CommandContext, arguments: list[bytes]) -> object:
     session = context.client.session
     session.floor_index = max(session.floor_index, position)
     replica = context.node.replica
-    return DeferredResult(lambda slot: replica.await_token(Term(int(term)), position, slot))
+    return DeferredResult(lambda slot: replica.reads.await_token(Term(int(term)), position, slot))
 
 
 def handle_snapshot(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT SNAPSHOT"""
-    return DeferredResult(context.node.replica.take_snapshot)
+    return DeferredResult(context.node.replica.snapshots.take)
 
 
 def handle_resetuser(context: CommandContext, arguments: list[bytes]) -> object:

@@ -205,7 +205,7 @@ class ClientConnection(asyncio.Protocol):
             if stream.ending or (not is_admitted and not self._admit(data)):
                 return
             if self._parser.carried and self._parser.held_bytes >= _LARGE_REQUEST_BYTES:
-                service.replica.expect_large()
+                service.replica.writes.expect_large()
         trace = self.trace
         if trace is not None:
             trace.received()

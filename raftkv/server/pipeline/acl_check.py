@@ -93,7 +93,7 @@ class AclCheck:
             or error.refusal.reason == AUTH
             or pipeline.session.is_relayed
             or replica.is_leader
-            or not replica.can_read_by_index
+            or not replica.reads.can_read_by_index
             or pipeline.rechecked_request is arguments
         ):
             pipeline.rechecked_request = None
@@ -107,7 +107,7 @@ class AclCheck:
         """Continue at `position` once this follower has applied the leader's read index."""
         run = Run(pipeline, [requests[position]], 0, 1)
         pipeline.begin_alone(run)
-        self._context.replica.read_by_index((_ANY_READ,), _Confirmation(pipeline, run))
+        self._context.replica.reads.read_by_index((_ANY_READ,), _Confirmation(pipeline, run))
         pipeline.wait(requests, position + 1)
 
     def note(self, pipeline: RequestPipeline, error: CommandError, context: str) -> None:

@@ -188,7 +188,7 @@ class RequestDispatcher:
             return 0
         if pipeline.has_stale_user:
             pipeline.has_stale_user = False
-            if not self._replica.is_leader and self._replica.can_read_by_index:
+            if not self._replica.is_leader and self._replica.reads.can_read_by_index:
                 self._acl_check.catch_up(pipeline, requests, position)
                 return 0
         transaction = pipeline.transaction
@@ -275,7 +275,11 @@ class RequestDispatcher:
         requests, position, spec, _ = single
         arguments = requests[position]
         needs_databases = spec.name == "select" and arguments[1] != b"0"
-        if needs_databases and pipeline.is_patient and self._replica.is_raising_cluster_version:
+        if (
+            needs_databases
+            and pipeline.is_patient
+            and self._replica.cluster.is_raising_cluster_version
+        ):
             self._leader_tracker.awaits_cluster_version = True
             return self._hold(pipeline, single)
         spec.calls += 1
@@ -366,14 +370,14 @@ class RequestDispatcher:
         if spec.kind == _SLICED or GUARD.must_yield:
             value = None
             if is_bound:
-                value = replica.local_refusal(session.bound_ms, session.floor_index)
+                value = replica.reads.local_refusal(session.bound_ms, session.floor_index)
             if value is None:
                 self._read_alone(pipeline, single, needs_round=False)
                 return 0
         elif is_bound:
-            value = replica.read_local(command, session.bound_ms, session.floor_index)
+            value = replica.reads.read_local(command, session.bound_ms, session.floor_index)
         else:
-            value = replica.read_stale(command)
+            value = replica.reads.read_stale(command)
         if isinstance(value, list) and is_large(value):
             pipeline.begin(Run(pipeline, requests, position, position + 1)).resolve([value])
             pipeline.flush_soon()
@@ -394,11 +398,11 @@ class RequestDispatcher:
         if needs_round:
             pipeline.covering_read = run
         if spec.kind == _SLICED:
-            self._replica.read_sliced(command, pipeline.timed(run), linearizable=needs_round)
+            self._replica.reads.read_sliced(command, pipeline.timed(run), linearizable=needs_round)
         elif needs_round:
-            self._replica.read([command], pipeline.timed(run))
+            self._replica.reads.read([command], pipeline.timed(run))
         else:
-            self._replica.read_in_turn([command], pipeline.timed(run))
+            self._replica.reads.read_in_turn([command], pipeline.timed(run))
         pipeline.wait(requests, position + 1)
 
     def _refuse_growth(self, pipeline: RequestPipeline, single: Single) -> int:
@@ -449,7 +453,7 @@ class RequestDispatcher:
         run.forwarded = True
         if pipeline in self._unsent:
             pipeline.shared_route = Route.READ_BY_INDEX
-        self._replica.read_by_index(commands, pipeline.begin(run))
+        self._replica.reads.read_by_index(commands, pipeline.begin(run))
         return len(commands)
 
     def _forward(self, pipeline: RequestPipeline, single: Single) -> int:
@@ -540,7 +544,9 @@ class RequestDispatcher:
 
     def _last_id(self, key: bytes) -> bytes:
         """Return the id of a stream's last entry, as read from the leader's own store."""
-        found = self._replica.read_stale((int(Opcode.XINFO), int(InfoKind.LAST), key, None, None))
+        found = self._replica.reads.read_stale(
+            (int(Opcode.XINFO), int(InfoKind.LAST), key, None, None)
+        )
         return found if isinstance(found, bytes) else b"0-0"
 
     # ------------------------------------------------------------ between MULTI and EXEC

@@ -293,7 +293,7 @@ class RelayedClient:
         forward = self._forward
         assert forward is not None
         if forward.term is None:
-            self._replica.propose(commands, completion)
+            self._replica.writes.propose(commands, completion)
         elif forward.term != self._replica.term:
             # The sender resends them once it has seen a later term.
             completion.fail(DISCARDED)
@@ -303,7 +303,7 @@ class RelayedClient:
                 # Requests rejected here, for example by the ACL check, have no result in the log.
                 mark += PART
             marked = _MarkedCompletion(completion, self._pipeline)
-            self._replica.propose([(_MARK, mark), *commands], marked)
+            self._replica.writes.propose([(_MARK, mark), *commands], marked)
 
     def stop_waiting(self) -> None:
         """Cancel a pending blocking command, because its client is gone."""
@@ -413,7 +413,7 @@ class RelayedClient:
 
     def _close(self) -> None:
         """Break the reference cycles with the pipeline, which serves no further forward."""
-        self._pipeline.propose = self._replica.propose
+        self._pipeline.propose = self._replica.writes.propose
         self._pipeline.part()
 
     def messages_taken(self) -> None:

@@ -177,7 +177,9 @@ class RequestPipeline:
         self.rechecked_request: list[bytes] | None = None
         self._dispatcher = dispatcher
         self._replica = context.replica
-        self.propose: Callable[[Sequence[Command], Completion], None] = context.replica.propose
+        self.propose: Callable[[Sequence[Command], Completion], None] = (
+            context.replica.writes.propose
+        )
         self._leader_tracker = context.leader_tracker
         # Commands that may join a run, by name.
         self._specs = context.table.in_runs
@@ -297,18 +299,20 @@ class RequestPipeline:
         else:
             replies.expect(run)
             may_skip_round = session.lease_reads or self.is_covered
-            (self._read_without_round if may_skip_round else self._replica.read)(commands, slot)
+            (self._read_without_round if may_skip_round else self._replica.reads.read)(
+                commands, slot
+            )
         return run.end
 
     def _read_without_round(self, commands: Sequence[Command], slot: Completion) -> None:
         """Read under an earlier round or the leader's lease, if possible."""
         if self.is_covered:
-            self._replica.read_in_turn(commands, slot)
+            self._replica.reads.read_in_turn(commands, slot)
         elif self.replies.reads_pending == 1:
-            self._replica.read_leased(commands, slot)
+            self._replica.reads.read_leased(commands, slot)
         else:
             # A lease read must not overtake a read that waits for quorum confirmation.
-            self._replica.read(commands, slot)
+            self._replica.reads.read(commands, slot)
 
     def _joins_log(self, spec: CommandSpec, arguments: list[bytes], logged: bool) -> bool:
         """Whether a request that is no plain read or write can go through the log with a run."""

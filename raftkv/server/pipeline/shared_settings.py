@@ -29,7 +29,7 @@ class SharedSettings:
     @property
     def is_available(self) -> bool:
         """Whether the cluster version supports replicated settings, or is about to."""
-        return not self._is_old or self._replica.is_raising_cluster_version
+        return not self._is_old or self._replica.cluster.is_raising_cluster_version
 
     @property
     def _is_old(self) -> bool:
@@ -52,7 +52,7 @@ class SharedSettings:
             reply = b"".join(parts)
             if reply == OK_BYTES:
                 then(True)
-                self._replica.take_token(_Applied(run), ask=not self._replica.is_leader)
+                self._replica.reads.take_token(_Applied(run), ask=not self._replica.is_leader)
             elif reply.startswith(b"-ERR") and self._is_old:
                 # A member of an earlier release has appeared meanwhile.
                 run.resolve([then(False)])

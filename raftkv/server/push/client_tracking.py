@@ -306,7 +306,7 @@ class Tracking:
         replica = self._replica
         if not replica.has_leader:
             return True
-        staleness_ms = replica.staleness_ms()
+        staleness_ms = replica.reads.staleness_ms()
         return staleness_ms is None or staleness_ms > self._behind_ms
 
 

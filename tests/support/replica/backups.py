@@ -32,7 +32,7 @@ class SimulatedNodes(Nodes):
             raise self._failed("down")
         outcomes = []
         slot = SimSlot(lambda results, failure: outcomes.append(failure or results[0]))
-        backups = node.replica.backups
+        backups = node.replica.snapshots.backups
         if verb == "BEGIN":
             backups.begin("reader", slot, keeps_log=bool(arguments))
         else:

@@ -18,6 +18,7 @@ from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
+from raftkv.replica.node_warnings import Warnings
 from raftkv.seams import Completion, Failure
 from raftkv.server.ports import Command, ReplicaListener
 from raftkv.transport.peer_secret import sign
@@ -131,7 +132,7 @@ class SharedStore:
 
 
 class FakeReplica:
-    """Implements `server.ports.Replica`."""
+    """Implements `server.ports.Replica`, and is each of its own parts."""
 
     busy_ms = 0
 
@@ -159,7 +160,7 @@ class FakeReplica:
         self.proposed: list[tuple[list[Command], Completion]] = []
         self.reading: list[tuple[list[Command], Completion]] = []
         self.sliced: list[tuple[Command, Completion, bool]] = []
-        self.snapshots: list[Completion] = []
+        self.snapshot_requests: list[Completion] = []
         self.transfers: list[tuple[NodeId | None, Completion]] = []
         self.changes: list[tuple[MembershipChange, Completion]] = []
         self.followed = {}
@@ -173,8 +174,9 @@ class FakeReplica:
         self.awaited: list[tuple[Term, Index, Completion]] = []
         self.stale_ms: int | None = 0
         self.executed: int = 0
-        self.password_warning = ""
-        self.snapshot_limits = Limits()
+        self.warnings = Warnings()
+        self.limits = Limits()
+        self.reads = self.writes = self.snapshots = self.cluster = self
 
     # --------------------------------------------------------- called by the server
 
@@ -280,8 +282,8 @@ class FakeReplica:
         self.sliced.append((command, slot, linearizable))
         self._schedule()
 
-    def take_snapshot(self, slot: Completion) -> None:
-        self.snapshots.append(slot)
+    def take(self, slot: Completion) -> None:
+        self.snapshot_requests.append(slot)
         self._schedule()
 
     def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
@@ -318,7 +320,7 @@ class FakeReplica:
             dataset_bytes=store.dataset_bytes,
             dataset_bytes_max=store.dataset_bytes_max,
             disk_full=False,
-            password_warning=self.password_warning,
+            password_warning=self.warnings.text("password"),
             admitted=True,
             saving=self.saving,
             ttl_ms_average=store.average_ttl_ms,
@@ -367,7 +369,7 @@ class FakeReplica:
         sliced, self.sliced = self.sliced, []
         for command, slot, _ in sliced:
             slot.resolve([self._execute(command)])
-        snapshots, self.snapshots = self.snapshots, []
+        snapshots, self.snapshot_requests = self.snapshot_requests, []
         for slot in snapshots:
             slot.resolve([self.shared.store.applied_index])
         self.end_turn()

@@ -60,10 +60,10 @@ class Server:
         self.service.flush_queue.call_soon = lambda call: self._later(0.00001, call)
         self.service.flush_queue.call_later = self._later
         node.receive = self._receive
-        _before(self.replica, "peer_up", lambda peer, _hello: self.listener.peer_up(peer))
-        _before(self.replica, "peer_down", self.listener.peer_down)
-        _before(self.replica._reads, "begin", self._count_round)
-        _before(self.replica._follower_reads._reads, "begin", self._count_round)
+        _before(self.replica.peers, "peer_up", lambda peer, _hello: self.listener.peer_up(peer))
+        _before(self.replica.peers, "peer_down", self.listener.peer_down)
+        _before(self.replica.reads.rounds, "begin", self._count_round)
+        _before(self.replica.reads.follower._reads, "begin", self._count_round)
         for peer in node.cluster.network.linked(node.name):
             self.listener.peer_up(NodeId(peer))
         self.service.leader_changed()
@@ -82,7 +82,7 @@ class Server:
 
     def _receive(self, source: NodeId, kind: int, body: bytes) -> None:
         if kind in (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_BUSY):
-            self.replica.receive(source, kind, body)
+            self.replica.peers.receive(source, kind, body)
         else:
             self.listener.received(source, kind, body)
 

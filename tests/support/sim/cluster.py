@@ -314,7 +314,7 @@ class Cluster:
     # ------------------------------------------------------------------- clients
 
     def propose(self, node: SimNode, command: Command, slot: SimSlot) -> None:
-        node.replica.propose([command], slot)
+        node.replica.writes.propose([command], slot)
 
     def applied(self, node: SimNode) -> Index:
         return Index(node.replica.store.applied_index)

@@ -34,7 +34,7 @@ def write(cluster: Cluster, value: bytes = b"value") -> None:
     """Set `key` through the leader and wait for the acknowledgement."""
     answers: list[object] = []
     slot = SimSlot(lambda results, failure: answers.append((results, failure)))
-    leader_of(cluster).replica.propose([(Opcode.SET, b"key", value)], slot)
+    leader_of(cluster).replica.writes.propose([(Opcode.SET, b"key", value)], slot)
     cluster.run_until(lambda: bool(answers))
     assert answers == [(["OK"], None)]
 

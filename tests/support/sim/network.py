@@ -123,7 +123,7 @@ class SimNetwork:
         self._generation += 1
         link = _Link(self._generation, one, other)
         self._links[pair] = link
-        first_hello, second_hello = first.replica.hello(), second.replica.hello()
+        first_hello, second_hello = first.replica.cluster.hello(), second.replica.cluster.hello()
         self._announce(link, one, other, second_hello)
         self._announce(link, other, one, first_hello)
 
@@ -143,7 +143,7 @@ class SimNetwork:
         def up() -> None:
             if self._links.get(self._pair(here, there)) is link and self.nodes[here].alive:
                 link.announced.add((there, here))
-                self.nodes[here].replica.peer_up(NodeId(there), hello)
+                self.nodes[here].replica.peers.peer_up(NodeId(there), hello)
 
         # Nothing may arrive on the link before it is announced.
         at = self.world.now_ms + self.world.random.uniform(0.05, 2)
@@ -158,7 +158,7 @@ class SimNetwork:
             self._settle(link, one, other)
             for here, there in ((one, other), (other, one)):
                 if self.nodes[here].alive:
-                    self.nodes[here].replica.peer_down(NodeId(there))
+                    self.nodes[here].replica.peers.peer_down(NodeId(there))
         self.connect_soon(one, other)
 
     def _settle(self, link: _Link, one: str, other: str) -> None:
@@ -310,8 +310,8 @@ class SimNetwork:
         if queue and node.alive:
             link.arrived_bytes[way] = size
             self.delivered_ms[way] = self.world.now_ms
-            if node.replica._version_upgrade.newest >= cluster_version.VERSION_5:
-                node.guarded(lambda: node.replica.receiving(NodeId(way[0])))
+            if node.replica.cluster.version_upgrade.newest >= cluster_version.VERSION_5:
+                node.guarded(lambda: node.replica.peers.receiving(NodeId(way[0])))
 
     def stall(self, directions: Iterable[Direction]) -> None:
         """Queue all frames in these directions until `release`."""
@@ -358,7 +358,7 @@ class SimNetwork:
 
 def knows_busy_frames(node: SimNode) -> bool:
     """Return whether a node is alive and its version supports busy frames."""
-    return node.alive and node.replica._version_upgrade.newest >= cluster_version.VERSION_4
+    return node.alive and node.replica.cluster.version_upgrade.newest >= cluster_version.VERSION_4
 
 
 class NodeNetwork:

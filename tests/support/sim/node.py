@@ -276,10 +276,13 @@ class SimNode:
     def _watch(self) -> None:
         """Hook the invariant checks into this replica."""
         invariants, replica = self.cluster.invariants, self.replica
-        step, append = replica._core.step, replica._wal.append
-        note_applied = replica._corruption_check.note_applied
-        switch, hand_over = replica._version_upgrade.take, replica._leader_transfer.begin
-        batch_clock = replica._batch_clock
+        step, append = replica._core.step, replica.context.wal.append
+        note_applied = replica.cluster.corruption_check.note_applied
+        switch, hand_over = (
+            replica.cluster.version_upgrade.take,
+            replica.cluster.leader_transfer.begin,
+        )
+        batch_clock = replica.writes.clock
         stamp = batch_clock.stamp
         turn, notify = replica._turn, replica._notify_listener
         told_index = replica.store.applied_index
@@ -290,7 +293,7 @@ class SimNode:
             self.has_unflushed_reply = False
             turn()
             invariants.checks[invariant] += 1
-            if replica.stopped is None and (
+            if replica.context.stopped is None and (
                 self.has_unflushed_reply or replica.store.applied_index != told_index
             ):
                 raise Violation(f"{self.name} ends a turn silently", invariant=invariant)
@@ -344,12 +347,12 @@ class SimNode:
 
         replica._turn = watched_turn  # type: ignore[method-assign]
         replica._notify_listener = watched_notify  # type: ignore[method-assign]
-        replica._leader_transfer.begin = watched_handover  # type: ignore[method-assign]
-        replica._version_upgrade.take = watched_switch  # type: ignore[method-assign]
+        replica.cluster.leader_transfer.begin = watched_handover  # type: ignore[method-assign]
+        replica.cluster.version_upgrade.take = watched_switch  # type: ignore[method-assign]
         replica._core.step = watched_step  # type: ignore[method-assign]
-        replica._wal.append = watched_append  # type: ignore[method-assign]
+        replica.context.wal.append = watched_append  # type: ignore[method-assign]
         batch_clock.stamp = watched_stamp  # type: ignore[method-assign]
-        replica._corruption_check.note_applied = watched_note_applied  # type: ignore[method-assign]
+        replica.cluster.corruption_check.note_applied = watched_note_applied  # type: ignore[method-assign]
         invariants.restarted(self)
 
     def has_other_store(self) -> bool:
@@ -398,7 +401,7 @@ class SimNode:
         except Crash:
             self.crash(power_cut=self.power_cut_on_crash)
             return
-        if self.alive and (self.replica.stopped is not None or self.retired):
+        if self.alive and (self.replica.context.stopped is not None or self.retired):
             self.crash(power_cut=False)
             if self.retired:
                 self.cluster.retire(self)
@@ -423,12 +426,14 @@ class SimNode:
     def knows(self, other: SimNode) -> bool:
         """Return whether this node wants a link with `other`."""
         return any(member.id == other.name for member in self.replica.contacts) or (
-            self.replica.may_be_new_member(other.replica.hello())
+            self.replica.peers.may_be_new_member(other.replica.cluster.hello())
         )
 
     def refused(self, by: SimNode) -> None:
         """Report that an authenticated peer rejected this node as a non-member."""
-        self.guarded(lambda: self.replica.peer_refused(NodeId(by.name), RefusalReason.UNKNOWN_NODE))
+        self.guarded(
+            lambda: self.replica.peers.peer_refused(NodeId(by.name), RefusalReason.UNKNOWN_NODE)
+        )
 
     def _drop_strangers(self) -> None:
         if self.alive:
@@ -450,7 +455,7 @@ class SimNode:
     def receive(self, source: NodeId, kind: int, body: bytes) -> None:
         # Simulated nodes have no server, so a forward only takes up its link.
         if kind != PEER_FORWARD:
-            self.guarded(lambda: self.replica.receive(source, kind, body))
+            self.guarded(lambda: self.replica.peers.receive(source, kind, body))
 
     def _turn(self, life: int) -> None:
         if life != self.life or not self.alive:

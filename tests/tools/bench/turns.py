@@ -95,7 +95,7 @@ class Wires:
     def flush(self) -> None:
         queued, self._queued = self._queued, []
         for node, kind, body in queued:
-            self._group.replicas[node].receive(self._node, kind, body)
+            self._group.replicas[node].peers.receive(self._node, kind, body)
 
 
 class Group:
@@ -132,7 +132,7 @@ class Group:
         for node, replica in self.replicas.items():
             for peer, other in self.replicas.items():
                 if peer != node:
-                    replica.peer_up(peer, other.hello())
+                    replica.peers.peer_up(peer, other.cluster.hello())
 
     def run(self, done: Callable[[], bool]) -> None:
         """Take turns until `done`."""
@@ -163,9 +163,9 @@ def load(
     for batch in range(batches):
         for key in keys[batch * commands : (batch + 1) * commands]:
             if reads:
-                leader.read([(Opcode.GET, key)], answers)
+                leader.reads.read([(Opcode.GET, key)], answers)
             else:
-                leader.propose([(Opcode.SET, key, VALUE)], answers)
+                leader.writes.propose([(Opcode.SET, key, VALUE)], answers)
         wanted = (batch + 1) * commands
         group.run(lambda wanted=wanted: answers.count >= wanted)
     return (time.process_time() - begin_s) / batches * 1e6

@@ -8,6 +8,7 @@ from functools import partial
 from io import BytesIO
 
 import pytest
+from tests.support.replica.snapshots.backups import SimulatedNodes
 
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupReader, write_backup
@@ -23,7 +24,6 @@ from raftkv.replica.snapshots import backups
 from raftkv.replica.snapshots.snapshotter import PINNED_SHARE
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.types import ChangeKind, MembershipChange
-from tests.support.replica.backups import SimulatedNodes
 from tests.support.sim.cluster import Cluster
 from tests.support.sim.node import SimSlot
 
@@ -54,14 +54,14 @@ def answered(cluster, start):
 def write(cluster, value=b"v", count=1):
     for _ in range(count):
         command = (int(Opcode.SET), b"key", value)
-        propose = cluster.leader().replica.propose
+        propose = cluster.leader().replica.writes.propose
         assert answered(cluster, lambda slot: propose([command], slot)) == ["OK"]  # noqa: B023
 
 
 def snapshot(cluster, node):
     write(cluster)
     cluster.run_until(cluster.converged)
-    answered(cluster, node.replica.take_snapshot)
+    answered(cluster, node.replica.snapshots.take)
 
 
 def links_of(cluster, name):
@@ -120,7 +120,7 @@ def test_entries_of_a_deposed_leader_never_reach_the_archive(writer):
     catch_up(nodes, writer)
     before = writer.span
     cluster.network.stall(links_of(cluster, name))
-    old.replica.propose([(int(Opcode.SET), b"lost", b"1")], SimSlot(lambda *_: None))
+    old.replica.writes.propose([(int(Opcode.SET), b"lost", b"1")], SimSlot(lambda *_: None))
     assert isinstance(follow_once(nodes, writer), Stalled)
     assert writer.span == before
     cluster.run_until(lambda: cluster.leader() not in (None, old))
@@ -139,7 +139,7 @@ def test_an_entry_is_served_only_once_it_is_applied():
     nodes = SimulatedNodes(cluster, leader.replica.node_id)
 
     def keep_proposing(*_):
-        leader.replica.propose([(int(Opcode.SET), b"key", b"v")], SimSlot(keep_proposing))
+        leader.replica.writes.propose([(int(Opcode.SET), b"key", b"v")], SimSlot(keep_proposing))
 
     for _ in range(4):
         keep_proposing()
@@ -205,7 +205,7 @@ def test_the_addresses_follow_changes_of_the_members(writer):
     catch_up(nodes, writer)
     assert len(nodes.addresses) == 3
     change = MembershipChange(kind=ChangeKind.REMOVE, node=gone)
-    assert answered(cluster, lambda slot: leader.change_membership(change, slot)) == ["OK"]
+    assert answered(cluster, lambda slot: leader.cluster.change_membership(change, slot)) == ["OK"]
     catch_up(nodes, writer)
     assert set(nodes.addresses) == {"n1", "n2", "n3"} - {gone}
 
@@ -224,10 +224,10 @@ def test_a_pruned_snapshot_stays_readable_until_its_reader_falls_silent(monkeypa
     offer = pruned_offer()
     assert write_backup(BytesIO(), offer.origin, nodes.blocks_of(offer), NO_KEYS).meta.keys == 1
     offer = pruned_offer()
-    assert node.replica.backups.pinned_index() == offer.index
+    assert node.replica.snapshots.backups.pinned_index() == offer.index
     monkeypatch.setattr(backups, "SILENCE_MS_MAX", 100)
     cluster.run(300)
-    assert node.replica.backups.pinned_index() is None
+    assert node.replica.snapshots.backups.pinned_index() is None
     with pytest.raises(NodeFailedError, match=f"no longer has a snapshot at index {offer.index}"):
         nodes.blocks_of(offer)()
 
@@ -237,7 +237,7 @@ def test_a_skipped_entry_is_served_as_a_no_op():
     cluster = started()
     replica = cluster.leader().replica
     entry = (replica.store.applied_index, replica.term)
-    admission = replica._admission
+    admission = replica.log.admission
     admission.identity = dataclasses.replace(admission.identity, skipped=(entry,))
     reply = SimulatedNodes(cluster, replica.node_id).read_log(entry[0])
     assert reply.records[0] == bytes((KIND_NOOP,))
@@ -261,14 +261,18 @@ def test_a_received_snapshot_is_not_served_before_its_users_are_in_force():
     # Enough keys for loading to take several steps.
     for batch in range(3):
         commands = [(int(Opcode.SET), b"%d/%d" % (batch, at), b"v" * 1000) for at in range(50)]
-        answered(cluster, partial(cluster.leader().replica.propose, commands))
-    (index,) = answered(cluster, cluster.leader().replica.take_snapshot)
+        answered(cluster, partial(cluster.leader().replica.writes.propose, commands))
+    (index,) = answered(cluster, cluster.leader().replica.snapshots.take)
     node.start()
     file = f"{index:020d}-"
     cluster.run_until(lambda: any(one.startswith(file) for one in node.disk.names("snapshots")))
-    (reply,) = answered(cluster, lambda slot: node.replica.backups.read("reader", index, 0, slot))
+    (reply,) = answered(
+        cluster, lambda slot: node.replica.snapshots.backups.read("reader", index, 0, slot)
+    )
     assert node.replica.store.applied_index < index
     assert isinstance(reply, ErrorReply)
     cluster.run_until(cluster.converged)
-    (reply,) = answered(cluster, lambda slot: node.replica.backups.read("reader", index, 0, slot))
+    (reply,) = answered(
+        cluster, lambda slot: node.replica.snapshots.backups.read("reader", index, 0, slot)
+    )
     assert isinstance(reply, bytes)

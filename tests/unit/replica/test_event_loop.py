@@ -7,6 +7,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,7 +21,7 @@ class FakeReplica:
     def __init__(self, clock: SystemClock, due_in_ms: int = 10_000) -> None:
         self._clock = clock
         self.due_in_ms = due_in_ms
-        self.stopped: object = None
+        self.context = SimpleNamespace(stopped=None)
         self.due_ms = clock.now_ms() + due_in_ms
         self.turns: list[int] = []
         self.turned = asyncio.Event()

@@ -49,7 +49,7 @@ def written(count: int = 60, *, seed: int = 21, size: int = 400) -> tuple[Cluste
         done: list[Any] = []
         completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (Opcode.APPEND, b"key%d" % (number % 5), b"x" * size, LIMIT)
-        leader.replica.propose([command], completion)
+        leader.replica.writes.propose([command], completion)
         cluster.run_until(lambda done=done: bool(done))
     cluster.run_until(cluster.converged)
     cluster.run(500)

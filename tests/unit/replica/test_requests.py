@@ -27,7 +27,9 @@ def test_a_leader_that_is_cut_off_answers_no_read_of_the_whole_store(opcode):
 
     def read():
         completion = TestSlot()
-        leader.replica.read_sliced((int(opcode), *SLICED[opcode]), completion, linearizable=True)
+        leader.replica.reads.read_sliced(
+            (int(opcode), *SLICED[opcode]), completion, linearizable=True
+        )
         cluster.run_until(lambda: bool(completion.answers))
         return completion.answer
 

@@ -58,7 +58,7 @@ def call(cluster, method, *arguments):
 def write(cluster, count, prefix=b"key"):
     for number in range(count):
         command = (int(Opcode.SET), prefix + b"%d" % number, VALUE)
-        assert call(cluster, cluster.leader().replica.propose, [command]) == ["OK"]
+        assert call(cluster, cluster.leader().replica.writes.propose, [command]) == ["OK"]
 
 
 def parts(cluster):
@@ -83,23 +83,23 @@ def test_the_new_roles_need_cluster_version_4_and_room(role):
 def test_a_cluster_founded_with_roles_refuses_older_releases_from_the_start():
     for node in started().nodes.values():
         assert node.replica.store.cluster_version == cluster_version.UNKNOWN
-        assert node.replica.required_cluster_version == cluster_version.VERSION_4
+        assert node.replica.cluster.required_cluster_version == cluster_version.VERSION_4
 
 
 def test_a_witness_has_users_but_no_keys():
     cluster = founded()
     leader, _, witness = parts(cluster)
-    call(cluster, leader.replica.propose, [(int(Opcode.ACL_SETUSER), b"ann", b"on")])
+    call(cluster, leader.replica.writes.propose, [(int(Opcode.ACL_SETUSER), b"ann", b"on")])
     write(cluster, 2)
-    call(cluster, witness.replica.take_snapshot)
+    call(cluster, witness.replica.snapshots.take)
     witness.crash(power_cut=True)
     witness.start()
     settle(cluster)
     replica, get = witness.replica, (int(Opcode.GET), b"key0")
     assert (replica.store.key_count, replica.status().state_hash) == (0, "")
     reads = [(int(Opcode.ACL_USERS),), get]
-    assert call(cluster, replica.read_by_index, reads) == [[b"ann", b"default"], NO_DATA]
-    assert call(cluster, replica.propose, [get]) == NOT_LEADER
+    assert call(cluster, replica.reads.read_by_index, reads) == [[b"ann", b"default"], NO_DATA]
+    assert call(cluster, replica.writes.propose, [get]) == NOT_LEADER
 
 
 @pytest.mark.parametrize(
@@ -160,7 +160,7 @@ def test_a_full_witness_stops_writes_until_the_data_voter_is_back():
     other.crash(power_cut=True)
     witness.disk.space = witness.disk.used_bytes + 300 * 1024
     writes = ([(int(Opcode.SET), b"%d" % number, VALUE)] for number in range(120))
-    answers = (call(cluster, leader.replica.propose, one) for one in writes)
+    answers = (call(cluster, leader.replica.writes.propose, one) for one in writes)
     acknowledged = next(count for count, answer in enumerate(answers) if answer != ["OK"])
     assert acknowledged > 0
     assert witness.replica.status().disk_full
@@ -180,7 +180,7 @@ def test_a_witness_that_is_far_behind_catches_up_while_a_data_voter_is_down():
     cluster = founded()
     leader, other, witness = parts(cluster)
     witness.crash(power_cut=True)
-    call(cluster, leader.replica.propose, [(int(Opcode.ACL_SETUSER), b"ann", b"on")])
+    call(cluster, leader.replica.writes.propose, [(int(Opcode.ACL_SETUSER), b"ann", b"on")])
     write(cluster, 80)
     for node in (other, leader):
         node.crash(power_cut=True)
@@ -200,7 +200,7 @@ def test_a_member_joins_in_its_role_after_the_log_was_compacted(role):
     cluster = founded(VOTER, VOTER, spares=1)
     write(cluster, 60)
     change = MembershipChange(kind=ChangeKind.ADD, node="n3", client="n3:1", peer="n3:2", role=role)
-    assert call(cluster, cluster.leader().replica.change_membership, change) == ["OK"]
+    assert call(cluster, cluster.leader().replica.cluster.change_membership, change) == ["OK"]
     cluster.join("n3", is_witness=role is WITNESS)
     cluster.run(3000)
     status = cluster.nodes["n3"].replica.status()
@@ -213,12 +213,12 @@ def test_a_member_joins_in_its_role_after_the_log_was_compacted(role):
 def test_a_snapshot_waits_only_briefly_for_a_data_voter_that_is_down():
     cluster = founded()
     leader, other, _ = parts(cluster)
-    call(cluster, leader.replica.take_snapshot)
+    call(cluster, leader.replica.snapshots.take)
     assert "snapshot_unverified" not in cluster.events
     other.crash(power_cut=False)
     write(cluster, 1)
     begun_ms = cluster.world.now_ms
-    assert call(cluster, leader.replica.take_snapshot) == [leader.replica.status().snapshot_index]
+    assert call(cluster, leader.replica.snapshots.take) == [leader.replica.status().snapshot_index]
     assert cluster.world.now_ms - begun_ms < 5000
     assert cluster.events["snapshot_unverified"] == 1
 
@@ -227,15 +227,15 @@ def test_an_observer_serves_linearizable_and_bounded_reads():
     cluster = founded(VOTER, VOTER, OBSERVER)
     write(cluster, 1)
     replica, get = cluster.nodes["n3"].replica, (int(Opcode.GET), b"key0")
-    assert call(cluster, replica.read_by_index, [get]) == [VALUE]
+    assert call(cluster, replica.reads.read_by_index, [get]) == [VALUE]
     cluster.run(300)
-    assert replica.can_read_by_index
-    assert replica.read_local(get, 500, 0) == VALUE
+    assert replica.reads.can_read_by_index
+    assert replica.reads.read_local(get, 500, 0) == VALUE
 
 
 def change(cluster, kind, **fields):
     request = MembershipChange(kind=kind, node="n3", **fields)
-    assert call(cluster, cluster.leader().replica.change_membership, request) == ["OK"]
+    assert call(cluster, cluster.leader().replica.cluster.change_membership, request) == ["OK"]
 
 
 def refusal(cluster):

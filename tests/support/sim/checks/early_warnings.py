@@ -360,7 +360,7 @@ class Foresight:
     def _look_at_arrivals(self, now_ms: float) -> None:
         for name, node in self._cluster.nodes.items():
             if node.alive:
-                for item in node.replica._inbox.items:
+                for item in node.replica.log.inbox.items:
                     if type(item) in (PeerMessage, PeerSending):
                         self._unread_ms[item.node, name] = now_ms
                     elif type(item) is PeerBusy:

@@ -501,13 +501,13 @@ class Invariants:
 
     def nothing_leaves_a_stopped_node(self, node: SimNode) -> None:
         self.checks["nothing_leaves_a_stopped_node"] += 1
-        stopped = node.replica.stopped
+        stopped = node.replica.context.stopped
         if node.disk.failed or (stopped is not None and not node.retired):
             raise self._broken("nothing_leaves_a_stopped_node", node, "speaks after its end")
 
     def a_failed_disk_stops_the_node(self, node: SimNode) -> None:
         self.checks["a_failed_disk_stops_the_node"] += 1
-        if node.disk.failed and node.replica.stopped is None:
+        if node.disk.failed and node.replica.context.stopped is None:
             raise self._broken("a_failed_disk_stops_the_node", node, "goes on")
 
     def no_message_before_its_write(

@@ -42,8 +42,8 @@ class _FrontEnd:
         self._node = node
         replica: Any = node.replica
         timeout_ms = config.timing.election_timeout_ms[1]
-        self.leader_tracker = LeaderTracker(replica, replica._clock, timeout_ms)
-        self._accounts = Accounts(replica, InitialPassword("", replica, replica._observer))
+        self.leader_tracker = LeaderTracker(replica, replica.context.clock, timeout_ms)
+        self._accounts = Accounts(replica, InitialPassword("", replica, replica.context.observer))
         self._session = ClientSession(config)
         self._rests_until_ms = 0.0
 
@@ -137,7 +137,7 @@ class Rights:
             )
 
         slot = SimSlot(answered, leader)
-        leader.guarded(lambda: leader.replica.propose([TAKEN if takes else GIVEN], slot))
+        leader.guarded(lambda: leader.replica.writes.propose([TAKEN if takes else GIVEN], slot))
 
     def _crashed(self, node: SimNode) -> None:
         """Abandon a request whose node has crashed."""
@@ -172,4 +172,4 @@ class Rights:
                     invariant="no_write_passes_a_taken_right",
                 )
 
-        node.replica.propose([COMMAND], SimSlot(answered, node))
+        node.replica.writes.propose([COMMAND], SimSlot(answered, node))

@@ -96,7 +96,7 @@ class OddRequests:
                 self._session = results[0]
 
         slot = SimSlot(answered, leader)
-        leader.guarded(lambda: leader.replica.propose(commands, slot))
+        leader.guarded(lambda: leader.replica.writes.propose(commands, slot))
 
     def _draw(self) -> list[Command]:
         """Pick a case. Its keys stay until the next one, so that snapshots contain them."""

@@ -283,7 +283,9 @@ class _Client:
             readers.counts["past_linearizable" if linearizable else "past_local"] += 1
             self._go_on(command, results[0])
 
-        node.replica.read_sliced(command, SimSlot(answered, asked=node), linearizable=linearizable)
+        node.replica.reads.read_sliced(
+            command, SimSlot(answered, asked=node), linearizable=linearizable
+        )
 
     def _go_on(self, command: Command, answer: Any) -> None:
         """If the reply was a page of a range, remember the request for the next page."""

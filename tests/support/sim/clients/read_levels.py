@@ -34,11 +34,11 @@ def read_at_some_level(node: SimNode, commands: list[Command], slot: SimSlot) ->
     """Read with a randomly chosen linearizable method."""
     choice = node.world.random.random()
     if choice < 0.4:
-        node.replica.read(commands, slot)
+        node.replica.reads.read(commands, slot)
     elif choice < 0.7:
-        node.replica.read_leased(commands, slot)
+        node.replica.reads.read_leased(commands, slot)
     else:
-        node.replica.read_by_index(commands, slot)
+        node.replica.reads.read_by_index(commands, slot)
 
 
 def _judged(
@@ -80,9 +80,9 @@ def read_at_every_level(cluster: Cluster, node: SimNode) -> None:
     """Check a node's lease read, read index and reported staleness."""
 
     def read() -> None:
-        node.replica.read_leased([_READ], _judged(cluster, node, "lease"))
-        node.replica.read_by_index([_READ], _judged(cluster, node, "index"))
-        staleness_ms = node.replica.staleness_ms()
+        node.replica.reads.read_leased([_READ], _judged(cluster, node, "lease"))
+        node.replica.reads.read_by_index([_READ], _judged(cluster, node, "index"))
+        staleness_ms = node.replica.reads.staleness_ms()
         if staleness_ms is not None:
             _judge_age(cluster, node, staleness_ms, "staleness_is_not_understated")
 
@@ -152,14 +152,14 @@ class Readers:
         self._next()
 
     def _leased(self, node: SimNode) -> None:
-        node.replica.read_leased([_READ], _judged(self._cluster, node, "lease", self.note))
+        node.replica.reads.read_leased([_READ], _judged(self._cluster, node, "lease", self.note))
 
     def _by_index(self, node: SimNode) -> None:
-        node.replica.read_by_index([_READ], _judged(self._cluster, node, "index", self.note))
+        node.replica.reads.read_by_index([_READ], _judged(self._cluster, node, "index", self.note))
 
     def _bounded(self, node: SimNode) -> None:
         bound_ms = self._dice.choice(BOUNDS_MS)
-        result = node.replica.read_local(_READ, bound_ms, Index(0))
+        result = node.replica.reads.read_local(_READ, bound_ms, Index(0))
         if isinstance(result, ErrorReply):
             self.note("bounded_refused")
         else:
@@ -167,7 +167,7 @@ class Readers:
             _judge_age(self._cluster, node, bound_ms, "bounded_reads_keep_their_bound")
 
     def _stated(self, node: SimNode) -> None:
-        staleness_ms = node.replica.staleness_ms()
+        staleness_ms = node.replica.reads.staleness_ms()
         if staleness_ms is not None:
             self.note("staleness_stated")
             _judge_age(self._cluster, node, staleness_ms, "staleness_is_not_understated")
@@ -187,7 +187,7 @@ class Readers:
                     invariant="a_token_is_behind_all_that_was_answered",
                 )
 
-        node.replica.take_token(SimSlot(answered), ask=True)
+        node.replica.reads.take_token(SimSlot(answered), ask=True)
 
 
 class _TokenClient:
@@ -220,7 +220,7 @@ class _TokenClient:
     def _learn(self, value: int, node: SimNode) -> None:
         """Remember a value and the matching token."""
         self._known = max(self._known, value)
-        term, _, index = node.replica.token().partition(b"/")
+        term, _, index = node.replica.reads.token().partition(b"/")
         if int(index) > self._token[1]:
             self._token = Term(int(term)), Index(int(index))
 
@@ -235,7 +235,7 @@ class _TokenClient:
         self._written = number = self._written + 1
         command: Command = (Opcode.SET, self._key, b"%d" % number)
         slot = SimSlot(answered, asked=node)
-        node.guarded(lambda: node.replica.propose([command], slot))
+        node.guarded(lambda: node.replica.writes.propose([command], slot))
 
     def _read(self, node: SimNode) -> None:
         term, index = self._token
@@ -245,7 +245,7 @@ class _TokenClient:
             if results is None:
                 self._readers.note("token_late")
                 return
-            value = node.replica.read_local((Opcode.GET, self._key), None, index)
+            value = node.replica.reads.read_local((Opcode.GET, self._key), None, index)
             if isinstance(value, ErrorReply):
                 raise Violation(
                     f"{node.name} has waited for {term}/{index} in vain: {value.message}",
@@ -265,4 +265,4 @@ class _TokenClient:
             self._learn(number, node)
 
         slot = SimSlot(waited, asked=node)
-        node.guarded(lambda: node.replica.await_token(term, index, slot))
+        node.guarded(lambda: node.replica.reads.await_token(term, index, slot))

@@ -109,7 +109,7 @@ class SessionClients:
             if node.is_frozen:
                 self.world.after(node.frozen_for_ms + 0.1, arrive)
                 return
-            node.guarded(lambda: node.replica.propose([command], SimSlot(leave, node)))
+            node.guarded(lambda: node.replica.writes.propose([command], SimSlot(leave, node)))
 
         def leave(results: list[Any] | None, failure: Failure | None) -> None:
             if failure is None:

@@ -226,9 +226,9 @@ class Workload:
                 # Its server redirects every command on keys.
                 slot.fail(NOT_LEADER)
             elif through_log:
-                node.replica.propose(commands, slot)
+                node.replica.writes.propose(commands, slot)
             elif len(commands) == 1 and is_sliced(commands[0]):
-                node.replica.read_sliced(commands[0], slot, linearizable=True)
+                node.replica.reads.read_sliced(commands[0], slot, linearizable=True)
             else:
                 read_at_some_level(node, commands, slot)
 

@@ -53,7 +53,7 @@ class SimNodes(Nodes):
             raise self._failed("no connection")
         replies: list[Any] = []
         slot = SimSlot(lambda results, failure: replies.append(results or [failure]), node)
-        backups = node.replica.backups
+        backups = node.replica.snapshots.backups
         match arguments:
             case ("BEGIN", *keeps_log):
                 node.guarded(lambda: backups.begin(_READER, slot, keeps_log=bool(keeps_log)))
@@ -162,7 +162,7 @@ class Operator:
         def have_compacted() -> bool:
             behind = [node for node in nodes if node.replica._core.log.base_index <= index]
             for node in behind:
-                node.replica.take_snapshot(SimSlot(lambda _results, _failure: None))
+                node.replica.snapshots.take(SimSlot(lambda _results, _failure: None))
             cluster.run(100)
             return not behind
 

@@ -110,7 +110,9 @@ class Ledger:
                     now_ms = self._cluster.world.now_ms
                     self.receipts.append(Receipt(command[1], now_ms, store.log_time_ms))
 
-        node.guarded(lambda: node.replica.propose(commands, SimSlot(answered, node, asked=node)))
+        node.guarded(
+            lambda: node.replica.writes.propose(commands, SimSlot(answered, node, asked=node))
+        )
 
     def serves_within(self, limit_ms: float) -> bool:
         """Run until a new write is acknowledged; return whether one was."""

@@ -166,7 +166,9 @@ def add_member(life: Life, role: MemberRole) -> None:
             return not member.joining
         change = add if member is None else MembershipChange(kind=ChangeKind.PROMOTE, node=name)
         if (leader := cluster.leader()) is not None:
-            leader.replica.change_membership(change, SimSlot(lambda _results, _failure: None))
+            leader.replica.cluster.change_membership(
+                change, SimSlot(lambda _results, _failure: None)
+            )
         return False
 
     cluster.run_until(has_role, CONVERGE_MS, invariant="members_can_be_added")

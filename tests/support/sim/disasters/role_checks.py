@@ -169,11 +169,11 @@ class RoleChecks:
 
         def ask() -> None:
             replica = node.replica
-            for request in (replica.propose, replica.read, replica.read_leased):
+            for request in (replica.writes.propose, replica.reads.read, replica.reads.read_leased):
                 request([_READ], SimSlot(answered))
-            replica.read_by_index([_READ], SimSlot(answered))
-            answered([replica.read_stale(_READ)])
-            answered([replica.read_local(_READ, None, Index(0))])
+            replica.reads.read_by_index([_READ], SimSlot(answered))
+            answered([replica.reads.read_stale(_READ)])
+            answered([replica.reads.read_local(_READ, None, Index(0))])
 
         node.guarded(ask)
 
@@ -206,8 +206,10 @@ class RoleChecks:
 
         def serves() -> bool:
             read_at_every_level(self._cluster, node)
-            node.replica.read_by_index([_READ], SimSlot(lambda results, _: served.append(results)))
-            bounded = node.replica.read_local(_READ, 500, Index(0))
+            node.replica.reads.read_by_index(
+                [_READ], SimSlot(lambda results, _: served.append(results))
+            )
+            bounded = node.replica.reads.read_local(_READ, 500, Index(0))
             return any(served) and not isinstance(bounded, ErrorReply)
 
         self._cluster.run_until(serves, 3000, invariant="an_observer_serves_reads")
@@ -219,7 +221,7 @@ class RoleChecks:
         index = replica.store.applied_index
         # The leader tells the witness with its next heartbeat.
         cluster.run(2 * node.config.timing.heartbeat_ms)
-        replica.take_snapshot(SimSlot(lambda _results, _failure: None))
+        replica.snapshots.take(SimSlot(lambda _results, _failure: None))
         kept_bytes = node.config.limits.snapshot_keep_log_bytes
 
         def has_dropped() -> bool:

@@ -29,7 +29,7 @@ def all_disks_are_admitted(cluster: Cluster) -> bool:
     named = {member.id: member.disk_id for member in cluster.members}
     return all(
         has_its_disk(node)
-        and node.replica._admission.identity.admitted
+        and node.replica.log.admission.identity.admitted
         and named.get(name) == node.replica.disk_id
         for name, node in cluster.nodes.items()
     )

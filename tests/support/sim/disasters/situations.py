@@ -82,7 +82,7 @@ def _write_and_compact(run: Run, cluster: Cluster) -> None:
         cluster.run(250)
         for node in cluster.nodes.values():
             if node.alive:
-                node.replica.take_snapshot(SimSlot(lambda _results, _failure: None))
+                node.replica.snapshots.take(SimSlot(lambda _results, _failure: None))
     cluster.run(random.Random(f"moment of seed {run.seed}").uniform(200, 400))
 
 
@@ -167,7 +167,7 @@ def deposed_leader_survives(run: Run) -> None:
 def _fill(cluster: Cluster, size: int) -> None:
     """Propose a write of this size that leaves no data."""
     commands = [(int(Opcode.SET), b"filler", bytes(size)), (int(Opcode.DEL), b"filler")]
-    leader_of(cluster).replica.propose(commands, SimSlot(lambda _results, _failure: None))
+    leader_of(cluster).replica.writes.propose(commands, SimSlot(lambda _results, _failure: None))
     cluster.run(50)
 
 
@@ -231,7 +231,7 @@ def _new_disk_beside_a_full_witness(run: Run, *, overflows: bool) -> None:
     if not overflows:
         read: list[object] = []
         slot = SimSlot(lambda results, _failure: read.append(results))
-        leader_of(cluster).replica.read([(int(Opcode.GET), b"filler")], slot)
+        leader_of(cluster).replica.reads.read([(int(Opcode.GET), b"filler")], slot)
         cluster.run_until(lambda: any(read), SERVE_MS, invariant="a_full_witness_allows_reads")
     elif survivor.replica._core.has_own_noop:
         raise Violation(f"the witness took the large write: {cluster.describe()}")
@@ -265,7 +265,7 @@ def _change(cluster: Cluster, kind: ChangeKind, name: str, **fields: Any) -> boo
     for _ in range(10):
         answers: list[list[Any] | None] = []
         slot = SimSlot(lambda results, _failure, answers=answers: answers.append(results))
-        leader_of(cluster).replica.change_membership(change, slot)
+        leader_of(cluster).replica.cluster.change_membership(change, slot)
         cluster.run_until(answers.__len__)
         if answers[0] is not None:
             return answers[0] == [OK]

@@ -25,7 +25,7 @@ def ask(cluster: Cluster, commands: list[Command]) -> list[Any]:
         leader = cluster.leader()
         if leader is not None and not any(answers):
             slot = SimSlot(lambda results, _failure: answers.append(results))
-            leader.guarded(lambda: leader.replica.propose(commands, slot))
+            leader.guarded(lambda: leader.replica.writes.propose(commands, slot))
         return any(answers)
 
     cluster.run_until(is_answered, ELECT_MS, invariant="a_new_cluster_serves")

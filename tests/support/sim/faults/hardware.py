@@ -105,7 +105,7 @@ class HardwareNemesis:
         failures = disk.directory_failures
         if self._world.chance(0.6):
             slot = SimSlot(lambda _results, _failure: None, asked=node)
-            node.guarded(lambda: node.replica.take_snapshot(slot))
+            node.guarded(lambda: node.replica.snapshots.take(slot))
 
         def over() -> None:
             disk.directory_sync_fails = False

@@ -125,7 +125,7 @@ class MembershipNemesis:
             kind=kind, node=NodeId(name), client=f"{address}1", peer=f"{address}2", role=role
         )
         slot = SimSlot(answered, asked=leader)
-        leader.guarded(lambda: leader.replica.change_membership(change, slot))
+        leader.guarded(lambda: leader.replica.cluster.change_membership(change, slot))
 
     # ---------------------------------------------------------------- operator
 

@@ -159,7 +159,7 @@ class Nemesis:
                 if raising:
                     raise ConnectionResetError(UNDELIVERABLE)
 
-        node.guarded(lambda: node.replica.propose([command], SimSlot(answered, asked=node)))
+        node.guarded(lambda: node.replica.writes.propose([command], SimSlot(answered, asked=node)))
 
     def probe(self, node: SimNode, count: int = 1, every_ms: float = 10.0) -> None:
         """Send `count` reads to one node."""
@@ -182,7 +182,7 @@ class Nemesis:
                 )
 
         command = (Opcode.GET, b"burst0")
-        node.guarded(lambda: node.replica.read([command], SimSlot(answered, asked=node)))
+        node.guarded(lambda: node.replica.reads.read([command], SimSlot(answered, asked=node)))
 
     def probe_levels(self, node: SimNode) -> None:
         """Read at every level, and check each level's guarantee."""
@@ -199,12 +199,12 @@ class Nemesis:
         self.cluster.foresight.handed_over_ms = self.world.now_ms
         node_id = None if target is None else NodeId(target)
         slot = SimSlot(answered, asked=leader)
-        leader.guarded(lambda: leader.replica.transfer_leadership(node_id, slot))
+        leader.guarded(lambda: leader.replica.cluster.transfer_leadership(node_id, slot))
 
     def ask_snapshot(self, node: SimNode) -> None:
         """Request a snapshot, as an operator may at any time."""
         slot = SimSlot(lambda _results, _failure: None, asked=node)
-        node.guarded(lambda: node.replica.take_snapshot(slot))
+        node.guarded(lambda: node.replica.snapshots.take(slot))
 
     # --------------------------------------------------------------- processes
 

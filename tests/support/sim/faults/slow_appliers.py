@@ -24,7 +24,7 @@ def stop_with_snapshot(node: SimNode, *, power_cut: bool = False) -> None:
 
     def write() -> None:
         with contextlib.suppress(StorageError):
-            for job in node.replica.shutdown_snapshot() or ():
+            for job in node.replica.snapshots.at_shutdown() or ():
                 job()
 
     node.guarded(write)
@@ -54,7 +54,7 @@ class SlowAppliers:
             and node.frozen_for_ms < 5
         ):
             replica._core.pace_applying(slowly=True)
-            replica._snapshots.snapshotter.note_apply_time(entry_ms)
+            replica.snapshots.snapshotter.note_apply_time(entry_ms)
             stall(node, entry_ms, applying=True)
 
 
@@ -98,7 +98,7 @@ class SlowApplierNemesis:
         """Restart one of the slow nodes if its log is now worth a shutdown snapshot."""
         for name in list(self._slow)[:1]:
             node = self._cluster.nodes.get(name)
-            if node and node.alive and node.replica.shutdown_snapshot() is not None:
+            if node and node.alive and node.replica.snapshots.at_shutdown() is not None:
                 self.fired[SHUTDOWN_SNAPSHOT] += 1
                 stop_with_snapshot(node, power_cut=self._dice.random() < 0.3)
                 node.start()

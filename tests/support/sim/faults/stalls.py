@@ -34,7 +34,7 @@ def stall(
     node: SimNode, duration_ms: float, *, applying: bool = False, lost_share: float = 0.0
 ) -> None:
     """Simulate a command of `duration_ms` on a node, with its stall timer ticking."""
-    world, stalls, life = node.world, node.replica.stalls, node.life
+    world, stalls, life = node.world, node.replica.context.stalls, node.life
     end_ms = node.paused_until_ms = world.now_ms + duration_ms
     node.stalled_ms += duration_ms
     if not lost_share and duration_ms < OTHER_MS_MAX:
@@ -76,7 +76,7 @@ def _a_tick_changes_nothing(node: SimNode) -> None:
     engine = node.replica._core._engine
     before = _consensus(engine)
     try:
-        node.replica.stalls.tick()
+        node.replica.context.stalls.tick()
     except Exception as error:
         raise Violation(f"{node.name} raises {error!r} in a tick", invariant=invariant) from error
     if _consensus(engine) != before:
@@ -174,7 +174,7 @@ class StallNemesis:
             self._entry = (node.replica._core.log.last_index + 1, duration_ms, set(cluster.nodes))
 
     def _can_stall(self, node: SimNode) -> bool:
-        return node.alive and not node.is_frozen and node.replica.stalls.current is None
+        return node.alive and not node.is_frozen and node.replica.context.stalls.current is None
 
     def _cut_off(self, node: SimNode, duration_ms: float) -> None:
         """Stall an isolated node, which assumes that its peers wait, then read from it."""
@@ -207,6 +207,6 @@ class StallNemesis:
             waiting.remove(node.name)
             if is_free:
                 stall(node, duration_ms * self._dice.uniform(0.7, 1.3), applying=True)
-        elif self._writing_ms and is_free and node.replica._batches.pending:
+        elif self._writing_ms and is_free and node.replica.writes.batches.pending:
             stall(node, self._writing_ms)
             self._writing_ms = 0.0

@@ -95,8 +95,11 @@ class Versions:
 
 def can_link(one: SimNode, other: SimNode) -> bool:
     """Return whether each node supports the cluster version that the other requires."""
-    levels_known = one.replica.hello().cluster_version, other.replica.hello().cluster_version
+    levels_known = (
+        one.replica.cluster.hello().cluster_version,
+        other.replica.cluster.hello().cluster_version,
+    )
     return (
-        levels_known[0] >= other.replica.required_cluster_version
-        and levels_known[1] >= one.replica.required_cluster_version
+        levels_known[0] >= other.replica.cluster.required_cluster_version
+        and levels_known[1] >= one.replica.cluster.required_cluster_version
     )

@@ -26,8 +26,8 @@ from raftkv.engine.syncobj_state import EngineState, PeerState
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.store import KvStore
+from raftkv.replica import durable_log
 from raftkv.replica import recovery as recovery_module
-from raftkv.replica import replica as replica_module
 from raftkv.replica.applier import Applier
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.clock.log_time import LogTime
@@ -233,7 +233,7 @@ class _EagerOutbox(Outbox):
 
 
 _mutant("sent early", "a message is sent only after the state it depends on is synced")(
-    lambda: patched(replica_module, Outbox=_EagerOutbox)
+    lambda: patched(durable_log, Outbox=_EagerOutbox)
 )
 
 

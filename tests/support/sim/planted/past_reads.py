@@ -11,8 +11,8 @@ from raftkv.kv.apply.registry import SLICED_HANDLERS
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import mvcc_reads, ranges
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.replica.read_path import ReadPath
 from raftkv.replica.reads.linearizable import Read
-from raftkv.replica.requests import ReplicaRequests
 
 # Number of retained revisions that are wrongly rejected.
 REFUSED = 20
@@ -20,7 +20,7 @@ REFUSED = 20
 _check = mvcc_reads.check_revision
 _take_back = ranges._Past._take_back
 _page = ranges._page
-_read_sliced = ReplicaRequests.read_sliced
+_read_sliced = ReadPath.read_sliced
 
 
 def _get_of_the_next(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
@@ -63,12 +63,12 @@ def _compacted_early(keyspace: Keyspace, revision: int) -> None:
         )
 
 
-def _read_at_once(replica: Any, command: Command, slot: Any, *, linearizable: bool) -> None:
+def _read_at_once(reads: Any, command: Command, slot: Any, *, linearizable: bool) -> None:
     """Serve a range read without a confirmation round."""
-    if command[0] == Opcode.KV_RANGE and replica.is_leader:
-        replica._read_turns.serve(replica.store, Read([command], slot, sliced=True))
+    if command[0] == Opcode.KV_RANGE and reads._core.serves:
+        reads._turns.serve(reads._context.store, Read([command], slot, sliced=True))
     else:
-        _read_sliced(replica, command, slot, linearizable=linearizable)
+        _read_sliced(reads, command, slot, linearizable=linearizable)
 
 
 def plant_all(
@@ -94,7 +94,7 @@ def plant_all(
         lambda: patched(ranges, _page=_page_behind_the_next)
     )
     mutant("range at once", "a linearizable range waits for a round")(
-        lambda: patched(ReplicaRequests, read_sliced=_read_at_once)
+        lambda: patched(ReadPath, read_sliced=_read_at_once)
     )
     mutant("compacted early", "the oldest retained revisions can be read")(
         lambda: patched(ranges, check_revision=_compacted_early)

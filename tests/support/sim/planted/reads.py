@@ -9,7 +9,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.messages import Freshness
 from raftkv.engine.syncobj_snapshot import SnapshotOverrides
 from raftkv.engine.syncobj_state import PeerState
-from raftkv.replica.read_levels import ReadLevels, _TokenCompletion
+from raftkv.replica.read_path import ReadPath, _TokenCompletion
 from raftkv.types import Index, NodeId
 
 Engine = type[SnapshotOverrides]
@@ -77,7 +77,7 @@ class _FreshUnconfirmed(SnapshotOverrides):
 
 
 def _read_unguarded(levels: Any, command: Any, _bound_ms: Any, _floor_index: Any) -> object:
-    return levels.store.execute(command)
+    return levels._context.store.execute(command)
 
 
 def _resolve_at_once(_levels: Any, _term: Any, _index: Any, slot: Any) -> None:
@@ -85,7 +85,7 @@ def _resolve_at_once(_levels: Any, _term: Any, _index: Any, slot: Any) -> None:
 
 
 def _take_own_token(levels: Any, slot: Any, *, ask: bool) -> None:
-    if ask and not levels.is_leader:
+    if ask and not levels._core.serves:
         levels.read_by_index([], _TokenCompletion(levels, slot))
     else:
         slot.resolve([levels.token()])
@@ -117,11 +117,11 @@ def plant_all(
         _FreshUnconfirmed
     )
     mutant("any staleness", "a bounded read is rejected if the store is too stale")(
-        lambda: patched(ReadLevels, read_local=_read_unguarded)
+        lambda: patched(ReadPath, read_local=_read_unguarded)
     )
     mutant("token unawaited", "a read with a token waits until the token is applied")(
-        lambda: patched(ReadLevels, await_token=_resolve_at_once)
+        lambda: patched(ReadPath, await_token=_resolve_at_once)
     )
     mutant("token of a new leader", "a leader confirms its state before issuing a token")(
-        lambda: patched(ReadLevels, take_token=_take_own_token)
+        lambda: patched(ReadPath, take_token=_take_own_token)
     )

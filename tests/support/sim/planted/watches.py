@@ -9,7 +9,7 @@ from raftkv.engine.ready import KIND_COMMANDS
 from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state.history import PUT, CompactedError, History
-from raftkv.replica.views import ReplicaViews
+from raftkv.replica.replica import Replica
 from raftkv.server.push import key_watches
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import Watch
@@ -112,5 +112,5 @@ def plant_all(
         lambda: patched(History, check=_never_compacted)
     )
     mutant("watch early", "a watch receives only applied changes")(
-        lambda: patched(ReplicaViews, history=property(_foreseen))
+        lambda: patched(Replica, history=property(_foreseen))
     )

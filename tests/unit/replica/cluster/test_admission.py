@@ -80,7 +80,7 @@ def test_a_node_that_is_admitted_remembers_it_after_the_log_that_says_so() -> No
     identity = load_identity(node.disk, node_id="n2")
     assert identity is not None
     assert not identity.admitted
-    assert node.replica._outbox.synced < node.replica._core.log.last_sequence
+    assert node.replica.log.outbox.synced < node.replica._core.log.last_sequence
     node.slow_disk = 1.0
 
     def remembered() -> bool:

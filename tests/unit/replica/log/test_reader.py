@@ -127,7 +127,7 @@ def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
         done: list[Any] = []
         completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, LIMIT)
-        node.replica.propose([command], completion)
+        node.replica.writes.propose([command], completion)
         cluster.run_until(lambda done=done: bool(done))
 
 
@@ -195,7 +195,7 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
         log_memory_bytes_max=0,
     )
     cluster, leader, follower = led(limits)
-    snapshotter = leader.replica._snapshots.snapshotter
+    snapshotter = leader.replica.snapshots.snapshotter
     engine = leader.replica._core._engine
     state = engine.peers[follower.name]
     write(cluster, leader, 20)
@@ -219,7 +219,7 @@ def test_a_read_for_entries_that_a_snapshot_covers_meanwhile_is_harmless() -> No
     engine = leader.replica._core._engine
     cluster.run_until(lambda: engine.peers[follower.name].reading > 0)
     answers: list[Any] = []
-    leader.replica.take_snapshot(
+    leader.replica.snapshots.take(
         SimSlot(lambda results, failure: answers.append(results or failure))
     )
     leader.slow_disk = 1.0

@@ -97,16 +97,16 @@ def test_reads_of_all_kinds_share_a_round_and_each_gets_its_own_answer() -> None
         (int(Opcode.SET), b"b", b"2"),
         (int(Opcode.HSET), b"h", 0, b"field", b"value"),
     ]
-    replica.propose(writes, completion("written"))
+    replica.writes.propose(writes, completion("written"))
     cluster.run_until(lambda: "written" in answers)
     get = int(Opcode.GET)
-    replica.read([(get, b"a")], completion("a"))
-    replica.read([(int(Opcode.HLEN), b"h")], completion("length"))
-    replica.read([(get, b"missing")], completion("missing"))
-    replica.read([(get, b"h")], completion("hash"))
-    replica.read([(get, b"b"), (get, b"a")], completion("two"))
-    replica.read([], completion("none"))
-    replica.read([(get, b"b")], completion("b"))
+    replica.reads.read([(get, b"a")], completion("a"))
+    replica.reads.read([(int(Opcode.HLEN), b"h")], completion("length"))
+    replica.reads.read([(get, b"missing")], completion("missing"))
+    replica.reads.read([(get, b"h")], completion("hash"))
+    replica.reads.read([(get, b"b"), (get, b"a")], completion("two"))
+    replica.reads.read([], completion("none"))
+    replica.reads.read([(get, b"b")], completion("b"))
     cluster.run_until(lambda: len(answers) == 8)
     (wrong_type,) = answers.pop("hash")
     assert isinstance(wrong_type, ErrorReply)
@@ -125,6 +125,6 @@ def test_a_single_read_of_a_round_is_answered() -> None:
     assert leader is not None
     answers: list[Any] = []
     completion = SimSlot(lambda results, failure: answers.append(failure or list(results)))
-    leader.replica.read([(int(Opcode.GET), b"missing")], completion)
+    leader.replica.reads.read([(int(Opcode.GET), b"missing")], completion)
     cluster.run_until(lambda: bool(answers))
     assert answers == [[None]]

@@ -211,13 +211,13 @@ def test_a_replica_tells_of_large_batches() -> None:
     assert leader is not None
     collectors = [NotingCollector() for _ in cluster.nodes]
     for node, collector in zip(cluster.nodes.values(), collectors, strict=True):
-        node.replica._applier._collector = collector
+        node.replica._applier.collector = collector
 
     def write(count: int) -> None:
         done: list[Any] = []
         completion = SimSlot(lambda results, failure: done.append(results or failure))
         value = bytes(100)
-        leader.replica.propose(
+        leader.replica.writes.propose(
             [(int(Opcode.SET), b"key%d" % number, value) for number in range(count)], completion
         )
         cluster.run_until(lambda: bool(done) and cluster.converged())

@@ -41,23 +41,25 @@ def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
         done: list[Any] = []
         completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, LIMIT)
-        node.replica.propose([command], completion)
+        node.replica.writes.propose([command], completion)
         cluster.run_until(lambda done=done: bool(done))
 
 
 def request(node: SimNode) -> list[Any]:
     answers: list[Any] = []
-    node.replica.take_snapshot(SimSlot(lambda results, failure: answers.append(results or failure)))
+    node.replica.snapshots.take(
+        SimSlot(lambda results, failure: answers.append(results or failure))
+    )
     return answers
 
 
 def images(node: SimNode) -> dict[int, bytes]:
-    return node.replica._corruption_check._snapshot_hashes.own
+    return node.replica.cluster.corruption_check._snapshot_hashes.own
 
 
 def agrees(node: SimNode, index: int = 0) -> bool:
     replica = node.replica
-    return replica._corruption_check.verdict(index, replica.configuration) is Verdict.AGREED
+    return replica.cluster.corruption_check.verdict(index, replica.configuration) is Verdict.AGREED
 
 
 def test_all_nodes_hash_the_same_index_also_without_writes() -> None:
@@ -112,8 +114,8 @@ def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_data() -> None:
     write(cluster, leader, 5)
     for node in followers(cluster, leader):
         # They apply the checkpoint, but never hash.
-        node.replica._snapshots.checkpoints._slice_ms = 1 << 60
-        node.replica._snapshots.checkpoints.turn = lambda now_ms, leads: False  # type: ignore[method-assign]
+        node.replica.snapshots.checkpoints._slice_ms = 1 << 60
+        node.replica.snapshots.checkpoints.turn = lambda now_ms, leads: False  # type: ignore[method-assign]
     answers = request(leader)
     cluster.run(20_000)
     assert not answers
@@ -127,7 +129,7 @@ def test_one_that_missed_the_checkpoint_is_asked_for_another() -> None:
     write(cluster, leader, 5)
     away = followers(cluster, leader)
     answers = request(leader)
-    cluster.run_until(lambda: leader.replica._snapshots.snapshotter._attempt is not None)
+    cluster.run_until(lambda: leader.replica.snapshots.snapshotter._attempt is not None)
     for node in away:
         node.crash(power_cut=False)
         node.start()
@@ -165,7 +167,7 @@ def test_a_node_that_waits_for_a_snapshot_knows_how_far_it_is_behind() -> None:
     write(cluster, leader, 400, size=200)
     away.start()
     # It receives the leader's heartbeats, but no entry and no snapshot.
-    away.replica._snapshots._inbox.received = lambda *_: None  # type: ignore[method-assign]
+    away.replica.snapshots._inbox.received = lambda *_: None  # type: ignore[method-assign]
     cluster.run(5000)
     status = away.replica.status()
     assert status.applied_index == 0

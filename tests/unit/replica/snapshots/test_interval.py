@@ -75,7 +75,9 @@ class Filled:
 
     def send(self, commands: list[Command]) -> None:
         done: list[Any] = []
-        self.leader.replica.propose(commands, SimSlot(lambda results, _: done.append(results)))
+        self.leader.replica.writes.propose(
+            commands, SimSlot(lambda results, _: done.append(results))
+        )
         self.cluster.run_until(lambda: bool(done))
         assert done[0]
 
@@ -92,7 +94,7 @@ class Filled:
 
     def snapshot(self) -> None:
         done: list[Any] = []
-        self.leader.replica.take_snapshot(SimSlot(lambda results, _: done.append(results)))
+        self.leader.replica.snapshots.take(SimSlot(lambda results, _: done.append(results)))
         self.cluster.run_until(lambda: bool(done))
 
     def writes_until_snapshot(self) -> int:
@@ -161,7 +163,7 @@ def test_a_small_disk_is_not_filled_by_the_log() -> None:
     disk.space = disk.used_bytes + store_bytes(filled.leader.replica.store) * 3 // 2
     for _ in range(100):
         filled.write(BATCH_KEYS)
-        assert not filled.leader.replica._space.missing_bytes
+        assert not filled.leader.replica.log.space.missing_bytes
     assert filled.writes_until_snapshot() < 96
 
 
@@ -186,7 +188,7 @@ def test_a_long_log_stays_on_disk_and_serves_a_restart_and_a_follower() -> None:
 def test_a_reader_that_is_a_whole_interval_behind_keeps_its_log() -> None:
     filled = Filled(128, size=1)
     position = Index(filled.leader.replica.store.applied_index)
-    filled.leader.replica._snapshots._backups_pinned = lambda: position
+    filled.leader.replica.snapshots.backups.pinned_index = lambda: position
     filled.writes_until_snapshot()
     assert filled.leader.replica._core.log.base_index <= position
     for _ in range(2):

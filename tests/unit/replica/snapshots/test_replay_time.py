@@ -52,7 +52,7 @@ def with_log(replay_ms=2000):
         write(cluster, b"%d" % number)
     cluster.run_until(cluster.converged)
     node = follower_of(cluster)
-    node.replica._snapshots.snapshotter.note_apply_time(replay_ms)
+    node.replica.snapshots.snapshotter.note_apply_time(replay_ms)
     return cluster, node
 
 
@@ -67,7 +67,7 @@ def test_a_shutdown_snapshot_spares_the_replay_but_replaces_no_log_or_snapshot()
         assert (after.snapshot_index, after.first_index) == (0, 1)
         assert node.disk.names("snapshots") == []
     cluster.run_until(lambda: node.replica.status().snapshot_index > 0, 5000)
-    assert node.replica.shutdown_snapshot() is None
+    assert node.replica.snapshots.at_shutdown() is None
 
 
 @pytest.mark.parametrize("cause", ["short replay", "full disk", "failed node"])
@@ -76,7 +76,7 @@ def test_no_shutdown_snapshot_is_written(cause):
     if cause == "full disk":
         node.disk.space = node.disk.used_bytes + 10
     elif cause == "failed node":
-        node.replica.fail(OSError("simulated: failure"))
+        node.replica.context.fail(OSError("simulated: failure"))
     stop_with_snapshot(node)
     assert not node.disk.exists(SHUTDOWN_NAME)
 
@@ -91,7 +91,7 @@ def test_a_bad_shutdown_snapshot_is_ignored_and_the_log_replayed(monkeypatch, fa
         elif fault == "other cluster":
             other = replace(core.configuration, cluster_id="f" * 32)
             patch.setattr(core, "configuration_at", lambda _: other)
-        for job in node.replica.shutdown_snapshot():
+        for job in node.replica.snapshots.at_shutdown():
             job()
     node.crash(power_cut=False)
     file = node.disk.open(SHUTDOWN_NAME)

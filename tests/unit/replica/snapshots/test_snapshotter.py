@@ -37,12 +37,12 @@ def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
         done: list[Any] = []
         completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, LIMIT)
-        node.replica.propose([command], completion)
+        node.replica.writes.propose([command], completion)
         cluster.run_until(lambda done=done: bool(done))
 
 
 def request(node: SimNode, into: list[Any]) -> None:
-    node.replica.take_snapshot(SimSlot(lambda results, failure: into.append(results or failure)))
+    node.replica.snapshots.take(SimSlot(lambda results, failure: into.append(results or failure)))
 
 
 def test_a_request_is_answered_with_the_index_of_a_durable_snapshot() -> None:
@@ -86,7 +86,7 @@ def test_a_request_during_an_attempt_does_not_swallow_the_one_under_way() -> Non
     second: list[Any] = []
     leader.slow_disk = 20.0
     request(leader, first)
-    cluster.run_until(lambda: leader.replica._snapshots.snapshotter._attempt is not None)
+    cluster.run_until(lambda: leader.replica.snapshots.snapshotter._attempt is not None)
     write(cluster, leader, 1)
     request(leader, second)
     cluster.run_until(lambda: bool(first) and bool(second), limit_ms=5000)
@@ -121,18 +121,18 @@ def test_the_log_is_cut_only_behind_a_durable_snapshot() -> None:
 def test_a_full_disk_ends_the_attempt_and_not_the_node() -> None:
     cluster, leader = led()
     write(cluster, leader, 5)
-    real: Callable[..., Any] = leader.replica._snapshots.snapshotter._snapshots.writer
+    real: Callable[..., Any] = leader.replica.snapshots.snapshotter._snapshots.writer
 
     def refuse(*_: Any, **__: Any) -> Any:
         raise DiskFullError("no space")
 
-    leader.replica._snapshots.snapshotter._snapshots.writer = refuse  # type: ignore[method-assign]
+    leader.replica.snapshots.snapshotter._snapshots.writer = refuse  # type: ignore[method-assign]
     answers: list[Any] = []
     request(leader, answers)
     cluster.run_until(lambda: bool(answers))
     assert answers[0].reason == "disk full"
     assert leader.alive
-    leader.replica._snapshots.snapshotter._snapshots.writer = real  # type: ignore[method-assign]
+    leader.replica.snapshots.snapshotter._snapshots.writer = real  # type: ignore[method-assign]
     request(leader, answers)
     cluster.run_until(lambda: len(answers) == 2)
     assert isinstance(answers[1], list)
@@ -144,7 +144,7 @@ def test_an_attempt_that_is_given_up_does_not_take_the_file_of_the_next_one() ->
     write(cluster, leader, 5)
     first: list[Any] = []
     second: list[Any] = []
-    snapshotter = leader.replica._snapshots.snapshotter
+    snapshotter = leader.replica.snapshots.snapshotter
     request(leader, first)
     cluster.run_until(lambda: snapshotter._attempt is not None and snapshotter._attempt.is_written)
     leader.slow_disk = 500.0
@@ -190,7 +190,7 @@ def fill_pieces(cluster: Cluster, node: SimNode, count: int) -> None:
         done: list[Any] = []
         completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (int(Opcode.SET), b"large%d" % number, bytes(PIECE_BYTES_MAX - 100))
-        node.replica.propose([command], completion)
+        node.replica.writes.propose([command], completion)
         cluster.run_until(lambda done=done: bool(done))
 
 
@@ -198,7 +198,7 @@ def begun(cluster: Cluster, node: SimNode) -> tuple[snapshotter._Attempt, list[A
     """Start a snapshot on this node; return the attempt and the list that receives the reply."""
     answers: list[Any] = []
     request(node, answers)
-    snapshotter = node.replica._snapshots.snapshotter
+    snapshotter = node.replica.snapshots.snapshotter
     cluster.run_until(lambda: snapshotter._attempt is not None)
     assert snapshotter._attempt is not None
     return snapshotter._attempt, answers
@@ -211,7 +211,7 @@ def snapshot_ms(cluster: Cluster, node: SimNode, *, log_bytes: int = 0) -> tuple
         The time taken to write it, and the time from its confirmation to its end.
     """
     attempt, answers = begun(cluster, node)
-    node.replica._snapshots.snapshotter.note_applied(log_bytes)
+    node.replica.snapshots.snapshotter.note_applied(log_bytes)
     began_ms = cluster.world.now_ms
     cluster.run_until(lambda: attempt.is_written or attempt.steps is not None)
     written_ms = cluster.world.now_ms
@@ -281,7 +281,7 @@ def test_a_snapshot_that_one_of_the_leader_overtakes_is_given_up_at_once() -> No
     cluster, leader = led(limits)
     fill_pieces(cluster, leader, 20)
     attempt, answers = begun(cluster, leader)
-    leader.replica._snapshots.snapshotter.snapshot_index = Index(attempt.index + 1)
+    leader.replica.snapshots.snapshotter.snapshot_index = Index(attempt.index + 1)
     cluster.run_until(lambda: bool(answers), limit_ms=100)
     assert answers == [[attempt.index + 1]]
     assert not leader.replica.store.is_viewed
@@ -304,7 +304,7 @@ def test_a_disk_that_fails_when_an_overtaken_file_is_removed_stops_the_node(
         raise error
 
     failures: list[BaseException] = []
-    snapshotter = leader.replica._snapshots.snapshotter
+    snapshotter = leader.replica.snapshots.snapshotter
     monkeypatch.setattr(snapshotter, "_fail", failures.append)
     monkeypatch.setattr(SnapshotWriter, "abort", fail)
     snapshotter.snapshot_index = Index(attempt.index + 1)

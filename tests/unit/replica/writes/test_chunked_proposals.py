@@ -53,7 +53,7 @@ class Asker:
 
         completion = SimSlot(answer)
         completion.asker = self
-        (node or leader_of(self.cluster)).replica.propose(list(commands), completion)
+        (node or leader_of(self.cluster)).replica.writes.propose(list(commands), completion)
 
     def wait(self) -> list[Any]:
         self.cluster.run_until(lambda: None not in self.answers)
@@ -92,7 +92,7 @@ def test_no_more_is_read_while_much_waits_for_its_turn() -> None:
     askers = [Asker(cluster) for _ in range(4)]
     for asker in askers[:3]:
         asker.ask(set_to(LARGE))
-    cluster.run_until(lambda: leader._batches._large.waiting)
+    cluster.run_until(lambda: leader.writes.batches._large.waiting)
     assert leader.accepting, "the first one is under way, so that only two wait"
     # A client's requests after its large command wait too.
     askers[2].ask(set_to(LARGE))
@@ -101,7 +101,7 @@ def test_no_more_is_read_while_much_waits_for_its_turn() -> None:
     for asker in askers:
         asker.wait()
     assert leader.accepting
-    assert leader._batches._large._size == 0
+    assert leader.writes.batches._large._size == 0
 
 
 def test_scripts_find_large_values_in_order() -> None:
@@ -144,15 +144,15 @@ def test_a_leader_that_dies_amid_the_chunks_has_done_nothing() -> None:
 def test_no_chunk_leaves_before_all_members_know_them() -> None:
     cluster = upgraded()
     leader = leader_of(cluster).replica
-    leader._batches.chunking_enabled = False
-    leader._batches.add([set_to(LARGE)], SimSlot(lambda _results, _failure: None))
-    (proposal,) = leader._batches.take(0, partial(leader._proposer._encode, leader.store))
+    leader.writes.batches.chunking_enabled = False
+    leader.writes.batches.add([set_to(LARGE)], SimSlot(lambda _results, _failure: None))
+    (proposal,) = leader.writes.batches.take(0, partial(leader.writes._encode, leader.store))
     assert len(proposal.payload) > len(LARGE)
 
 
 def test_a_leader_that_loses_leadership_keeps_no_large_run_for_the_next_term() -> None:
     cluster = upgraded()
-    batches = leader_of(cluster).replica._batches
+    batches = leader_of(cluster).replica.writes.batches
     asker = Asker(cluster)
     asker.ask(set_to(LARGE))
     batches.chunking_enabled = True
@@ -193,7 +193,7 @@ def test_an_idle_cluster_forgets_the_chunks_of_a_command_that_failed() -> None:
     leader = leader_of(cluster).replica
     Asker(cluster).ask(set_to(LARGE))
     cluster.run_until(lambda: leader.store._keyspace.system.chunks)
-    leader._batches.fail_new(NOT_LEADER)
+    leader.writes.batches.fail_new(NOT_LEADER)
     stores = [node.replica.store for node in cluster.nodes.values()]
     cluster.run_until(
         lambda: not any(store._keyspace.system.chunks for store in stores), limit_ms=KEPT_MS + 2000

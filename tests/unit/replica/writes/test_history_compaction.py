@@ -63,7 +63,7 @@ def write(cluster: Cluster, node: SimNode, count: int) -> None:
     for _ in range(0, count, 50):
         done: list[Any] = []
         completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
-        node.replica.propose([(int(Opcode.SET), b"key", b"value")] * 50, completion)
+        node.replica.writes.propose([(int(Opcode.SET), b"key", b"value")] * 50, completion)
         cluster.run_until(lambda done=done: bool(done))
 
 

@@ -230,7 +230,7 @@ def test_each_answered_batch_is_timed_once() -> None:
 def test_what_a_deposed_leader_gives_up_finds_its_way_to_the_next_one() -> None:
     replica = leader_of(healthy()).replica
     completion = TestSlot()
-    batch = replica._batches._begin([(completion, [("command",)])], [("command",)], 1, 0)
+    batch = replica.writes.batches._begin([(completion, [("command",)])], [("command",)], 1, 0)
     replica._answer(
         Ready(WriteSequence(0), outcomes=[ProposalOutcome(batch, True, DISCARDED.reason)]), 0
     )

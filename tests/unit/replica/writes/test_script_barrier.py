@@ -202,7 +202,7 @@ def ask(cluster: Cluster, *commands: tuple[Any, ...], node: Any = None) -> list[
     """Propose one run, and return the list that receives its reply."""
     answers: list[Any] = []
     completion = SimSlot(lambda results, failure: answers.append(results or failure))
-    (node or leader_of(cluster)).replica.propose(list(commands), completion)
+    (node or leader_of(cluster)).replica.writes.propose(list(commands), completion)
     return answers
 
 
@@ -228,10 +228,10 @@ def test_a_write_that_arrives_during_a_barrier_costs_no_turn() -> None:
     answers = [ask(cluster, script(INCR, b"k"))]
     leader.replica.turn()
     woken: list[None] = []
-    wake, leader.replica._wake = leader.replica._wake, lambda: woken.append(None)
+    wake, leader.replica.context.wake = leader.replica.context.wake, lambda: woken.append(None)
     answers += [ask(cluster, script(INCR, b"k")) for _ in range(10)]
     assert not woken
-    leader.replica._wake = wake
+    leader.replica.context.wake = wake
     cluster.network.heal()
     cluster.run_until(lambda: all(answers))
     assert [answer[0][0] for answer in answers] == [*range(1, 12)]

@@ -50,7 +50,7 @@ def ask(cluster: Cluster, *runs: list[Any], repeats: bool = False) -> list[Any]:
     for run in runs:
         completion = SimSlot(answer)
         completion.asker = outcomes
-        leader_of(cluster).replica.propose(run, completion)
+        leader_of(cluster).replica.writes.propose(run, completion)
     return outcomes
 
 
@@ -58,7 +58,7 @@ def entries_until_done(cluster: Cluster, run: list[Any]) -> int:
     store = leader_of(cluster).replica.store
     first, ends = store.applied_index, []
     slot = SimSlot(lambda _, failure: ends.append(failure or store.applied_index))
-    leader_of(cluster).replica.propose(run, slot)
+    leader_of(cluster).replica.writes.propose(run, slot)
     cluster.run_until(lambda: bool(ends))
     return ends[0] - first
 
@@ -101,7 +101,7 @@ def test_the_runs_of_each_client_keep_their_order(cluster) -> None:
 
 @pytest.mark.parametrize("scripts", [0, 3, 8, 12, 30])
 def test_a_large_write_does_not_overtake_an_earlier_write_of_its_client(cluster, scripts) -> None:
-    leader_of(cluster).replica.expect_large()
+    leader_of(cluster).replica.writes.expect_large()
     outcomes = ask(cluster, [SCRIPT] * scripts + [SMALL], [SMALL] * 4, [LARGE])
     cluster.run_until(lambda: len(outcomes) == 3)
     assert leader_of(cluster).replica.store.execute(command("GET", "k")) == LARGE[2]

@@ -78,7 +78,7 @@ def test_no_moment_of_the_replay_is_open(restarts):
     leader = cluster.leader()
     cluster.run_until(lambda: leader.replica.store.cluster_version == cluster_version.NEWEST)
     for command in [*[(int(Opcode.SET), b"key", b"value")] * 20, CLOSE]:
-        leader.replica.propose([command], SimSlot(lambda *_: None))
+        leader.replica.writes.propose([command], SimSlot(lambda *_: None))
         cluster.run(20)
     # One entry for each round trip.
     engine = leader.replica._core._engine
@@ -91,7 +91,7 @@ def test_no_moment_of_the_replay_is_open(restarts):
     def try_to_read(turned):
         if turned is node:
             replica, session = node.replica, ClientSession(node.config)
-            Accounts(replica, InitialPassword("", replica, replica._observer)).admit(session)
+            Accounts(replica, InitialPassword("", replica, replica.context.observer)).admit(session)
             assert session.acl_checker is not None
             if replica.store.key_count:
                 refusals.append(session.acl_checker.refusal([b"GET", b"key"]))

@@ -163,7 +163,7 @@ def test_knowing_a_leader_is_not_enough(node):
     client = provisional(node)
     assert client.ask("RAFT READS STALE") == b"OK"
     node.replica.lead("n2")
-    node.replica.stale_ms, node.replica.can_read_by_index = 0, True
+    node.replica.stale_ms, node.replica.reads.can_read_by_index = 0, True
     assert refusals(client, "GET secret") == [REFUSED]
     ((_, barrier),) = node.replica.indexed
     node.replica.indexed.clear()

@@ -229,7 +229,7 @@ class TestRefused:
         cluster = proxied()
         cluster["n1"].network.is_holding = True
         client = cluster["n2"].client()
-        cluster["n1"].replica.propose = (  # type: ignore[method-assign]
+        cluster["n1"].replica.writes.propose = (  # type: ignore[method-assign]
             lambda commands, slot: slot.fail(DISCARDED)
         )
         client.send("SET a 1")
@@ -313,7 +313,7 @@ class TestDeadline:
         cluster = proxied()
         node = cluster["n2"]
         cluster["n1"].replica.lead(None)
-        node.replica.can_read_by_index = by_index
+        node.replica.reads.can_read_by_index = by_index
         client = node.client()
         client.send("GET a")
         for _ in range(80):

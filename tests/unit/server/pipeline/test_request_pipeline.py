@@ -252,7 +252,7 @@ class TestSliced:
         def answer_at_once(command, slot, *, linearizable):  # type: ignore[no-untyped-def]
             slot.resolve([[]])
 
-        replica.read_sliced = answer_at_once  # type: ignore[method-assign]
+        replica.reads.read_sliced = answer_at_once  # type: ignore[method-assign]
         client.send(pipeline(*["KEYS *"] * 3000))
         for _ in range(3000):
             replica.end_turn()
@@ -506,7 +506,7 @@ class TestFailures:
     def test_a_defect_closes_one_connection_and_is_reported(self) -> None:
         node = Node()
         client, other = node.client(), node.client()
-        node.replica.read = None  # type: ignore[assignment,method-assign]
+        node.replica.reads.read = None  # type: ignore[assignment,method-assign]
         client.send("GET a")
         assert client.transport.aborted
         assert node.observer.events[0][0] == "connection_failed"

@@ -222,7 +222,7 @@ def test_a_leader_change_in_mid_pipeline_keeps_order_and_outcomes(via, fault, se
         if number == moment and fault == "crash":
             old.crash(power_cut=False)
         elif number == moment and fault == "transfer":
-            old.replica.transfer_leadership(None, TestSlot())
+            old.replica.cluster.transfer_leadership(None, TestSlot())
         elif number == moment:
             sim.network.stall(way for n in sim.nodes for way in ((n, old.name), (old.name, n)))
     sim.run_until(lambda: sim.leader() not in (None, old))

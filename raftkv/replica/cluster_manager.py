@@ -1,0 +1,159 @@
+"""This node's place in the cluster: its members, its leader and its version."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftkv.engine.ready import PeerHello
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.replica.cluster.address_check import AddressCheck
+from raftkv.replica.cluster.admission import Admission
+from raftkv.replica.cluster.catch_up import CatchUp
+from raftkv.replica.cluster.leader_transfer import LeaderTransfer
+from raftkv.replica.cluster.membership import Membership, new_role_refusal
+from raftkv.replica.cluster.version_upgrade import VersionUpgrade
+from raftkv.replica.context import ReplicaContext
+from raftkv.replica.snapshots.corruption_check import CorruptionCheck
+from raftkv.seams import SHUTTING_DOWN, Completion
+from raftkv.transport.handshake import RefusalReason
+from raftkv.types import Configuration, Member, MembershipChange, NodeId
+
+
+class ClusterManager:
+    """Changes members and leaders on request, and compares this node with its peers.
+
+    Attributes:
+        last_leader: The latest leader known to have served clients.
+    """
+
+    def __init__(
+        self,
+        context: ReplicaContext,
+        admission: Admission,
+        newest_cluster_version: int,
+        on_configuration: Callable[[Configuration], None],
+    ) -> None:
+        config, core, observer = context.config, context.core, context.observer
+        self._context = context
+        self._core = core
+        self._admission = admission
+        self._on_configuration = on_configuration
+        self.last_leader: NodeId | None = None
+        self.leader_transfer = LeaderTransfer(core, config.timing.request_timeout_ms)
+        self.catch_up = CatchUp(core, config.timing.heartbeat_ms)
+        self.membership = Membership(core, observer, config.timing.request_timeout_ms)
+        own = next((member for member in config.members if member.id == config.node.id), None)
+        self.address_check = AddressCheck(own, observer)
+        self.address_check.compare(core.committed_configuration)
+        # No peer is linked yet, and every hello will carry the result.
+        self.address_check.take_unannounced()
+        self.version_upgrade = VersionUpgrade(
+            config.node.id, observer, newest_cluster_version, config.limits, core.log.last_index
+        )
+        self.corruption_check = CorruptionCheck(
+            node_id=config.node.id,
+            disk=context.disk,
+            network=context.network,
+            observer=observer,
+            now_ms=context.clock.now_ms(),
+        )
+
+    def transfer_leadership(self, target: NodeId | None, completion: Completion) -> None:
+        """Transfer leadership to another voter; `completion` receives the new leader's id.
+
+        Proposals wait during the transfer, so it never loses one or leaves its outcome unknown.
+        """
+        self.leader_transfer.begin(target, completion)
+        self._context.wake()
+
+    def change_membership(self, change: MembershipChange, completion: Completion) -> None:
+        """Change one member; `completion` receives `["OK"]` once the change is committed.
+
+        An invalid change completes with an `ErrorReply`. One that cannot be made yet fails with a
+        definite error.
+        """
+        if self._context.draining or self._context.stopped is not None:
+            completion.fail(SHUTTING_DOWN)
+            return
+        refusal = new_role_refusal(
+            change, self._core.configuration, self._context.store.cluster_version
+        )
+        if refusal and self._core.serves:
+            completion.resolve([ErrorReply(f"ERR {refusal}")])
+            return
+        self.membership.add(change, completion)
+        self._context.wake()
+
+    def hello(self) -> PeerHello:
+        """Return this node's state for the handshake of a new link."""
+        return self._core.hello()._replace(
+            cluster_version=self.version_upgrade.newest,
+            misplaced=bool(self.address_check.warning),
+            skipped=self._admission.identity.skipped,
+        )
+
+    @property
+    def required_cluster_version(self) -> int:
+        """Cluster version that a peer must support to be linked."""
+        required = self.version_upgrade.required(self._context.store.cluster_version)
+        # A cluster that is founded with these roles has them before it has any version.
+        if self._core.configuration.has_version_4_roles:
+            return max(required, cluster_version.OBSERVERS_AND_WITNESSES)
+        return required
+
+    @property
+    def is_raising_cluster_version(self) -> bool:
+        """Whether the cluster version is about to rise, as it does just after bootstrap."""
+        version, upgrade = self._context.store.cluster_version, self.version_upgrade
+        if version == cluster_version.UNKNOWN and not self._core.is_leader:
+            # Members may still be starting; a leader does not wait for those that are down.
+            return upgrade.linked_support_newest
+        return version < upgrade.newest and not upgrade.held_back_by(
+            version, self._core.configuration
+        )
+
+    def contacts_changed(self, contacts: tuple[Member, ...]) -> None:
+        """Tell the node which peers to keep links with."""
+        self._on_configuration(Configuration(self._admission.identity.cluster_id, contacts))
+
+    def leader_changed(self) -> None:
+        """Record and log a new role, term or leader."""
+        core = self._core
+        self.last_leader = core.serving_leader_id or self.last_leader
+        self._context.observer.event(
+            "leader_changed",
+            role=str(core.role),
+            term=core.term,
+            leader=core.leader_id or "",
+            silent_ms=core.leader_silent_ms,
+        )
+
+    def note_committed(self, configuration: Configuration) -> None:
+        """Check this node's identity and addresses against a committed configuration."""
+        self._admission.note_committed(configuration)
+        self.address_check.compare(configuration)
+
+    def check(self, now_ms: int) -> None:
+        """Drop outdated peers, and check this node's role, lag and data against the cluster's."""
+        core, store = self._core, self._context.store
+        for node in self.version_upgrade.take_outdated(store.cluster_version):
+            self._context.network.drop(node, RefusalReason.TOO_OLD.text)
+        self.membership.check_role()
+        if self.catch_up.turn(store.applied_index, now_ms):
+            self.corruption_check.report_soon()
+        if core.is_witness:
+            # It has no hashes to compare.
+            return
+        self.corruption_check.turn(
+            now_ms,
+            store.applied_index,
+            core.configuration,
+            commit_index=core.commit_index,
+            image_format=cluster_version.snapshot_format(store.cluster_version),
+        )
+
+    def close(self) -> None:
+        """Fail the waiting requests, because the node is stopping."""
+        self.leader_transfer.close(SHUTTING_DOWN)
+        self.membership.close(SHUTTING_DOWN)

@@ -1,0 +1,119 @@
+"""What all parts of a replica share: the engine, the store, the node's seams, and how to stop.
+
+A failed write or fsync, damaged data, a broken invariant or any unexpected error, in a turn or in a
+worker's callback, stops the node immediately. It sends no further message or reply, and retries
+nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from traceback import clear_frames
+
+from raftkv.config.schema import Config
+from raftkv.engine.core import ContradictionError
+from raftkv.errors import DamagedDataError
+from raftkv.kv.store import KvStore
+from raftkv.replica.clock.time_keeper import TimeKeeper
+from raftkv.replica.ports import Stopped, stopped_by
+from raftkv.replica.recovery import Recovered
+from raftkv.replica.runtime.guarded_worker import GuardedWorker
+from raftkv.replica.runtime.stalls import Stalls
+from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
+from raftkv.seams import Clock, Network, Observer, Worker
+from raftkv.storage.damage import contradiction_advice
+from raftkv.storage.wal_format import DIRECTORY as WAL_DIRECTORY
+
+
+class ReplicaContext:
+    """The state that every part of a replica may read.
+
+    Attributes:
+        store: The applied state. Installing a snapshot replaces it, so no part may keep it.
+        background: Runs blocking jobs other than syncs; an error in a callback stops the node.
+        wake: Schedules a turn.
+        draining: The node is shutting down, and accepts no more writes.
+        stopped: Why the replica has stopped; None while it runs.
+    """
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        recovered: Recovered,
+        clock: Clock,
+        network: Network,
+        background: Worker,
+        observer: Observer,
+        wake: Callable[[], None],
+        on_stop: Callable[[Stopped], None],
+    ) -> None:
+        self.config = config
+        self.core = core = recovered.core
+        self.store = recovered.store
+        self.disk = recovered.disk
+        self.wal = recovered.wal
+        self.clock = clock
+        self.network = network
+        self.background = GuardedWorker(background, self.fail)
+        self.observer = observer
+        self.wake = wake
+        self._on_stop = on_stop
+        self.draining = False
+        self.stopped: Stopped | None = None
+        self.time_keeper = TimeKeeper(
+            disk=self.disk,
+            background=self.background,
+            clock=clock,
+            observer=observer,
+            store=self.store,
+            fail=self.fail,
+        )
+        self.time_keeper.note_old(core.log.last_index)
+        self.store.measure_idle_times_with(self.time_keeper.present_ms)
+        timing = config.timing
+        self.stalls = Stalls(
+            core, clock, network, observer, timing.election_timeout_ms[0], timing.command_timeout_ms
+        )
+
+    def replace_store(self, store: KvStore) -> None:
+        """Continue with a store that was loaded from a snapshot."""
+        store.inherit_counts(self.store.counts)
+        store.event_queue = self.store.event_queue
+        self.store = store
+        store.measure_idle_times_with(self.time_keeper.present_ms)
+
+    def retire(self, retirement: Stopped) -> None:
+        """Ask the node to shut down, because it was removed from the cluster."""
+        self.observer.event("removed", reason=retirement.reason)
+        self._on_stop(retirement)
+
+    def close(self) -> None:
+        """Mark the replica as stopped, and save the clock readings unless it has failed."""
+        if self.stopped is None or self.stopped.orderly:
+            # After a failure, nothing more may be written.
+            self.time_keeper.close()
+        if self.stopped is None:
+            self.stopped = Stopped(0, "closed")
+        self.stalls.close()
+
+    def fail(self, error: BaseException) -> None:
+        """Stop permanently: send no further message or reply, and write no further record."""
+        if self.stopped is not None:
+            return
+        if isinstance(error, ContradictionError):
+            directory = self.disk.path("")
+            advice = contradiction_advice(directory)
+            error = DamagedDataError(self.disk.path(WAL_DIRECTORY), 0, str(error), advice)
+        self.stalls.close()
+        self.stopped = stopped_by(error)
+        if isinstance(error, EntryFailedError):
+            # If memory ran out, the traceback's frames hold what used it.
+            clear_frames(error.cause.__traceback__)
+            with contextlib.suppress(MemoryError):
+                reason = report_failed_entry(error, self.disk, self.observer)
+                self.stopped = Stopped(self.stopped.exit_code, reason)
+        # Before logging: that may fail without memory, and stopping must not.
+        self._on_stop(self.stopped)
+        self.observer.event("stopped", exit_code=self.stopped.exit_code, reason=self.stopped.reason)

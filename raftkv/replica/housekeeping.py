@@ -1,0 +1,119 @@
+"""The background and periodic work of a replica, done in small pieces at the end of a turn."""
+
+from __future__ import annotations
+
+from raftkv.engine.ready import Ready
+from raftkv.replica.cluster_manager import ClusterManager
+from raftkv.replica.context import ReplicaContext
+from raftkv.replica.durable_log import DurableLog
+from raftkv.replica.incremental_work import IncrementalWork
+from raftkv.replica.snapshot_manager import SnapshotManager
+from raftkv.replica.write_path import WritePath
+from raftkv.replica.writes.history_compaction import HistoryCompaction
+from raftkv.replica.writes.maxmemory import MaxmemoryProposal
+from raftkv.replica.writes.settings import BaselineProposal, SettingsProposal
+
+# Interval between checks for infrequent periodic work. Heartbeats wake the replica often enough.
+UPKEEP_INTERVAL_MS = 20
+
+
+class Housekeeping:
+    """Decides which background work is due, and runs it.
+
+    Attributes:
+        is_freeing: The store has more memory to free, so the next turn must call `tidy_store`.
+    """
+
+    def __init__(
+        self,
+        context: ReplicaContext,
+        *,
+        log: DurableLog,
+        cluster: ClusterManager,
+        snapshots: SnapshotManager,
+        writes: WritePath,
+        incremental: IncrementalWork,
+    ) -> None:
+        config, limits = context.config, context.config.limits
+        self._context = context
+        self._core = context.core
+        self._log = log
+        self._cluster = cluster
+        self._snapshots = snapshots
+        self._writes = writes
+        self._incremental = incremental
+        self._upkeep_ms = 0
+        self.is_freeing = False
+        self._leader_proposals = (
+            self._snapshots.checkpoints,
+            self._cluster.version_upgrade,
+            HistoryCompaction(limits),
+            MaxmemoryProposal(limits.maxmemory),
+            SettingsProposal(config.notifications.keyspace_events),
+            BaselineProposal(config),
+        )
+
+    def run_soon(self) -> None:
+        """Make the periodic work due in the next turn."""
+        self._upkeep_ms = 0
+
+    def turn(self, ready: Ready, now_ms: int) -> bool:
+        """Advance any background work; return whether it may have ended a request or a view."""
+        if ready.wanted:
+            self._log.reader.start(ready.wanted)
+        if self._context.wal.needs_segment():
+            self._log.space.prepare()
+        is_incremental = self._incremental.pending
+        if is_incremental:
+            self._incremental.run_one()
+        if (
+            now_ms >= self._upkeep_ms
+            or ready.leader_changed
+            or (
+                self._cluster.catch_up.is_behind
+                and ready.committed
+                and not self._core.has_backlog()
+            )
+            or self._snapshots.snapshotter.is_busy
+            or self._snapshots.checkpoints.is_hashing
+        ):
+            self._upkeep_ms = now_ms + UPKEEP_INTERVAL_MS
+            self._upkeep(ready, now_ms)
+            return True
+        return is_incremental
+
+    def _upkeep(self, ready: Ready, now_ms: int) -> None:
+        """Run all periodic work that is due."""
+        context, cluster, snapshots = self._context, self._cluster, self._snapshots
+        core, store = context.core, context.store
+        leads = core.has_own_noop
+        snapshots.send(ready.snapshot_peers, store, now_ms)
+        snapshots.snapshotter.turn(store, now_ms)
+        snapshots.backups.turn(now_ms, needs_space=self._log.space.missing_bytes > 0)
+        self._log.durability.mark_if_quiet(now_ms)
+        context.time_keeper.turn(now_ms)
+        cluster.leader_transfer.turn(now_ms)
+        cluster.address_check.turn(core, context.network, cluster.leader_transfer, now_ms)
+        snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
+        if leads:
+            self._writes.clock.steer(now_ms)
+            configuration = core.configuration
+            for kind in self._leader_proposals:
+                command = kind.take(store, configuration, now_ms)
+                if command is not None:
+                    self._writes.propose((command,), kind)
+        cluster.check(now_ms)
+        if core.is_witness:
+            # Its log is also compacted between snapshots.
+            snapshots.snapshotter.cut_wal()
+
+    def tidy_store(self) -> None:
+        """Log the internal errors that commands and reads have hit, and free some memory."""
+        store = self._context.store
+        if store.alarms:
+            alarms, store.alarms = store.alarms, []
+            for alarm in alarms:
+                self._context.observer.event("command_failed", **alarm._asdict())
+        self.is_freeing = store.free_slice()
+        if self.is_freeing:
+            self._context.wake()
