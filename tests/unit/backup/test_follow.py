@@ -8,7 +8,6 @@ from functools import partial
 from io import BytesIO
 
 import pytest
-from tests.support.replica.snapshots.backups import SimulatedNodes
 
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupReader, write_backup
@@ -24,6 +23,7 @@ from raftkv.replica.snapshots import backups
 from raftkv.replica.snapshots.snapshotter import PINNED_SHARE
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.types import ChangeKind, MembershipChange
+from tests.support.replica.backups import SimulatedNodes
 from tests.support.sim.cluster import Cluster
 from tests.support.sim.node import SimSlot
 
