@@ -17,6 +17,7 @@ import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
 from typing import get_args
 
 import click
@@ -35,7 +36,6 @@ from raftkv.server.commands.registry import standard_commands
 from raftkv.server.statistics import CLIENT_ALIASES, CLIENT_METRICS
 from raftkv.transport.credential_reload import TLS_METRICS
 from raftkv.transport.statistics import PEER_METRICS
-from tests.support.sim.faults.scenarios import SCHEMES
 from tests.tools.absent_commands import absent_table
 from tests.tools.commands_page import KINDS, own_rows, redis_rows
 
@@ -110,14 +110,24 @@ def shared_options() -> str:
 
 
 def command_line() -> str:
-    """List every command with its summary and its own options, which `--help` explains."""
+    """List every command with its own options, and a summary unless Redis has it for data."""
     shared = _shared_options()
-    rows = []
+    data = {one.name for one in standard_commands().all() if one.group in ("string", "generic")}
+    data -= {"restore", "scan", "get", "set"}  # These do more than their namesakes.
+    rows, plain = [], []
     for name, command in _commands(raftkv_command):
         text = inspect.cleandoc(command.help or "").partition("\n\n")[0]
         options = ", ".join(option[0] for option in _options(command) if option not in shared)
-        rows.append((f"`{_usage(name, command)}`", text, options))
-    return table(("command", "purpose", "options"), rows)
+        if name in data:
+            plain.append(f"`{name}` ({options})" if options else f"`{name}`")
+        else:
+            rows.append((f"`{_usage(name, command)}`", text, options))
+    return table(("command", "purpose", "options"), rows) + _as_in_redis(plain)
+
+
+def _as_in_redis(names: Iterable[str]) -> str:
+    text = f"These send the Redis command of the same name: {', '.join(names)}."
+    return f"\n{textwrap.fill(text, 120, break_on_hyphens=False)}\n"
 
 
 def redis_commands() -> str:
@@ -176,8 +186,9 @@ def opcodes() -> str:
     handlers.update(registry.SLICED_HANDLERS)
     handlers[Opcode.ANSWER] = transactions._answer
     rows = []
-    for opcode in sorted(Opcode):
-        rows.append((opcode.value, opcode.name, _operands(handlers[opcode])))
+    for operands, group in groupby(sorted(Opcode), lambda one: _operands(handlers[one])):
+        numbers, names = zip(*((str(one.value), one.name) for one in group), strict=True)
+        rows.append((", ".join(numbers), ", ".join(names), operands))
     return table(("opcode", "name", "arguments"), rows)
 
 
@@ -238,9 +249,8 @@ def client_methods() -> str:
         if not name.startswith("_") and name not in ("converse", "decode", "run")
     }
     rows = [(f"`{name}`", summary(one)) for name, one in methods.items() if name not in commands]
-    names = ", ".join(f"`{name}`" for name in methods if name in commands)
-    rest = textwrap.fill(f"These send the Redis command of the same name: {names}.", 120)
-    return f"{table(('name', 'meaning'), rows)}\n{rest}\n"
+    plain = [f"`{name}`" for name in methods if name in commands]
+    return table(("name", "meaning"), rows) + _as_in_redis(plain)
 
 
 def client_errors() -> str:
@@ -261,18 +271,13 @@ def lab_scenarios() -> str:
     return table(("scenario", "fault", "what to expect"), rows)
 
 
-def schemes() -> str:
-    """List the schemes of the simulator."""
-    return table(("scheme", "situation"), [(f"`{one.__name__}`", summary(one)) for one in SCHEMES])
-
-
 TABLES: dict[str, Callable[[], str]] = {
     make.__name__: make
     for make in (
         redis_commands, own_commands, unsupported_commands,
         shared_options, command_line, metrics, metric_aliases,
         opcodes, opcode_constants, raft_messages,
-        state_report, client_arguments, client_methods, client_errors, lab_scenarios, schemes,
+        state_report, client_arguments, client_methods, client_errors, lab_scenarios,
     )
 }  # fmt: skip
 

@@ -7,8 +7,6 @@ the first condition and supplies the second, with random times, nodes and ending
 A scheme is a generator that yields the milliseconds until its next step. One that returns before
 its first yield found no opportunity and is not counted. It releases what it holds even if it is
 closed early.
-
-docs/internals/simulation.md explains each scheme.
 """
 
 from __future__ import annotations
