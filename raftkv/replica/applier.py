@@ -47,7 +47,7 @@ class Applier:
         self._observer = context.observer
         self._time_keeper = context.time_keeper
         self._batches = batches
-        self._snapshotter = snapshots.snapshotter
+        self._snapshot_schedule = snapshots.schedule
         self._checkpoints = snapshots.checkpoints
         self._cluster = cluster
         self._admission = admission
@@ -83,7 +83,7 @@ class Applier:
         stamped, version, skipped = 0, store.cluster_version, self._admission.identity.skipped
         begun_ms = self._clock.now_ms()
         for entry in ready.committed:
-            self._snapshotter.note_applied(len(entry.payload))
+            self._snapshot_schedule.note_applied(len(entry.payload))
             if entry.kind != KIND_COMMANDS:
                 self._apply_raft_entry(entry, store)
             elif skipped and (entry.index, entry.term) in skipped:
@@ -100,12 +100,12 @@ class Applier:
             if store.at_checkpoint:
                 # A snapshot that starts here covers the time so far.
                 now_ms = self._clock.now_ms()
-                self._snapshotter.note_apply_time(now_ms - begun_ms)
+                self._snapshot_schedule.note_apply_time(now_ms - begun_ms)
                 begun_ms = now_ms
                 self._reach_checkpoint(entry, store)
         now_ms = self._clock.now_ms()
         if now_ms != begun_ms:
-            self._snapshotter.note_apply_time(now_ms - begun_ms)
+            self._snapshot_schedule.note_apply_time(now_ms - begun_ms)
         self._core.pace_applying(slowly=store.is_expiring)
         if stamped:
             self._time_keeper.note(stamped, store.log_time_ms, now_ms)

@@ -105,7 +105,7 @@ class Housekeeping:
         cluster.check(now_ms)
         if core.is_witness:
             # Its log is also compacted between snapshots.
-            snapshots.snapshotter.cut_wal()
+            snapshots.compactor.cut_wal()
 
     def tidy_store(self) -> None:
         """Log the internal errors that commands and reads have hit, and free some memory."""

@@ -509,5 +509,5 @@ class Replica:
     def status(self) -> Status:
         """Return an immutable summary of this node's state."""
         return build_status(
-            self.context, self.cluster, self.snapshots.snapshotter, self.log.space, self.warnings
+            self.context, self.cluster, self.snapshots, self.log.space, self.warnings
         )

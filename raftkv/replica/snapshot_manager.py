@@ -19,9 +19,11 @@ from raftkv.replica.recovery import Recovered
 from raftkv.replica.snapshots import shutdown, transfer
 from raftkv.replica.snapshots.backups import Backups
 from raftkv.replica.snapshots.checkpoints import Checkpoints
+from raftkv.replica.snapshots.compactor import Compactor
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.replica.snapshots.interval import shortens_restart
 from raftkv.replica.snapshots.keyless import KeylessSnapshots
+from raftkv.replica.snapshots.schedule import SnapshotSchedule
 from raftkv.replica.snapshots.snapshotter import Snapshotter
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.seams import SHUTTING_DOWN, Completion
@@ -82,31 +84,45 @@ class SnapshotManager:
             background=background,
             observer=observer,
             chunk_bytes=config.limits.snapshot_chunk_bytes,
-            match_index=recovered.core.match_index,
-            rounds=recovered.core.rounds,
+            match_index=context.core.match_index,
+            rounds=context.core.rounds,
             fail=fail,
         )
         self.sender = sender(snapshots=recovered.snapshots)
-        self._keyless = KeylessSnapshots(recovered.core)
+        self._keyless = KeylessSnapshots(context.core)
         self._witness_sender = sender(snapshots=self._keyless)
-        self.snapshotter = Snapshotter(
-            core=recovered.core,
-            wal=recovered.wal,
-            snapshots=recovered.snapshots,
-            background=background,
-            observer=observer,
-            limits=config.limits,
-            pinned=self._pinned_index,
-            deliver=self._on_taken,
-            fail=fail,
-            corruption_check=corruption_check,
-            space=log.space,
-            wake=context.wake,
+        self.schedule = SnapshotSchedule(
+            config.limits,
+            recovered.snapshots,
             log_bytes=recovered.applied_bytes,
             replay_ms=recovered.replay_ms,
             snapshot_index=recovered.snapshot_index,
             snapshot_revision=recovered.snapshot_revision,
             wall_ms=clock.wall_ms,
+        )
+        self.compactor = Compactor(
+            core=context.core,
+            wal=context.wal,
+            snapshots=recovered.snapshots,
+            background=background,
+            schedule=self.schedule,
+            space=log.space,
+            pinned=self._pinned_index,
+            wake=context.wake,
+            fail=fail,
+        )
+        self.snapshotter = Snapshotter(
+            core=context.core,
+            snapshots=recovered.snapshots,
+            background=background,
+            observer=observer,
+            schedule=self.schedule,
+            compactor=self.compactor,
+            corruption_check=corruption_check,
+            space=log.space,
+            deliver=self._on_taken,
+            wake=context.wake,
+            fail=fail,
         )
         self.checkpoints = Checkpoints(
             corruption_check,
@@ -135,11 +151,11 @@ class SnapshotManager:
     @property
     def limits(self) -> Limits:
         """The limits that decide when a snapshot is due; they may be replaced at any time."""
-        return self.snapshotter.limits
+        return self.schedule.limits
 
     @limits.setter
     def limits(self, limits: Limits) -> None:
-        self.snapshotter.limits = limits
+        self.schedule.limits = limits
 
     def send(self, peers: tuple[NodeId, ...], store: KvStore, now_ms: int) -> None:
         """Send snapshots to exactly these peers: the newest file, or to witnesses no keys."""
@@ -156,7 +172,7 @@ class SnapshotManager:
         if self._context.stopped is not None:
             return None
         store = self._context.store
-        limits, replay_ms = self.snapshotter.limits, self.snapshotter.replay_ms
+        limits, replay_ms = self.schedule.limits, self.schedule.replay_ms
         if self._core.is_witness or not shortens_restart(limits, store_bytes(store), replay_ms):
             return None
         return shutdown.writing_jobs(self._core, store, self._files)
@@ -193,7 +209,8 @@ class SnapshotManager:
         """Drop the hashes and counters that belonged to the replaced store."""
         self._corruption_check.forget()
         self.checkpoints.forget()
-        self.snapshotter.note_installed(meta)
+        self.schedule.note_installed(meta)
+        self.compactor.note_installed()
 
     def _pinned_index(self) -> Index | None:
         indexes = (self.sender.pinned_index(), self.backups.pinned_index())
@@ -201,7 +218,7 @@ class SnapshotManager:
 
     def _on_taken(self, taken: SnapshotTaken) -> None:
         if self._step_now(taken):
-            self.snapshotter.cut_wal()
+            self.compactor.cut_wal()
 
     def _on_loaded(self, node: NodeId, meta: SnapshotMeta, store: KvStore) -> None:
         """Offer a received snapshot, now durable and loaded, to the engine."""

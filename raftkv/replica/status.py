@@ -8,7 +8,7 @@ from raftkv.replica.cluster_manager import ClusterManager
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.node_warnings import Warnings
-from raftkv.replica.snapshots.snapshotter import Snapshotter
+from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.settings import settings_warning
 from raftkv.types import Index, Status
 
@@ -16,7 +16,7 @@ from raftkv.types import Index, Status
 def build_status(
     context: ReplicaContext,
     cluster: ClusterManager,
-    snapshotter: Snapshotter,
+    snapshots: SnapshotManager,
     space: DiskSpaceGuard,
     warnings: Warnings,
 ) -> Status:
@@ -38,7 +38,7 @@ def build_status(
         first_index=Index(log.base_index + 1),
         last_index=log.last_index,
         durable_index=log.durable_index(),
-        snapshot_index=snapshotter.snapshot_index,
+        snapshot_index=snapshots.schedule.snapshot_index,
         configuration=core.configuration,
         state_hash="" if core.is_witness else store.state_hash.hex(),
         state_hash_index=Index(store.applied_index),
@@ -55,7 +55,7 @@ def build_status(
         disk_full=space.full,
         disk_missing_bytes=space.missing_bytes,
         data_dir=space.path,
-        saving=snapshotter.saving(store.revision),
+        saving=snapshots.snapshotter.saving(store.revision),
         ttl_ms_average=store.average_ttl_ms,
         keyspace_hits=store.counts.hits,
         keyspace_misses=store.counts.misses,

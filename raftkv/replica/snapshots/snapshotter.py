@@ -1,16 +1,13 @@
-"""Takes snapshots of the store, and compacts the log that they cover.
+"""Takes snapshots of the store; `replica.snapshots.compactor` deletes the log that they cover.
 
 A snapshot is taken on request, or once an interval of log has been applied since the last one
-(`replica.snapshots.interval`). The main thread encodes the store piece by piece. The background
+(`replica.snapshots.schedule`). The main thread encodes the store piece by piece. The background
 worker compresses and writes one piece at a time, then reads the file back in pieces, with a pause
 after each (ADR 32).
 
 The file gets its final name only once a checkpoint at or after its index shows that a quorum has
 the same data in memory (`replica.snapshots.checkpoints`). A bit flip in this node's memory must not
 become permanent or spread to other nodes. A witness has no such data, and waits for no checkpoint.
-
-If there is no space for another WAL segment, a snapshot is due immediately, provided that it frees
-one. Only the newest snapshot and the log after it are kept then.
 
 Invariants: the log is never cut before the snapshot that covers it is durable and verified; the
 previous snapshot is kept until then; a full disk ends the attempt, not the node.
@@ -22,24 +19,20 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
-from raftkv.config.schema import Limits
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import SnapshotTaken
 from raftkv.errors import DiskFullError
 from raftkv.kv.snapshot.writer import StateSnapshot
 from raftkv.kv.store import KvStore
-from raftkv.replica.log.disk_reserve import ReserveSize, store_bytes
 from raftkv.replica.log.disk_space import DiskSpaceGuard
+from raftkv.replica.snapshots.compactor import Compactor
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
-from raftkv.replica.snapshots.interval import UncoveredLog, interval_bytes, interval_ms
+from raftkv.replica.snapshots.schedule import SnapshotSchedule
 from raftkv.seams import DISK_FULL, STATES_DIFFER, Completion, Failure, Observer, Worker
 from raftkv.storage.snapshots import SnapshotStore, SnapshotWriter
 from raftkv.types import Configuration, Index, SnapshotMeta, SnapshotStats, Term
-
-if TYPE_CHECKING:
-    from raftkv.storage.wal import Wal
 
 T = TypeVar("T")
 
@@ -50,15 +43,9 @@ PIECE_INTERVAL_MS = 8
 # Pieces taken at once, without a pause, while writes make the snapshot retain too much memory or
 # the next snapshot is overdue.
 PRESSED_PIECES = 3
-# How often the interval is adapted to the size of the store and to the free disk space.
-MEASURE_MS = 100
 # A snapshot is overdue at this multiple of the interval. A single large value would reach a
 # multiple of 1.
 OVERDUE_SHARE = 2
-# Log bytes to wait for after a failed attempt.
-RETRY_BYTES = 1 << 20
-# Limit: log kept for a follower that is catching up, as a multiple of the interval.
-PINNED_SHARE = 2
 # How long a due snapshot waits for a checkpoint before it is taken without one.
 CHECKPOINT_WAIT_MS = 1000
 # An unconfirmed snapshot requests another checkpoint after this time, because some nodes may have
@@ -68,8 +55,6 @@ RECHECK_MS = 2000
 PATIENCE_MS = 30_000
 # The same limit while the disk is full, when no checkpoint can be appended.
 PATIENCE_FULL_MS = 5000
-# Time between attempts to free disk space with a snapshot, after one has failed.
-SHORT_RETRY_MS = 10_000
 # While the nodes differ and no quorum agrees, snapshots are discarded until the log reaches this
 # multiple of the interval.
 DIFFERENCE_SHARE = 8
@@ -136,99 +121,49 @@ def snapshot_meta(
 
 
 class Snapshotter:
-    """Decides when to take a snapshot, takes it, and compacts the log.
+    """Takes a snapshot when one is due or requested.
 
     Attributes:
-        limits: Decide when a snapshot is due; CONFIG SET replaces them.
         took_pieces: Whether the last call to `turn` encoded snapshot data.
         wants_checkpoint: Whether a snapshot needs a checkpoint, to start at or to be confirmed by.
-        snapshot_index: Index of the newest snapshot; 0 if there is none.
-        replay_ms: Time that the log after that snapshot took to apply.
     """
 
     def __init__(
         self,
         *,
         core: RaftCore,
-        wal: Wal,
         snapshots: SnapshotStore,
         background: Worker,
         observer: Observer,
-        limits: Limits,
-        pinned: Callable[[], Index | None],
-        deliver: Callable[[SnapshotTaken], None],
-        fail: Callable[[BaseException], None],
+        schedule: SnapshotSchedule,
+        compactor: Compactor,
         corruption_check: CorruptionCheck,
         space: DiskSpaceGuard,
+        deliver: Callable[[SnapshotTaken], None],
         wake: Callable[[], None],
-        log_bytes: int,
-        replay_ms: int,
-        snapshot_index: Index,
-        snapshot_revision: int,
-        wall_ms: Callable[[], int],
+        fail: Callable[[BaseException], None],
     ) -> None:
         self._core = core
-        self._wal = wal
         self._snapshots = snapshots
         self._background = background
         self._observer = observer
-        self.limits = limits
-        self._pinned = pinned
-        self._deliver = deliver
-        self._fail = fail
+        self._schedule = schedule
+        self._compactor = compactor
         self._corruption_check = corruption_check
         self._space = space
-        self._reserve_size = ReserveSize(limits)
-        self._now_ms = self._free_space_ms = 0
-        self._has_one_snapshot = self._owes_reserve = False
+        self._deliver = deliver
         self._wake = wake
+        self._fail = fail
+        self._now_ms = 0
         self._attempt: _Attempt | None = None
-        self._is_clearing = False
         self._requests: list[Completion] = []
         self._waiting: list[Completion] = []
-        self._log_bytes = log_bytes
-        self._uncovered_bytes = log_bytes
-        self._interval_bytes = limits.snapshot_log_bytes
-        self._log_ms = self.replay_ms = replay_ms
-        self._interval_ms = limits.snapshot_replay_ms
-        self._measure_ms = 0
         self._due_ms: int | None = None
         self.took_pieces = self.wants_checkpoint = False
-        self.snapshot_index = snapshot_index
-        self._wall_ms = wall_ms
-        self._saved = SnapshotStats(saved_ms=wall_ms())
-        self._saved_revision = snapshot_revision
-
-    def note_applied(self, size: int) -> None:
-        """Count bytes of applied entries since the last snapshot."""
-        self._log_bytes += size
-        self._uncovered_bytes += size
-
-    def note_apply_time(self, duration_ms: int) -> None:
-        """Count time spent applying entries, which a restart would spend again."""
-        self._log_ms += duration_ms
-        self.replay_ms += duration_ms
-
-    @property
-    def _intervals(self) -> float:
-        """The log since the last attempt, in intervals of bytes or of time, whichever is more."""
-        return max(self._log_bytes / self._interval_bytes, self._log_ms / self._interval_ms)
 
     def saving(self, revision: int) -> SnapshotStats:
         """Return the snapshot status, given the store's current revision."""
-        changes = revision - self._saved_revision
-        return replace(self._saved, in_progress=self._attempt is not None, changes=changes)
-
-    def _note_saved(self, meta: SnapshotMeta, duration_ms: int) -> None:
-        self._saved = SnapshotStats(saved_ms=self._wall_ms(), duration_ms=duration_ms)
-        self._saved_revision = meta.revision
-
-    def note_installed(self, meta: SnapshotMeta) -> None:
-        """Restart the counters after a snapshot from the leader was installed."""
-        self._note_saved(meta, self._saved.duration_ms)
-        self.snapshot_index = meta.index
-        self._log_bytes = self._uncovered_bytes = self._log_ms = self.replay_ms = 0
-        self._background.submit(self._snapshots.prune, self._pruned)
+        return self._schedule.stats(revision, in_progress=self._attempt is not None)
 
     def request(self, completion: Completion) -> None:
         """Take a snapshot soon; `completion` receives its log index."""
@@ -243,25 +178,25 @@ class Snapshotter:
         """Start a snapshot if one is due, or continue the one in progress."""
         self.took_pieces = self.wants_checkpoint = False
         self._now_ms = now_ms
-        self._measure(store, now_ms)
-        if self._owes_reserve:
-            self._settle()
+        self._schedule.measure(store, now_ms)
+        if self._compactor.owes_reserve:
+            self._compactor.settle()
         if self._attempt is not None:
             self._continue(self._attempt, now_ms)
             return
-        if self._is_clearing:
+        if self._compactor.is_clearing:
             return
-        is_short = self._space.missing_bytes > 0 and self._frees_log_space(store, now_ms)
+        is_short = self._space.missing_bytes > 0 and self._compactor.frees_log_space(store, now_ms)
         # In the middle of a chunked command, a snapshot would add load and save half a value.
         due_intervals = OVERDUE_SHARE if store.has_incomplete_command else 1
-        is_due = self._requests or is_short or self._intervals >= due_intervals
+        is_due = self._requests or is_short or self._schedule.intervals >= due_intervals
         if not is_due:
             self._due_ms = None
-            self._keep_reserve(store, now_ms)
+            self._compactor.keep_reserve(store, now_ms)
             return
-        if store.applied_index <= self.snapshot_index:
+        if store.applied_index <= self._schedule.snapshot_index:
             self._waiting, self._requests = self._requests, []
-            self._answer(self.snapshot_index)
+            self._answer(self._schedule.snapshot_index)
             return
         if self._due_ms is None:
             self._due_ms = now_ms
@@ -270,58 +205,16 @@ class Snapshotter:
         else:
             self._start(store, now_ms, at_checkpoint=False)
 
-    def _measure(self, store: KvStore, now_ms: int) -> None:
-        """Recompute the interval, unless that was just done."""
-        if now_ms < self._measure_ms:
-            return
-        self._measure_ms = now_ms + MEASURE_MS
-        log = UncoveredLog(
-            size_bytes=self._uncovered_bytes,
-            entries=store.applied_index - self.snapshot_index,
-            revisions=store.revision - self._saved_revision,
-        )
-        self._interval_ms = interval_ms(self.limits, store_bytes(store))
-        self._interval_bytes = interval_bytes(
-            self.limits, store_bytes(store), log, self._snapshots.free_bytes
-        )
-
-    def _frees_log_space(self, store: KvStore, now_ms: int) -> bool:
-        """Whether a snapshot is due because it would free WAL segments."""
-        droppable = store.applied_index
-        if self._core.is_witness:
-            droppable = min(droppable, self._core.data_quorum_index)
-        if self._wal.has_old_segments and droppable > self.snapshot_index:
-            return now_ms >= self._free_space_ms and not self._owes_reserve
-        if not self._has_one_snapshot:
-            self._prune()
-        return False
-
-    def _keep_reserve(self, store: KvStore, now_ms: int) -> None:
-        """Have the worker resize the disk reserve, which a snapshot uses when the disk is full."""
-        if not self.limits.disk_reserve_bytes_max or self._space.missing_bytes:
-            return
-        if self._reserve_size.due(now_ms):
-            wanted = self._reserve_size.wanted_bytes(store, now_ms)
-            self._is_clearing = True
-            adjust = self._snapshots.reserve.adjust
-            job = partial(adjust, wanted, self._reserve_size.left_bytes)
-            self._background.submit(job, partial(self._reserve_kept, now_ms))
-
-    def _reserve_kept(self, now_ms: int, outcome: bool | BaseException) -> None:
-        if outcome is True:
-            self._reserve_size.go_on(now_ms)
-        self._cleared(outcome)
-
     def join(self, store: KvStore, now_ms: int) -> bool:
         """Take the snapshot at this checkpoint if it is due, or soon would be.
 
         Returns:
             Whether a snapshot of this index has started, so that its hash will be reported.
         """
-        self._measure(store, now_ms)
-        is_due = self._requests or 2 * self._intervals >= 1
+        self._schedule.measure(store, now_ms)
+        is_due = self._requests or 2 * self._schedule.intervals >= 1
         is_due = is_due or self._due_ms is not None
-        if self._attempt is None and not self._is_clearing and is_due:
+        if self._attempt is None and not self._compactor.is_clearing and is_due:
             self._start(store, now_ms, at_checkpoint=True)
             return self._attempt is not None
         return False
@@ -333,7 +226,7 @@ class Snapshotter:
         term = self._core.log.term_at(index)
         if term is None:
             raise AssertionError(f"applied entry {index} is not in the log")
-        self._log_bytes = self._log_ms = 0
+        self._schedule.note_started()
         state_snapshot = store.start_snapshot()
         meta = snapshot_meta(state_snapshot, Term(term), self._core.configuration_at(index))
         try:
@@ -355,12 +248,12 @@ class Snapshotter:
         """Write more snapshot data if that is due, or check whether a quorum has confirmed it."""
         if attempt.next_ms is None and not attempt.is_written:
             return
-        if attempt.index <= self.snapshot_index:
+        if attempt.index <= self._schedule.snapshot_index:
             # A snapshot received from the leader in the meantime covers more.
             self._attempt = None
             attempt.state_snapshot.close()
-            self._clear(attempt)
-            self._answer(self.snapshot_index)
+            self._compactor.clear(attempt.writer)
+            self._answer(self._schedule.snapshot_index)
         elif attempt.next_ms is None:
             self._confirm(attempt, now_ms)
         elif now_ms >= attempt.next_ms or self._is_pressed(attempt):
@@ -370,7 +263,7 @@ class Snapshotter:
                 self._write_pieces(attempt, now_ms)
 
     def _is_pressed(self, attempt: _Attempt) -> bool:
-        is_overdue = self._intervals >= OVERDUE_SHARE
+        is_overdue = self._schedule.intervals >= OVERDUE_SHARE
         return is_overdue or attempt.state_snapshot.retains_too_much
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
@@ -414,8 +307,7 @@ class Snapshotter:
         if outcome is None or isinstance(outcome, BaseException):
             self._worked(attempt, next_ms, outcome)
         else:
-            self._note_saved(outcome, next_ms - PIECE_INTERVAL_MS - attempt.started_ms)
-            self._finished(outcome)
+            self._finished(outcome, next_ms - PIECE_INTERVAL_MS - attempt.started_ms)
 
     def _confirm(self, attempt: _Attempt, now_ms: int) -> None:
         """Finish the snapshot once a quorum is known to have the same data."""
@@ -436,8 +328,8 @@ class Snapshotter:
             if waited_ms < patience_ms:
                 self.wants_checkpoint = waited_ms >= RECHECK_MS
                 return
-            bound = DIFFERENCE_SHARE * self._interval_bytes
-            if verdict is Verdict.DIFFERS and self._uncovered_bytes < bound:
+            bound = DIFFERENCE_SHARE * self._schedule.interval_bytes
+            if verdict is Verdict.DIFFERS and self._schedule.uncovered_bytes < bound:
                 self._abandon(attempt, STATES_DIFFER)
                 return
             self._observer.event("snapshot_unverified", index=attempt.index)
@@ -469,83 +361,27 @@ class Snapshotter:
     def _abandon(self, attempt: _Attempt, failure: Failure) -> None:
         self._attempt = None
         attempt.state_snapshot.close()
-        self._clear(attempt)
+        self._compactor.clear(attempt.writer)
         self._give_up(failure)
-
-    def _clear(self, attempt: _Attempt) -> None:
-        """Have the worker remove the file of an abandoned snapshot.
-
-        No attempt may start until then: all use the same file name, so it would lose its file.
-        """
-        self._is_clearing = True
-        self._background.submit(attempt.writer.abort, self._cleared)
 
     def _give_up(self, failure: Failure) -> None:
         self._observer.event("snapshot_postponed", reason=failure.reason)
-        self._saved = replace(self._saved, failed=True)
-        self._free_space_ms = self._now_ms + SHORT_RETRY_MS
-        self._log_bytes = max(0, self._interval_bytes - RETRY_BYTES)
+        self._schedule.note_failed()
+        self._compactor.note_failed(self._now_ms)
         waiting, self._waiting = self._waiting, []
         for completion in waiting:
             completion.fail(failure)
 
-    def _finished(self, taken: SnapshotMeta) -> None:
+    def _finished(self, taken: SnapshotMeta, duration_ms: int) -> None:
         self._attempt = None
         # Delivering runs a replica iteration, which may start the next attempt for other requests.
         waiting, self._waiting = self._waiting, []
-        if taken.index > self.snapshot_index:
-            self.snapshot_index = taken.index
-            self._uncovered_bytes, self.replay_ms = self._log_bytes, self._log_ms
-            self._deliver(SnapshotTaken(taken, self._keep_from(taken.index)))
+        if self._schedule.note_taken(taken, duration_ms):
+            self._deliver(SnapshotTaken(taken, self._compactor.keep_from(taken.index)))
         self._observer.event("snapshot_taken", index=taken.index, keys=taken.keys)
-        self._prune()
-        self._owes_reserve = self.limits.disk_reserve_bytes_max > 0
+        self._compactor.note_taken()
         for completion in waiting:
             completion.resolve([int(taken.index)])
-
-    def _settle(self) -> None:
-        """Restore the disk reserve once the segments that the last snapshot covers are deleted."""
-        self.cut_wal()
-        if self._wal.is_cut(self._core.log.base_index):
-            self._owes_reserve = False
-            self._background.submit(self._restore_reserve, self._pruned)
-
-    def _restore_reserve(self) -> None:
-        self._snapshots.reserve.restore(self._wal.segment_bytes if self._wal.needs_segment() else 0)
-
-    def _prune(self) -> None:
-        self._has_one_snapshot = self._space.missing_bytes > 0
-        keep = 1 if self._has_one_snapshot else 2
-        self._background.submit(partial(self._snapshots.prune, keep=keep), self._pruned)
-
-    def _keep_from(self, index: Index) -> Index:
-        """Return the first log index to keep when the log is compacted after a snapshot.
-
-        A tail is kept for followers that lag slightly. Up to a limit, so are the entries needed by
-        a follower that is receiving an older snapshot or catching up from the log. Otherwise it
-        would have to start over with a snapshot, and a slow follower might never finish. If the
-        disk has no space for the log, nothing is kept. The engine decides what a witness keeps.
-        """
-        if self._space.missing_bytes or self._core.is_witness:
-            return Index(index + 1)
-        log = self._core.log
-        # Old encryption keys can be removed only once the segments that need them are gone.
-        is_wanted = not self._wal.has_outdated_segments
-        first = log.first_within(index, self.limits.snapshot_keep_log_bytes if is_wanted else 0)
-        needed = [
-            at for at in (self._pinned(), self._core.lowest_follower_match()) if at is not None
-        ]
-        if needed:
-            bound = PINNED_SHARE * self._interval_bytes
-            pinned = max(min(needed) + 1, log.first_within(index, bound))
-            first = Index(min(first, pinned))
-        return first
-
-    def cut_wal(self) -> None:
-        """Delete the WAL segments that contain only compacted entries."""
-        names = self._wal.compact(self._core.log.base_index)
-        if names:
-            self._background.submit(partial(self._wal.remove_segments, names), self._pruned)
 
     def _answer(self, index: Index) -> None:
         waiting, self._waiting = self._waiting, []
@@ -557,18 +393,3 @@ class Snapshotter:
         waiting, self._waiting, self._requests = self._waiting + self._requests, [], []
         for completion in waiting:
             completion.fail(failure)
-
-    def _pruned(self, outcome: object) -> None:
-        if isinstance(outcome, BaseException):
-            self._fail(outcome)
-
-    def _cleared(self, outcome: object) -> None:
-        """Allow the next snapshot, now that the cleanup of an abandoned one has ended.
-
-        If a full disk made the cleanup fail, the next snapshot removes the leftover file.
-        """
-        self._is_clearing = False
-        if isinstance(outcome, BaseException) and not isinstance(outcome, DiskFullError):
-            self._fail(outcome)
-        else:
-            self._wake()

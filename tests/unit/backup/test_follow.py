@@ -20,7 +20,7 @@ from raftkv.config.schema import Limits
 from raftkv.engine.ready import KIND_NOOP
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.replica.snapshots import backups
-from raftkv.replica.snapshots.snapshotter import PINNED_SHARE
+from raftkv.replica.snapshots.compactor import PINNED_SHARE
 from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.types import ChangeKind, MembershipChange
 from tests.support.replica.backups import SimulatedNodes

@@ -54,7 +54,7 @@ class SlowAppliers:
             and node.frozen_for_ms < 5
         ):
             replica._core.pace_applying(slowly=True)
-            replica.snapshots.snapshotter.note_apply_time(entry_ms)
+            replica.snapshots.schedule.note_apply_time(entry_ms)
             stall(node, entry_ms, applying=True)
 
 

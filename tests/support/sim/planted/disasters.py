@@ -27,7 +27,7 @@ from raftkv.kv.state.history import History
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster import membership
 from raftkv.replica.offline import lost_majority, new_cluster, survey
-from raftkv.replica.snapshots import snapshotter
+from raftkv.replica.snapshots import compactor
 from raftkv.replica.snapshots.backups import Backups
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.types import CLOCK_ERROR_MS_MAX, ChangeKind, Configuration, Index, MemberRole
@@ -483,7 +483,7 @@ BUGS = {
     ),
     "follow pins the log": Bug(
         "a `backup follow` that is behind does not stop compaction",
-        _in(snapshotter, PINNED_SHARE=10**9),
+        _in(compactor, PINNED_SHARE=10**9),
         _RESTORE, 0, "follow_does_not_stop_compaction",
     ),
     "follow hides a gap": Bug(

@@ -195,18 +195,18 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
         log_memory_bytes_max=0,
     )
     cluster, leader, follower = led(limits)
-    snapshotter = leader.replica.snapshots.snapshotter
+    compactor = leader.replica.snapshots.compactor
     engine = leader.replica._core._engine
     state = engine.peers[follower.name]
     write(cluster, leader, 20)
     applied = Index(leader.replica.store.applied_index)
     engine.match_indexes[state.node] = applied - 10
-    assert snapshotter._keep_from(applied) == applied - 9
+    assert compactor.keep_from(applied) == applied - 9
     engine.match_indexes[state.node] = 0
     bound = leader.replica._core.log.first_within(applied, 2 * limits.snapshot_log_bytes)
-    assert snapshotter._keep_from(applied) == bound
+    assert compactor.keep_from(applied) == bound
     state.connected = False
-    assert snapshotter._keep_from(applied) > applied - 9
+    assert compactor.keep_from(applied) > applied - 9
 
 
 @pytest.mark.slow

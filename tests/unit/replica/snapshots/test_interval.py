@@ -17,7 +17,7 @@ from raftkv.replica.snapshots.interval import (
     UncoveredLog,
     interval_bytes,
 )
-from raftkv.replica.snapshots.snapshotter import MEASURE_MS
+from raftkv.replica.snapshots.schedule import MEASURE_MS
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index, MemberRole
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot

@@ -52,7 +52,7 @@ def with_log(replay_ms=2000):
         write(cluster, b"%d" % number)
     cluster.run_until(cluster.converged)
     node = follower_of(cluster)
-    node.replica.snapshots.snapshotter.note_apply_time(replay_ms)
+    node.replica.snapshots.schedule.note_apply_time(replay_ms)
     return cluster, node
 
 

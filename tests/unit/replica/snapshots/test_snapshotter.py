@@ -150,7 +150,7 @@ def test_an_attempt_that_is_given_up_does_not_take_the_file_of_the_next_one() ->
     leader.slow_disk = 500.0
     assert snapshotter._attempt is not None
     # As if a snapshot had arrived from a leader in the meantime.
-    snapshotter.snapshot_index = snapshotter._attempt.index
+    snapshotter._schedule.snapshot_index = snapshotter._attempt.index
     leader.wake()
     cluster.run_until(lambda: bool(first))
     leader.slow_disk = 1.0
@@ -211,7 +211,7 @@ def snapshot_ms(cluster: Cluster, node: SimNode, *, log_bytes: int = 0) -> tuple
         The time taken to write it, and the time from its confirmation to its end.
     """
     attempt, answers = begun(cluster, node)
-    node.replica.snapshots.snapshotter.note_applied(log_bytes)
+    node.replica.snapshots.schedule.note_applied(log_bytes)
     began_ms = cluster.world.now_ms
     cluster.run_until(lambda: attempt.is_written or attempt.steps is not None)
     written_ms = cluster.world.now_ms
@@ -281,7 +281,7 @@ def test_a_snapshot_that_one_of_the_leader_overtakes_is_given_up_at_once() -> No
     cluster, leader = led(limits)
     fill_pieces(cluster, leader, 20)
     attempt, answers = begun(cluster, leader)
-    leader.replica.snapshots.snapshotter.snapshot_index = Index(attempt.index + 1)
+    leader.replica.snapshots.schedule.snapshot_index = Index(attempt.index + 1)
     cluster.run_until(lambda: bool(answers), limit_ms=100)
     assert answers == [[attempt.index + 1]]
     assert not leader.replica.store.is_viewed
@@ -305,10 +305,12 @@ def test_a_disk_that_fails_when_an_overtaken_file_is_removed_stops_the_node(
 
     failures: list[BaseException] = []
     snapshotter = leader.replica.snapshots.snapshotter
-    monkeypatch.setattr(snapshotter, "_fail", failures.append)
+    monkeypatch.setattr(snapshotter._compactor, "_fail", failures.append)
     monkeypatch.setattr(SnapshotWriter, "abort", fail)
-    snapshotter.snapshot_index = Index(attempt.index + 1)
-    cluster.run_until(lambda: bool(answers) and not snapshotter._is_clearing, limit_ms=100)
+    snapshotter._schedule.snapshot_index = Index(attempt.index + 1)
+    cluster.run_until(
+        lambda: bool(answers) and not snapshotter._compactor.is_clearing, limit_ms=100
+    )
     assert failures == ([error] if stops else [])
 
 
