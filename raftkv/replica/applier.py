@@ -16,7 +16,7 @@ from raftkv.replica.context import ReplicaContext
 from raftkv.replica.ports import Collector, ReplicaListener, Stopwatches
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.apply import EntryFailedError
-from raftkv.replica.writes.proposals import Batch, Batches
+from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.storage.apply_marker import APPLYING
 from raftkv.types import Term
 
@@ -35,7 +35,7 @@ class Applier:
         self,
         context: ReplicaContext,
         *,
-        batches: Batches,
+        in_flight: InFlight,
         snapshots: SnapshotManager,
         cluster: ClusterManager,
         admission: Admission,
@@ -46,7 +46,7 @@ class Applier:
         self._clock = context.clock
         self._observer = context.observer
         self._time_keeper = context.time_keeper
-        self._batches = batches
+        self._in_flight = in_flight
         self._snapshot_schedule = snapshots.schedule
         self._checkpoints = snapshots.checkpoints
         self._cluster = cluster
@@ -109,8 +109,8 @@ class Applier:
         self._core.pace_applying(slowly=store.is_expiring)
         if stamped:
             self._time_keeper.note(stamped, store.log_time_ms, now_ms)
-        while self._batches.errors:
-            self._observer.event("answer_failed", detail=self._batches.errors.pop(0))
+        while self._in_flight.errors:
+            self._observer.event("answer_failed", detail=self._in_flight.errors.pop(0))
 
     def _apply_commands(
         self, entry: CommittedEntry, store: KvStore, listener: ReplicaListener | None
@@ -125,7 +125,7 @@ class Applier:
             raise EntryFailedError((entry.index, entry.term), error) from error
         marker[0] = 0
         if type(batch) is Batch:
-            self._batches.resolve(batch, results)
+            self._in_flight.resolve(batch, results)
             if batch.messages and listener is not None:
                 listener.publish(batch.messages)
         elif store.forward_markers and listener is not None:

@@ -38,8 +38,8 @@ from raftkv.replica.recovery import Recovered
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.status import build_status
 from raftkv.replica.write_path import WritePath
+from raftkv.replica.writes.in_flight import Batch
 from raftkv.replica.writes.logged_users import LoggedUsers, logged_users
-from raftkv.replica.writes.proposals import Batch
 from raftkv.seams import (
     DISCARDED,
     NOT_LEADER,
@@ -143,7 +143,7 @@ class Replica:
         )
         self._applier = Applier(
             context,
-            batches=self.writes.batches,
+            in_flight=self.writes.batches.in_flight,
             snapshots=snapshots,
             cluster=cluster,
             admission=log.admission,
@@ -336,7 +336,7 @@ class Replica:
                 # Definitely not executed, so the request can be routed to the next leader.
                 failure = NOT_LEADER
             if type(outcome.token) is Batch:
-                self.writes.batches.fail(outcome.token, failure)
+                self.writes.batches.in_flight.fail(outcome.token, failure)
             elif type(outcome.token) is PendingChange:
                 outcome.token.fail(failure, lasting=outcome.lasting)
         has_ended |= self.reads.answer(ready, now_ms)

@@ -14,7 +14,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import Proposal, Ready
 from raftkv.replica.reads.linearizable import Read
 from raftkv.replica.writes.chunked_proposals import asker_of
-from raftkv.replica.writes.proposals import Batch
+from raftkv.replica.writes.in_flight import Batch
 from raftkv.seams import Completion
 from raftkv.types import NodeId, WriteSequence
 

@@ -21,7 +21,8 @@ from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.group_commit import BARRIER_RETURN_MS, GroupCommit
 from raftkv.replica.ports import RandomSource, Stopwatch
-from raftkv.replica.writes.proposals import Batch, Batches
+from raftkv.replica.writes.in_flight import Batch
+from raftkv.replica.writes.proposals import Batches
 from raftkv.replica.writes.script_barrier import ScriptBarrier
 from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Completion, Failure
 
@@ -68,7 +69,7 @@ class WritePath:
             completion.fail(NOT_LEADER)
         elif context.draining or context.stopped is not None:
             completion.fail(SHUTTING_DOWN)
-        elif self.batches.uncommitted_bytes > context.config.limits.uncommitted_bytes_max:
+        elif self.batches.in_flight.uncommitted_bytes > context.config.limits.uncommitted_bytes_max:
             completion.fail(OVERLOADED)
         elif context.store.cluster_version < self._version_upgrade.newest and (
             refusals := self._version_upgrade.refusals(commands, context.store.cluster_version)

@@ -1,12 +1,8 @@
-"""Groups client writes into log entries, and delivers their results.
+"""Groups client writes into log entries; `replica.writes.in_flight` delivers their results.
 
 A *run* is a list of consecutive commands from one connection, with one completion for all their
 results. All runs of a replica iteration become one *batch*, which is one log entry, unless that
 would exceed the entry limits. Bookkeeping is per run and per batch, never per command.
-
-Every completion is called exactly once: with results, or with a failure that says whether the
-commands may have been executed. That is final. A batch that times out and is committed later is
-applied, and its results are dropped.
 """
 
 from __future__ import annotations
@@ -16,23 +12,22 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import Any, Final
+from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import Proposal
 from raftkv.kv.algorithms.persistent_map import IRREGULAR
-from raftkv.kv.apply.batch_codec import round_trips
 from raftkv.kv.apply.small_commands import SMALL, UNKNOWN, are_light, cost_of
-from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.lua.dry_run import NOTHING_SPENT, DryRun, Spent, has_script
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.lua.dry_run import NOTHING_SPENT, DryRun, has_script
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import Stopwatch
-from raftkv.replica.writes.chunked_proposals import ChunkedRuns, asker_of, bytes_of
-from raftkv.replica.writes.delivery import deliver
+from raftkv.replica.writes.chunked_proposals import ChunkedRuns, Run, asker_of, bytes_of
+from raftkv.replica.writes.in_flight import Batch, InFlight
+from raftkv.replica.writes.split_runs import SplitRun, split_completion, split_group
 from raftkv.replica.writes.write_turns import WriteTurns, client_of
-from raftkv.seams import READ_TIMEOUT, TIMEOUT, Completion, Failure, PartialCompletion
+from raftkv.seams import READ_TIMEOUT, TIMEOUT, Completion, Failure
 
-Command = tuple[Any, ...]
 Encode = Callable[[Sequence[Command]], bytes]
 
 # After this time, a dry run takes no further command, so that the leader can contact its followers.
@@ -41,73 +36,6 @@ SCRIPTS_MS: Final = 20
 _HEADER_BYTES_MAX: Final = 9
 _MARK: Final = int(Opcode.MARK)
 _commands_of = itemgetter(1)
-Run = tuple[Completion, list[Command]]
-
-
-class _SplitRun:
-    """Collects the results of a client's commands that were split across several log entries.
-
-    A `PartialCompletion` gets each part's results at once, so a later failure does not affect them.
-
-    Attributes:
-        spent: What its dry runs have used so far, without the replies that were sent.
-    """
-
-    __slots__ = (
-        "_completion",
-        "_failure",
-        "_results",
-        "_unsent_bytes",
-        "_waiting",
-        "asker",
-        "spent",
-    )
-
-    def __init__(self, completion: Completion, parts: int) -> None:
-        self.asker = asker_of(completion)
-        self._completion: Completion | None = completion
-        self._waiting = parts
-        self._results: list[object] = []
-        self._failure: Failure | None = None
-        self._unsent_bytes = 0
-        self.spent = NOTHING_SPENT
-
-    def split_last(self) -> None:
-        """Expect one more result group, because the last unproposed part is being split in two."""
-        self._waiting += 1
-
-    def resolve(self, results: Sequence[object]) -> None:
-        """Add the results of the next part; entries are applied in order."""
-        completion = self._completion
-        if self._waiting > 1 and not self._failure and isinstance(completion, PartialCompletion):
-            reply_bytes, baseline = self.spent
-            if completion.resolve_first(results):
-                reply_bytes -= self._unsent_bytes
-            self.spent, self._unsent_bytes = (reply_bytes, baseline), reply_bytes
-        else:
-            self._results.extend(results)
-        self._part_ended()
-
-    def fail(self, failure: Failure) -> None:
-        """Fail the unanswered commands. The failure is definite only if none was applied."""
-        self._failure = self._failure or failure
-        if failure.definite:
-            # Another part may be committed but not yet applied.
-            self._part_ended()
-        elif self._completion is not None:
-            completion, self._completion = self._completion, None
-            completion.fail(failure)
-
-    def _part_ended(self) -> None:
-        self._waiting -= 1
-        if self._waiting > 0 or self._completion is None:
-            return
-        completion, self._completion = self._completion, None
-        failure = self._failure
-        if failure is None:
-            completion.resolve(self._results)
-        else:
-            completion.fail(Failure(failure.reason, definite=False) if self._results else failure)
 
 
 class _Unawaited:
@@ -120,64 +48,16 @@ class _Unawaited:
         """Drop the failure."""
 
 
-class Batch:
-    """The client requests in one proposed log entry; also identifies it to the Raft engine.
-
-    Attributes:
-        runs: The completion and the number of commands of each request.
-        commands: The commands of all runs, or None if decoding the entry would not give the same
-            values.
-        size: Bytes of the payload.
-        deadline_ms: Monotonic time at which the runs time out.
-        answered: The completions have been called.
-        ended: The outcome of the entry is known.
-        begun_s: Stopwatch time at which it was proposed.
-        answers: Results of scripts, by their position among the commands.
-        messages: Messages that scripts published, delivered once the entry is applied.
-    """
-
-    __slots__ = (
-        "answered",
-        "answers",
-        "begun_s",
-        "commands",
-        "deadline_ms",
-        "ended",
-        "messages",
-        "runs",
-        "size",
-    )
-
-    def __init__(
-        self,
-        runs: list[tuple[Completion, int]],
-        commands: list[Command] | None,
-        size: int,
-        deadline_ms: int,
-    ) -> None:
-        self.runs = runs
-        self.commands = commands
-        self.size = size
-        self.deadline_ms = deadline_ms
-        self.answered = False
-        self.ended = False
-        self.begun_s = 0.0
-        self.answers: dict[int, object] = {}
-        self.messages: list[list[bytes]] = []
-
-
 class Batches:
-    """Queued client requests (runs), and proposed batches that await their outcome.
+    """Queues client requests (runs), turns them into batches, and times both out.
 
     Attributes:
         queued: The runs that wait to be proposed.
         chunked: Those that are being sent in chunks, or wait to be.
         pending: The proposed batches that await their outcome, oldest first.
-        errors: What delivering results has raised; the owner logs and clears it.
         chunking_enabled: Commands too large for one entry are split into chunks.
         needs_dry_run: The queue cannot be proposed without a dry run.
         unproven: Number of queued runs up to the last one that is not known to be small.
-        uncommitted_bytes: Bytes proposed and not yet known to be committed or lost.
     """
 
     def __init__(
@@ -205,17 +85,15 @@ class Batches:
         self._wake = wake
         self._check_size_until_ms = 0
         self.chunking_enabled = False
-        self._stopwatch = stopwatch
         self._timeout_ms = request_timeout_ms
         self.queued: list[Run] = []
         self._turns = WriteTurns(request_timeout_ms)
         self._measured = 0  # the first so many queued runs are known to need no chunks
         self._held_back_ms: int | None = None
-        self.pending: deque[Batch] = deque()
-        self.errors: list[str] = []
+        self.in_flight = InFlight(request_timeout_ms, stopwatch)
+        self.pending = self.in_flight.pending
         self.needs_dry_run = False
         self.unproven = 0
-        self.uncommitted_bytes = 0
 
     @property
     def has_new(self) -> bool:
@@ -232,7 +110,7 @@ class Batches:
         limit = self._limits.uncommitted_bytes_max
         if self.chunked and self._large.queue_bytes >= limit:
             return True
-        return self.uncommitted_bytes >= limit // 2
+        return self.in_flight.uncommitted_bytes >= limit // 2
 
     def add(self, commands: list[Command], completion: Completion) -> None:
         """Queue consecutive commands from one connection for the next batch."""
@@ -336,10 +214,12 @@ class Batches:
             count = -(-len(payload) // limits.batch_bytes_max)
             # The payload may be large, and is encoded again in parts.
             del payload
-            for part in _parts(group, count):
+            for part in split_group(group, count):
                 self._encode_group(part, now_ms, encode, proposals)
             return
-        proposals.append(Proposal(payload, self._begin(group, commands, len(payload), now_ms)))
+        proposals.append(
+            Proposal(payload, self.in_flight.begin(group, commands, len(payload), now_ms))
+        )
 
     def _set_aside(self, group: list[Run], now_ms: int) -> list[Run]:
         """Move the oversized requests to the chunk queue, and return the others."""
@@ -365,7 +245,7 @@ class Batches:
         parts, whole = self._large.take(now_ms)
         for run, part in parts:
             payload = encode([part])
-            batch = self._begin([(run, [part])], [part], len(payload), now_ms)
+            batch = self.in_flight.begin([(run, [part])], [part], len(payload), now_ms)
             proposals.append(Proposal(payload, batch))
         if whole is not None:
             if not (whole.is_small and may_overtake):
@@ -378,23 +258,6 @@ class Batches:
                 # Queue them for the next iteration, because they may need a dry run.
                 self.add(commands, completion)
             self._wake()
-
-    def _begin(
-        self,
-        group: list[Run],
-        commands: list[Command],
-        size: int,
-        now_ms: int,
-    ) -> Batch:
-        """Register a batch that is about to be proposed."""
-        runs = [(completion, len(run)) for completion, run in group]
-        kept = commands if round_trips(commands) else None
-        batch = Batch(runs, kept, size, now_ms + self._timeout_ms)
-        if self._stopwatch is not None:
-            batch.begun_s = self._stopwatch.begin()
-        self.pending.append(batch)
-        self.uncommitted_bytes += batch.size
-        return batch
 
     def _waiting_since(self, now_ms: int) -> int:
         """Return when the timeout of the queued requests started."""
@@ -434,7 +297,7 @@ class Batches:
             is_marked = commands[0][0] == _MARK
             dry_run.set_client(
                 asker_of(completion),
-                completion.spent if type(completion) is _SplitRun else NOTHING_SPENT,
+                completion.spent if type(completion) is SplitRun else NOTHING_SPENT,
             )
             for position, command in enumerate(commands):
                 if entry and (
@@ -444,7 +307,7 @@ class Batches:
                     or dry_run.must_wait(command)
                 ):
                     if position:
-                        completion = _split(completion, dry_run.spent)
+                        completion = split_completion(completion, dry_run.spent)
                     waiting.appendleft((completion, commands[position:]))
                     is_full = True
                     break
@@ -477,7 +340,7 @@ class Batches:
         # Without a dry run, `take` empties the queue next.
         self._measured = len(waiting) if self.chunking_enabled and self.needs_dry_run else 0
         payload = encode(entry)
-        batch = self._begin(group, entry, len(payload), now_ms)
+        batch = self.in_flight.begin(group, entry, len(payload), now_ms)
         batch.answers = answers
         if dry_run.cleanup:
             self.add(dry_run.cleanup, _Unawaited())
@@ -502,32 +365,6 @@ class Batches:
         if not self.needs_dry_run:
             self._turns.reset()
 
-    def resolve(self, batch: Batch, results: Sequence[object]) -> None:
-        """Deliver the results of an applied batch."""
-        self._end(batch)
-        if not self._close(batch):
-            return
-        if batch.answers:
-            results = list(results)
-            for place, answer in batch.answers.items():
-                results[place] = answer
-        position = 0
-        for completion, count in batch.runs:
-            # A failed delivery must not affect the entry, which is applied identically on every
-            # node.
-            try:
-                deliver(completion, results[position : position + count])
-            except Exception as error:
-                self.errors.append(f"{type(error).__name__}: {error}")
-            position += count
-        if self._stopwatch is not None:
-            self._stopwatch.end(batch.begun_s, len(batch.runs))
-
-    def fail(self, batch: Batch, failure: Failure) -> None:
-        """Fail the requests of a batch that will not be applied as this node's proposal."""
-        self._end(batch)
-        self._answer(batch, failure)
-
     def fail_new(self, failure: Failure) -> None:
         """Fail the requests that have not been proposed yet."""
         self._held_back_ms = None
@@ -545,7 +382,7 @@ class Batches:
         has_expired = self.needs_dry_run and self._expire_queued(now_ms)
         while self.pending and self.pending[0].deadline_ms <= now_ms:
             has_expired = True
-            self._answer(self.pending[0], TIMEOUT)
+            self.in_flight.give_up(self.pending[0], TIMEOUT)
         if self.chunked:
             has_expired = True
             self._large.expire(now_ms)
@@ -554,7 +391,7 @@ class Batches:
     def _expire_queued(self, now_ms: int) -> bool:
         """Refuse all queued requests of the clients whose turn has not come in time."""
         runs = self.queued
-        overdue = self._turns.overdue(runs, now_ms, lambda run: type(run[0]) is _SplitRun)
+        overdue = self._turns.overdue(runs, now_ms, lambda run: type(run[0]) is SplitRun)
         if not overdue:
             return False
         self.queued = [run for run in runs if client_of(run) not in overdue]
@@ -584,35 +421,6 @@ class Batches:
         large = self._large.next_deadline_ms()
         return large if first is None or (large is not None and large < first) else first
 
-    def _answer(self, batch: Batch, failure: Failure) -> None:
-        if self._close(batch):
-            for completion, _ in batch.runs:
-                completion.fail(failure)
-
-    def _end(self, batch: Batch) -> None:
-        # Not released at a timeout: the batch is still in the log, and the limit is on the log.
-        if not batch.ended:
-            batch.ended = True
-            self.uncommitted_bytes -= batch.size
-
-    def _close(self, batch: Batch) -> bool:
-        if batch.answered:
-            return False
-        batch.answered = True
-        while self.pending and self.pending[0].answered:
-            self.pending.popleft()
-        return True
-
-
-def _split(completion: Completion, spent: Spent) -> _SplitRun:
-    """Return a callback that joins the results of a request split across log entries."""
-    if type(completion) is _SplitRun:
-        completion.split_last()
-    else:
-        completion = _SplitRun(completion, 2)
-    completion.spent = spent
-    return completion
-
 
 def _encoded_bytes_max(command: Command) -> int:
     """Return an upper bound on a command's encoded size; each argument has a header."""
@@ -625,14 +433,3 @@ def _count_unproven(runs: Sequence[Run]) -> int:
         if cost_of(commands) != SMALL:
             return len(runs) - behind
     return 0
-
-
-def _parts(group: list[Run], count: int) -> list[list[Run]]:
-    """Split a group of requests into about `count` parts, or a single request into halves."""
-    if len(group) > 1:
-        size = -(-len(group) // max(2, count))
-        return [group[first : first + size] for first in range(0, len(group), size)]
-    completion, commands = group[0]
-    split_run = _SplitRun(completion, 2)
-    middle = len(commands) // 2
-    return [[(split_run, commands[:middle])], [(split_run, commands[middle:])]]

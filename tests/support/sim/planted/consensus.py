@@ -32,7 +32,7 @@ from raftkv.replica.applier import Applier
 from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.clock.log_time import LogTime
 from raftkv.replica.log.outbox import Outbox
-from raftkv.replica.writes.proposals import Batch, Batches
+from raftkv.replica.writes.in_flight import Batch, InFlight
 from raftkv.seams import PEER_RAFT
 from raftkv.types import (
     ChangeKind,
@@ -542,7 +542,7 @@ def _apply_again(applier: Any, store: Any) -> None:
     applier._core._engine._SyncObj__raftLastApplied = Index(store.applied_index)
 
 
-def _resolve_uncontained(batches: Batches, batch: Batch, results: Any) -> None:
+def _resolve_uncontained(batches: InFlight, batch: Batch, results: Any) -> None:
     position = 0
     batches._end(batch)
     if batches._close(batch):
@@ -565,7 +565,7 @@ def _apply_and_answer_at_once(applier: Any, ready: Ready, store: Any, listener: 
 @_mutant("AP answers", "an entry is applied once, even if replying raises")
 @contextlib.contextmanager
 def _answers_uncontained() -> Iterator[type[RaftCore]]:
-    with patched(Batches, resolve=_resolve_uncontained):
+    with patched(InFlight, resolve=_resolve_uncontained):
         with patched(Applier, _apply=_apply_and_answer_at_once) as core_class:
             yield core_class
 

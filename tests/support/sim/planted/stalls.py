@@ -77,7 +77,7 @@ class _NoticeOfNextRound(SnapshotOverrides):
 
 def _refuse_what_waits(batches: Any, _stalled_ms: int) -> None:
     while batches.pending:
-        batches._answer(batches.pending[0], READ_TIMEOUT)
+        batches.in_flight.give_up(batches.pending[0], READ_TIMEOUT)
 
 
 def plant_all(

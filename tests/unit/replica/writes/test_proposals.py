@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import ProposalOutcome, Ready
-from raftkv.replica.writes.proposals import Batch, Batches
+from raftkv.replica.writes.in_flight import Batch
+from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import DISCARDED, LEADERSHIP_LOST, NOT_LEADER, TIMEOUT
 from raftkv.types import WriteSequence
 from tests.support.replica.fakes import TestSlot
@@ -43,9 +44,9 @@ def test_all_runs_of_a_turn_are_one_entry_and_get_their_own_results() -> None:
     first, second = add(one, 1, 1), add(one, 2)
     (proposal,) = one.take(0, encode)
     assert proposal.payload == b"xxxx"
-    one.resolve(token(proposal), ["a", "b", "c"])
+    one.in_flight.resolve(token(proposal), ["a", "b", "c"])
     assert (first.answer, second.answer) == (["a", "b"], ["c"])
-    assert one.uncommitted_bytes == 0
+    assert one.in_flight.uncommitted_bytes == 0
     assert not one.pending
 
 
@@ -56,7 +57,7 @@ def test_a_limit_of_commands_or_bytes_begins_another_entry() -> None:
     assert [len(p.payload) for p in proposals] == [3, 32, 30] or len(proposals) >= 3
     for proposal in proposals:
         count = sum(number for _, number in token(proposal).runs)
-        one.resolve(token(proposal), [0] * count)
+        one.in_flight.resolve(token(proposal), [0] * count)
     assert [len(completion.answer) for completion in completions] == [3, 2, 1, 1]
 
 
@@ -84,7 +85,7 @@ def test_a_run_above_the_limits_is_parted_and_answered_as_a_whole_in_order() -> 
     results = iter(range(11))
     for proposal in proposals:
         count = sum(number for _, number in token(proposal).runs)
-        one.resolve(token(proposal), [next(results) for _ in range(count)])
+        one.in_flight.resolve(token(proposal), [next(results) for _ in range(count)])
     assert completion.answer == list(range(11))
 
 
@@ -98,8 +99,8 @@ def test_a_parted_run_that_was_applied_in_part_is_unknown_even_if_the_rest_is_de
     one = batches()
     completion = add(one, *[1] * 6)
     first, second, *_ = one.take(0, encode)
-    one.resolve(token(first), [0] * 3)
-    one.fail(token(second), DISCARDED)
+    one.in_flight.resolve(token(first), [0] * 3)
+    one.in_flight.fail(token(second), DISCARDED)
     assert not completion.answer.definite
 
 
@@ -107,8 +108,8 @@ def test_a_parted_run_that_failed_stays_failed() -> None:
     one = batches()
     completion = add(one, *[1] * 6)
     first, second, *_ = one.take(0, encode)
-    one.fail(token(first), LEADERSHIP_LOST)
-    one.resolve(token(second), [0] * 3)
+    one.in_flight.fail(token(first), LEADERSHIP_LOST)
+    one.in_flight.resolve(token(second), [0] * 3)
     assert completion.answer is LEADERSHIP_LOST
 
 
@@ -121,8 +122,8 @@ def test_a_batch_that_times_out_is_unknown_and_its_result_goes_nowhere() -> None
     assert not completion.answers
     one.expire(1100)
     assert (completion.answer.reason, completion.answer.definite) == ("timeout", False)
-    one.resolve(token(proposal), [1])
-    assert one.uncommitted_bytes == 0
+    one.in_flight.resolve(token(proposal), [1])
+    assert one.in_flight.uncommitted_bytes == 0
 
 
 def test_the_time_of_runs_that_are_held_up_begins_with_their_wait() -> None:
@@ -167,7 +168,7 @@ def test_an_early_batch_that_ends_late_does_not_hide_later_deadlines() -> None:
     (first,) = one.take(0, encode)
     one.add([(b"y",)], second_slot)
     (second,) = one.take(500, encode)
-    one.resolve(token(second), [2])
+    one.in_flight.resolve(token(second), [2])
     one.expire(1000)
     assert first_slot.answer.reason == "timeout"
     assert second_slot.answer == [2]
@@ -195,9 +196,9 @@ def test_whatever_the_sizes_all_commands_go_once_in_order(runs: list[list[int]])
     for proposal in proposals:
         count = sum(many for _, many in token(proposal).runs)
         assert count <= LIMITS.batch_commands_max or count == 1
-        one.resolve(token(proposal), [proposal.payload[:3]] * count)
+        one.in_flight.resolve(token(proposal), [proposal.payload[:3]] * count)
     assert [len(completion.answer) for completion in completions] == [len(run) for run in runs]
-    assert one.uncommitted_bytes == 0
+    assert one.in_flight.uncommitted_bytes == 0
 
 
 class FakeStopwatch:
@@ -222,15 +223,17 @@ def test_each_answered_batch_is_timed_once() -> None:
     (first,) = one.take(0, encode)
     add(one, 1)
     (second,) = one.take(0, encode)
-    one.fail(token(first), NOT_LEADER)
-    one.resolve(token(second), ["a"])
+    one.in_flight.fail(token(first), NOT_LEADER)
+    one.in_flight.resolve(token(second), ["a"])
     assert stopwatch.ended == [(2.0, 1)]
 
 
 def test_what_a_deposed_leader_gives_up_finds_its_way_to_the_next_one() -> None:
     replica = leader_of(healthy()).replica
     completion = TestSlot()
-    batch = replica.writes.batches._begin([(completion, [("command",)])], [("command",)], 1, 0)
+    batch = replica.writes.batches.in_flight.begin(
+        [(completion, [("command",)])], [("command",)], 1, 0
+    )
     replica._answer(
         Ready(WriteSequence(0), outcomes=[ProposalOutcome(batch, True, DISCARDED.reason)]), 0
     )

@@ -53,7 +53,7 @@ class Stop:
         dry_run.close()
         self.payload = payload
         results = self.store.apply(stamp[2], payload, batch.commands)
-        self.batches.resolve(batch, results)
+        self.batches.in_flight.resolve(batch, results)
         return len(results)
 
 
