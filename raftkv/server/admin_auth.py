@@ -107,7 +107,7 @@ class AdminLogins:
             CommandError: The password is wrong, or the permission is missing.
         """
         user, secret = (text.encode("utf-8", "surrogateescape") for text in (name, password))
-        now_ms = self._service.clock.now_ms()
+        now_ms = self._service.context.clock.now_ms()
         digest = self._digest(user, secret)
         access = self._cache.pop(digest, None)
         if access is None or now_ms - access.used_ms > _CACHE_MS or not access.may_see:
@@ -136,14 +136,18 @@ class AdminLogins:
                 self._log_denial(Refusal(AUTH, user), user, client, path)
 
         address = client.rpartition(":")[0]
-        service.logins.begin(Login(address, user, password, on_checked, is_abandoned))
+        service.client_services.logins.begin(
+            Login(address, user, password, on_checked, is_abandoned)
+        )
         outcome = await checked
         if isinstance(outcome, CommandError):
             # A copy: the traceback of `outcome` would refer to this frame, a cycle (ADR 22).
             raise CommandError(outcome.message)
         session = ClientSession(service.config)
         service.accounts.log_in(session, user, outcome)
-        access = AdminLogin(service.accounts, session, service.logins.record_of(user, password))
+        access = AdminLogin(
+            service.accounts, session, service.client_services.logins.record_of(user, password)
+        )
         refusal = access.refusal
         if refusal is not None:
             self._log_denial(refusal, user, client, path)
@@ -152,4 +156,6 @@ class AdminLogins:
 
     def _log_denial(self, refusal: Refusal, user: bytes, client: str, path: str) -> None:
         line = b"addr=%b name= cmd=%b user=%b" % (client.encode(), path.encode(), user)
-        self._service.denials.add(refusal, user=user, context="toplevel", describe=lambda: line)
+        self._service.context.denials.add(
+            refusal, user=user, context="toplevel", describe=lambda: line
+        )

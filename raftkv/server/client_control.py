@@ -8,32 +8,33 @@ Called only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AUTH, Refusal
 from raftkv.kv.acl.users import DEFAULT
 from raftkv.resp.encoder import encode_error
-from raftkv.server.auth.accounts import Accounts
-from raftkv.server.auth.acl_log import AclLog
+from raftkv.server.auth.confirmation import LoginConfirmation
 from raftkv.server.auth.logins import NO_LEADER, UNKNOWN_PASSWORD, WRONG_PASSWORD, Login, Logins
 from raftkv.server.auth.quotas import Quotas
 from raftkv.server.auth.rate_limiter import Limited
 from raftkv.server.blocking.blocked_clients import BlockedClients
 from raftkv.server.clients.client_pause import ClientPause, PausableClient
-from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.clients.registry import ClientRegistry, OpenClient
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import DeferredResult, Run
 from raftkv.server.clients.session import UnconfirmedLogin
-from raftkv.server.command_table import CommandTable
+from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.client_info import ListedConnection, describe
+from raftkv.server.diagnostics.remote_clients import Row
 from raftkv.server.diagnostics.traces import Step, Trace
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.push.acl_recheck import first_refusal
 from raftkv.server.push.client_tracking import Tracking
 from raftkv.server.push.monitor import Monitors
 from raftkv.server.push.tracked_client import Modes, TrackedClient
+from raftkv.types import MemberRole
 
 NO_PASSWORD_SET: Final = (
     "ERR AUTH <password> called without any password configured for the default user. "
@@ -60,21 +61,99 @@ class ManagedConnection(OpenClient, ListedConnection, Limited, PausableClient, P
     def abort(self) -> None: ...
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ClientServices:
-    """The node-wide components that hold state about clients. Handlers never see this object."""
+    """Owns what the node keeps about its clients, and updates it as they come, change and go.
 
-    clients: ClientRegistry[Any]
-    accounts: Accounts
-    logins: Logins
-    denials: AclLog
-    quotas: Quotas
-    blocked: BlockedClients
-    monitors: Monitors
-    pauses: ClientPause
-    tracking: Tracking
-    flush_queue: FlushQueue
-    table: CommandTable
+    Handlers never see this object.
+    """
+
+    def __init__(
+        self,
+        context: PipelineContext,
+        clients: ClientRegistry[Any],
+        blocked: BlockedClients,
+        tracking: Tracking,
+    ) -> None:
+        self.context = context
+        self.clients = clients
+        self.blocked = blocked
+        self.tracking = tracking
+        self.accounts = context.accounts
+        table, clock = context.table, context.clock
+        self.monitors = Monitors(table, clock)
+        self.pauses = ClientPause(table)
+        self.activity = Activity(clock, clients.all)
+        self.logins = Logins(
+            accounts=self.accounts,
+            replica=context.replica,
+            clock=clock,
+            flush_queue=context.flush_queue,
+            leader_wait_ms=context.config.timing.leader_wait_ms,
+        )
+        self.quotas = Quotas(
+            context.config.limits,
+            table=table,
+            clock=clock,
+            statistics=context.statistics,
+            observer=context.observer,
+        )
+        self._confirmation: LoginConfirmation[ManagedConnection] = LoginConfirmation(
+            self.accounts, self.logins, clients=clients.all, reject=close_after_replies
+        )
+
+    def connected(self, client: ManagedConnection) -> None:
+        """Assign a new client its user, and include it in a pause, MONITOR or RAFT TOP."""
+        self.assign_initial_user(client)
+        own = self.context.replica.configuration.member(self.context.replica.node_id)
+        if own is not None and own.role is MemberRole.OBSERVER:
+            client.session.is_on_observer = client.session.proxied = True
+        if self.pauses:
+            self.pauses.include(client)
+        if self.monitors:
+            self.monitors.listen_to(client)
+        if self.activity:
+            self.activity.include(client)
+
+    def disconnected(self, client: ManagedConnection) -> None:
+        """Remove a closed connection from all that have installed a request hook."""
+        self.pauses.forget(client)
+        if client in self.monitors:
+            self.monitors.remove(client, self.clients.all())
+        self.activity.forget(client)
+        self.tracking.end(client)
+
+    def named_clients(self) -> Iterator[Row]:
+        for client in self.clients.all():
+            if client.session.name:
+                line = self.describe(client)
+                yield client.number, client.session.is_subscribed, line
+
+    def recheck_clients(self) -> None:
+        """Apply changed permissions to every client, and disconnect those that lost access."""
+        for client in self.clients.all():
+            if not self.accounts.admit(client.session):
+                close_after_replies(client)
+                continue
+            self.quotas.place(client, always=True)
+            tracked = self.tracking.of(client)
+            refusal = first_refusal(client, monitors=client in self.monitors, tracked=tracked)
+            if refusal is not None:
+                close_after_replies(client)
+            elif (
+                run := client.stream.blocked
+            ) is not None and client.session.acl_checker is not None:
+                refusal = client.session.acl_checker.refusal(run.requests[run.first])
+                if refusal is not None:
+                    self.blocked.end(run, CommandError(refusal.message))
+
+    def tick(self, now_ms: int) -> None:
+        """Run the timeouts and limits of logins, blocked clients and quotas."""
+        self.logins.tick(now_ms)
+        self._confirmation.tick()
+        self.accounts.first_password.tick(leads=self.context.leader_tracker.leads)
+        self.blocked.tick(now_ms)
+        self.clients.tick()
+        self.quotas.tick(now_ms, self.clients.memory.holders)
 
     def assign_initial_user(self, connection: ManagedConnection) -> None:
         """Log a connection in as the user that its certificate names, or else as `default`.
@@ -105,7 +184,7 @@ class ClientServices:
     def last_command(self, connection: ManagedConnection) -> bytes:
         """Return the name of its latest command. An unknown name may be a mistyped password."""
         name = connection.last_command.lower()
-        return name if name in self.table.by_command else b"NULL"
+        return name if name in self.context.table.by_command else b"NULL"
 
 
 def close_after_replies(connection: ManagedConnection) -> None:
@@ -182,7 +261,7 @@ class ClientHandle:
         """Restore the state of a new connection (RESET)."""
         connection, services = self._connection, self._services
         self.mailbox.clear()
-        services.monitors.remove(connection, [*services.clients.all()])
+        services.monitors.remove(connection, services.clients.all())
         services.tracking.end(connection)
         self.set_reply_mode(ReplyQueue)
         self.transaction.discard()
@@ -222,7 +301,7 @@ class ClientHandle:
                     run.resolve([reply(run)])
                 return
             if outcome.message in (WRONG_PASSWORD, UNKNOWN_PASSWORD):
-                services.denials.add(
+                services.context.denials.add(
                     Refusal(AUTH, user),
                     user=user,
                     context="toplevel",
@@ -246,7 +325,7 @@ class ClientHandle:
     # ------------------------------------------------------------ MONITOR, tracking, traces
 
     def start_monitor(self) -> None:
-        self._services.monitors.add(self._connection, [*self._services.clients.all()])
+        self._services.monitors.add(self._connection, self._services.clients.all())
 
     @property
     def tracking(self) -> TrackedClient | None:
@@ -293,7 +372,7 @@ class ClientHandle:
         if run is None:
             return False
         self._services.blocked.end(run, result)
-        self._services.flush_queue.flush_soon()
+        self._services.context.flush_queue.flush_soon()
         return True
 
     def quit(self) -> None:

@@ -119,12 +119,12 @@ class ClientListener:
         return {
             **dataclasses.asdict(service.statistics),
             "connections": len(service.clients),
-            "connections_held": len(service.holding.streams),
+            "connections_held": len(service.context.holding.streams),
             "connections_throttled": len(service.clients.throttle.waiting),
             "held_bytes": service.clients.memory.held_bytes,
-            "watches": service.watches.count,
+            "watches": service.push.watches.count,
             "connections_blocked": len(service.blocked),
-            "commands": service.table.total_calls,
+            "commands": service.context.table.total_calls,
         }
 
     @property
@@ -232,23 +232,24 @@ class ClientListener:
 
     def received(self, node: NodeId, kind: int, body: bytes | memoryview) -> None:
         """Handle a peer frame for the server. Unknown kinds, from newer versions, are ignored."""
+        peers = self.service.peers
         if kind in (PEER_FORWARDS, PEER_FORWARD):
-            self.service.relay.received(node, kind, bytes(body))
+            peers.relay.received(node, kind, bytes(body))
         elif kind in (PEER_FORWARD_REPLIES, PEER_FORWARD_REPLY):
-            self.service.forwarder.received(node, kind, bytes(body))
+            peers.forwarder.received(node, kind, bytes(body))
         elif kind == PEER_PUBLISH:
-            self.service.publications.received(node, body)
+            peers.publications.received(node, body)
         elif kind == PEER_SUBSCRIPTIONS:
-            self.service.remote_subscriptions.received(node, body)
+            peers.remote_subscriptions.received(node, body)
         elif kind == PEER_CLIENTS:
-            self.service.remote_clients.received(node, body)
+            peers.remote_clients.received(node, body)
         elif kind == PEER_COMMAND:
-            self.service.remote_calls.received(node, body)
+            peers.remote_calls.received(node, body)
 
     def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
         """Record a new peer link and the TLS client address that the peer advertised."""
         self.service.leader_tracker.addresses.learn(node, client_tls, is_plain=not is_tls_only)
-        self.service.peer_up(node)
+        self.service.peers.peer_up(node)
 
     def peer_down(self, node: NodeId) -> None:
-        self.service.peer_down(node)
+        self.service.peers.peer_down(node)

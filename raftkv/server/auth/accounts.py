@@ -50,7 +50,7 @@ class Accounts:
         """Load the users from the store, with the initial password applied."""
         self.on_change: Callable[[], None] = _nothing
         self._replica = replica
-        self._first_password = first_password
+        self.first_password = first_password
         self._checkers = CheckerCache()
         self.has_provisional = False
         self._logged = replica.logged_users()
@@ -70,7 +70,7 @@ class Accounts:
         has_caught_up = self._is_new and not replica.is_new
         if has_caught_up:
             self._is_new = False
-        if self._checkers.follow(self._first_password.applied_to(users)) or has_caught_up:
+        if self._checkers.follow(self.first_password.applied_to(users)) or has_caught_up:
             self.on_change()
 
     @property
@@ -89,7 +89,7 @@ class Accounts:
 
     @property
     def _applied(self) -> Users:
-        return self._first_password.applied_to(self._replica.store.users)
+        return self.first_password.applied_to(self._replica.store.users)
 
     def find(self, name: bytes) -> User | None:
         return self.users.by_name.get(name)

@@ -126,7 +126,7 @@ class ClientConnection(asyncio.Protocol):
         self.session = ClientSession(config)
         self.transaction = Transaction(limits, service.memory_budget)
         self.stream = service.open_pipeline(self, self.session, self.transaction)
-        self.mailbox = Mailbox(service.senders, self.stream)
+        self.mailbox = Mailbox(service.push.senders, self.stream)
         self._parser: RequestParser | HookedParser = RequestParser(
             request_bytes_max=limits.request_bytes_max,
             request_arguments_max=limits.request_arguments_max,
@@ -175,7 +175,7 @@ class ClientConnection(asyncio.Protocol):
         if opened is not None:
             keep_alive(opened, clients.keepalive_seconds)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES)
-        self.service.connected(self)
+        self.service.client_services.connected(self)
         # Deferred: uvloop starts reading when this method returns, even if told to pause.
         is_accepting = self.service.replica.accepting
         if not is_accepting and self.service.flush_queue.call_soon(self.update_reading) is None:
@@ -186,11 +186,11 @@ class ClientConnection(asyncio.Protocol):
         self._transport = None
         self._release()
         if self.quotas:
-            self.service.quotas.forget(self)
+            self.service.client_services.quotas.forget(self)
         self.mailbox.clear()
         self.transaction.discard()
         if isinstance(self._parser, HookedParser):
-            self.service.disconnected(self)
+            self.service.client_services.disconnected(self)
             for place in HookOrder:
                 self.set_hook(place, None)
         self.service.clients.forget(self)
@@ -219,7 +219,7 @@ class ClientConnection(asyncio.Protocol):
                 self._look_for_prefix(data)
             requests = self._parser.parse(data)
             if self.quotas:
-                requests = self.service.quotas.admit(self, requests, size)
+                requests = self.service.client_services.quotas.admit(self, requests, size)
             if requests:
                 # Truncated, because an unknown command name can be very long.
                 self.last_command = requests[-1][0][:_SHOWN_BYTES]
@@ -311,7 +311,7 @@ class ClientConnection(asyncio.Protocol):
             if isinstance(self._parser, HookedParser):
                 requests = self._parser.pass_on(requests)
             if self.quotas:
-                requests = self.service.quotas.admit(self, requests, 0)
+                requests = self.service.client_services.quotas.admit(self, requests, 0)
             self.request_count += len(requests)
             (self.trace or stream).take(requests)
             stream.flush()
@@ -325,7 +325,7 @@ class ClientConnection(asyncio.Protocol):
         elif not self.stream.ending:
             self.service.statistics.protocol_errors += 1
             if self._parser.error.endswith(TLS_PROBLEM):
-                self.service.observer.event("tls_on_plain_port", client=self.client_address)
+                self.service.context.observer.event("tls_on_plain_port", client=self.client_address)
             self.stream.farewell = encode_error(f"ERR {self._parser.error}")
             self.stream.finish()
 
@@ -345,7 +345,7 @@ class ClientConnection(asyncio.Protocol):
         if stream.is_idle:
             if self.quotas:
                 # Free its quota at once for the next connection.
-                self.service.quotas.forget(self)
+                self.service.client_services.quotas.forget(self)
             # Queued: closing a thousand connections at once would stall all other clients.
             self.service.clients.close_soon(self)
         else:
@@ -449,7 +449,7 @@ class ClientConnection(asyncio.Protocol):
     @property
     def _receives_pushes(self) -> bool:
         """Whether the client is a subscriber, watcher or monitor."""
-        return self.session.is_subscribed or self in self.service.monitors
+        return self.session.is_subscribed or self in self.service.client_services.monitors
 
     @property
     def is_unused(self) -> bool:
@@ -490,7 +490,7 @@ class ClientConnection(asyncio.Protocol):
         self.service.statistics.bytes_sent += size
         self.bytes_sent += size
         if self.quotas:
-            self.service.quotas.sent(self, size)
+            self.service.client_services.quotas.sent(self, size)
         if (
             size > self._unchecked_max or not self.writable
         ) and transport.get_write_buffer_size() + size > self._output_max:
@@ -582,7 +582,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _disconnect_slow(self) -> None:
         self.service.statistics.connections_closed_slow += 1
-        self.service.observer.event("client_too_slow", client=self.client_address)
+        self.service.context.observer.event("client_too_slow", client=self.client_address)
         self.abort()
 
     def all_answered(self) -> None:

@@ -53,6 +53,7 @@ class WatchHub:
     """All watches of one node.
 
     Attributes:
+        count: Number of watches.
         position: Revision up to which all live watches have received everything.
         on_change: Optional listener that also receives every new change.
         on_gap: Optional listener, called when `on_change` has missed changes.
@@ -88,17 +89,12 @@ class WatchHub:
         # Lagging watches whose next message is being prepared.
         self._rebuilding: dict[Watch, Rebuilding] = {}
         self._strings.clear()
-        self._count = 0
+        self.count = 0
         self._cost_left = 0
         # Clients notified in this turn.
         self._notified: set[Watcher] = set()
 
     # ------------------------------------------------------------ adding and removing
-
-    @property
-    def count(self) -> int:
-        """Number of watches."""
-        return self._count
 
     @property
     def on_change(self) -> Callable[[Change], None] | None:
@@ -131,7 +127,7 @@ class WatchHub:
             history.check(watch.position)
         watch.told = watch.position
         self._skip_if_unwatched()
-        self._count += 1
+        self.count += 1
         self._progress_queue.append(watch)
         if watch.position >= self.position:
             self._make_live(watch)
@@ -143,14 +139,14 @@ class WatchHub:
     def remove(self, watch: Watch) -> None:
         """End a watch; it receives no further messages."""
         watch.has_ended = True
-        self._count -= 1
+        self.count -= 1
         self._rebuilding.pop(watch, None)
-        if not self._count:
+        if not self.count:
             self._strings.clear()
         if watch.is_live:
             self._leave_index(watch)
         # Ended watches leave the deques lazily, unless they have become the majority.
-        if len(self._progress_queue) > 2 * self._count:
+        if len(self._progress_queue) > 2 * self.count:
             self._progress_queue = deque(
                 other for other in self._progress_queue if not other.has_ended
             )

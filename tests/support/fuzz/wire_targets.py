@@ -293,7 +293,7 @@ def run_forwards(data: bytes) -> None:
         assert node == _N2
         assert {PEER_FORWARD_REPLY: decode_reply, PEER_FORWARD_REPLIES: decode_replies}[kind](body)
     # For any input, the client's request has one reply or is still pending.
-    forwarder: Any = cluster["n2"].listener.service.forwarder
+    forwarder: Any = cluster["n2"].listener.service.peers.forwarder
     assert all(size >= 0 for size in forwarder.pending_bytes.values())
     assert (sum(forwarder.pending_bytes.values()) > 0) == bool(forwarder._forwards)
 

@@ -520,7 +520,7 @@ class TestLifecycle:
             with Raw(cluster.ports[1]) as held, Raw(cluster.ports[1]) as stuck:
                 held.send(encode("GET", "a"))
                 service = cluster.listeners["n2"].service
-                until(lambda: len(service.holding.streams) == 1)
+                until(lambda: len(service.context.holding.streams) == 1)
                 stuck.send(encode("RAFT", "SNAPSHOT"))
                 until(lambda: bool(cluster.replicas["n2"].snapshots))
                 cluster.drain("n2", 0.2)
@@ -542,9 +542,9 @@ class TestLifecycle:
             service = cluster.listeners["n2"].service
             client = Raw(cluster.ports[1])
             client.send(encode("SET", "gone", "1"))
-            until(lambda: len(service.holding.streams) == 1)
+            until(lambda: len(service.context.holding.streams) == 1)
             client.socket.close()
-            until(lambda: not service.holding.streams)
+            until(lambda: not service.context.holding.streams)
             cluster.lead("n2")
             with Raw(cluster.ports[1]) as other:
                 assert other.ask("EXISTS", "gone") == 0

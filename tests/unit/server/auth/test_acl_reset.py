@@ -72,7 +72,7 @@ def test_a_proof_is_good_for_its_connection_secret_and_user_only(cluster: Cluste
     assert client.ask("RAFT RESETUSER default on proof").startswith("ERR the password must be")
     assert client.ask("RAFT RESETUSER default").startswith("ERR wrong number")
     assert node.service.statistics.denied_logins == 3
-    assert [(one.subject, one.count) for one in node.service.denials.entries] == [
+    assert [(one.subject, one.count) for one in node.service.context.denials.entries] == [
         (b"(peer secret)", 3)
     ]
     assert node.client().ask("AUTH default new").startswith("WRONGPASS")

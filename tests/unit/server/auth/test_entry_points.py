@@ -102,7 +102,7 @@ def counted(node: Node) -> list[int]:
 
 
 def newest(node: Node) -> tuple[str, str, bytes]:
-    entry = node.service.denials.entries[0]
+    entry = node.service.context.denials.entries[0]
     return entry.reason, entry.context, entry.user
 
 
@@ -245,7 +245,7 @@ def test_by_the_admin_port(
         reason, user = entry
         expected[COUNTERS.index(f"denied_{'logins' if reason == 'auth' else 'commands'}")] += 1
         assert newest(node) == (reason, "toplevel", user.encode())
-        assert b"addr=127.0.0.1:" in node.service.denials.entries[0].client
+        assert b"addr=127.0.0.1:" in node.service.context.denials.entries[0].client
     assert counted(node) == expected
 
 

@@ -23,7 +23,7 @@ class SlowHasher:
         for name in ("app", "web"):
             assert self.admin.ask(f"ACL SETUSER {name} on >{name}-pw +@all") == b"OK"
         self.jobs = deque()
-        self.node.service.logins._worker = self
+        self.node.service.client_services.logins._worker = self
 
     def submit(self, job, done):
         self.jobs.append((job, done))

@@ -102,7 +102,7 @@ def test_every_other_command_is_refused(node):
     assert len(requests) > 300
     for words in requests:
         assert refusals(client, encode(*words)) == [REFUSED], words
-    assert not node.service.denials.entries
+    assert not node.service.context.denials.entries
 
 
 def test_the_allowed_commands_exist():

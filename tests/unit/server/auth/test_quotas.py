@@ -88,7 +88,11 @@ def test_who_connects_again_is_as_far_behind_as_before() -> None:
         client.abort()
         client.connection_lost(None)
     node.wait(60_000)
-    assert node.service.quotas._quotas == node.service.quotas._left == {}
+    assert (
+        node.service.client_services.quotas._quotas
+        == node.service.client_services.quotas._left
+        == {}
+    )
 
 
 def test_a_transaction_takes_effect_whole_or_not_at_all() -> None:

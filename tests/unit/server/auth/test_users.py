@@ -220,7 +220,7 @@ class TestOtherNodes:
         other.send("SET other secret GET")
         proposed = [command for run, _ in self.leader.replica.proposed for command in run]
         results = self.leader.shared.apply(proposed)
-        self.behind.service.forwarder.lost.on_forwards_applied(
+        self.behind.service.peers.forwarder.lost.on_forwards_applied(
             self.leader.shared.store.forward_markers, results
         )
         self.behind.listener.peer_down(NodeId("n1"))
@@ -257,14 +257,14 @@ class TestOtherNodes:
         self, level: int, expected: list[int]
     ) -> None:
         versions = []
-        execute = self.leader.listener.service.relay.received
+        execute = self.leader.listener.service.peers.relay.received
 
         def received(node: NodeId, kind: int, body: bytes) -> None:
             if kind == PEER_FORWARD:
                 versions.append(body[0])
             execute(node, kind, body)
 
-        self.leader.listener.service.relay.received = received
+        self.leader.listener.service.peers.relay.received = received
         for node in (self.leader, self.behind):
             node.shared.store._keyspace.cluster_version = level
         client = self.behind.client()
@@ -292,7 +292,7 @@ class TestOtherNodes:
             replica.answer_indexed()
         assert ann.replies() == [None]
         assert self.ask(ann, "GET c") == KEY
-        assert [entry.subject for entry in self.behind.service.denials.entries] == [b"c"]
+        assert [entry.subject for entry in self.behind.service.context.denials.entries] == [b"c"]
 
     def test_a_node_without_a_leader_takes_logins_for_ten_seconds(self) -> None:
         node = self.behind

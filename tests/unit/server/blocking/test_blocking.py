@@ -472,7 +472,7 @@ class TestProxied:
         client.lose()
         assert len(cluster["n1"].service.blocked) == 0
         assert ask(cluster["n1"], "RPUSH l 1", "LLEN l") == [1, 1]
-        assert cluster["n2"].service.forwarder.pending_bytes == {"n1": 0}
+        assert cluster["n2"].service.peers.forwarder.pending_bytes == {"n1": 0}
 
     def test_a_half_closed_connection_is_closed(self) -> None:
         cluster, client = self.cluster()

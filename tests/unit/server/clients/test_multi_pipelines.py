@@ -60,7 +60,7 @@ def test_queuing_commands_together_is_like_queuing_each(transactions, limits, ke
     for is_together in (True, False):
         node = Node(limits=limits)
         if not is_together:
-            node.service.table.plain.clear()
+            node.service.context.table.plain.clear()
         client = node.client()
         assert client.ask(f"ACL SETUSER default {keys}") == b"OK"
         client.send(pipeline(*lines))
@@ -69,7 +69,9 @@ def test_queuing_commands_together_is_like_queuing_each(transactions, limits, ke
         replies = client.replies()
         assert len(replies) == len(lines)
         assert node.service.memory_budget.used_bytes == 0
-        counts = [(one.total_calls, one.failed, one.rejected) for one in node.service.table.all()]
+        counts = [
+            (one.total_calls, one.failed, one.rejected) for one in node.service.context.table.all()
+        ]
         audited = [name for name, _ in node.observer.events]
         outcomes.append((replies, counts, audited))
     assert outcomes[0] == outcomes[1]

@@ -11,7 +11,7 @@ from tests.support.server.harness import Node
 def received_contexts(node: Node) -> list[CommandContext]:
     """Replace the handler of ECHO by one that records its context."""
     contexts: list[CommandContext] = []
-    spec = node.service.table.find([b"echo"])
+    spec = node.service.context.table.find([b"echo"])
     assert spec is not None
     spec.handle = lambda context, _args: contexts.append(context)
     return contexts

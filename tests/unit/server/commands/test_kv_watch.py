@@ -147,7 +147,7 @@ class TestWatching:
         other.ask("KV WATCH KEY k")
         assert client.ask("RESET") == b"RESET"
         other.lose()
-        assert node.service.watches.count == 0
+        assert node.service.push.watches.count == 0
         assert node.service.memory_budget.used_bytes == 0
 
     @pytest.mark.parametrize(
@@ -181,7 +181,7 @@ class TestWatching:
         client = resp3(node)
         replies = [client.ask("KV WATCH KEY k") for _ in range(4)]
         assert replies[3] == "NOTAPPLIED overloaded"
-        assert node.service.watches.count == 3
+        assert node.service.push.watches.count == 3
 
     def test_no_watch_inside_multi(self) -> None:
         client = resp3(Node())
@@ -206,7 +206,7 @@ class TestWatching:
         event, fields = node.observer.events[0]
         assert (event, fields["error"]) == ("watches_failed", "KeyError('planted')")
         assert fields["traceback"].endswith("KeyError")
-        assert (node.service.watches.count, node.service.memory_budget.used_bytes) == (0, 0)
+        assert (node.service.push.watches.count, node.service.memory_budget.used_bytes) == (0, 0)
         again = resp3(node)
         again.ask("KV WATCH KEY k")
         assert other.ask("SET k 2") == b"OK"

@@ -233,7 +233,7 @@ class TestConfig:
         client.ask("GET a")
         assert client.ask("CONFIG RESETSTAT") == b"OK"
         assert node.service.statistics.connections_accepted == 0
-        assert node.service.table.by_command[b"get"].calls == 0
+        assert node.service.context.table.by_command[b"get"].calls == 0
 
 
 class TestInfo:

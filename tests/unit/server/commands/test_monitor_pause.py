@@ -60,7 +60,7 @@ class TestMonitor:
         assert isinstance(client.connection._parser, HookedParser)
         second.lose() if how == "lose" else second.send("RESET")
         assert not isinstance(client.connection._parser, HookedParser)
-        assert not node.service.monitors
+        assert not node.service.client_services.monitors
 
     @pytest.mark.slow
     def test_a_slow_monitor_is_closed(self) -> None:
@@ -101,7 +101,7 @@ class TestPause:
         client, other = node.client(), node.client()
         other.ask("CLIENT PAUSE 50")
         client.send("PING")
-        node.service.pauses.begin([], node.clock.now + 100, all_requests=False)
+        node.service.client_services.pauses.begin([], node.clock.now + 100, all_requests=False)
         node.wait(60)
         assert client.replies() == []
         node.wait(40)

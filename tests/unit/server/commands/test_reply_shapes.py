@@ -178,5 +178,7 @@ def test_help_lists_the_subcommands(name: str) -> None:
     client = Node().client()
     lines = [line.decode() for line in client.ask(f"{name} HELP")]
     named = {line.split()[0].lower() for line in lines[1:] if not line.startswith(" ")}
-    (container,) = (spec for spec in client.node.service.table.top if spec.name == name.lower())
+    (container,) = (
+        spec for spec in client.node.service.context.table.top if spec.name == name.lower()
+    )
     assert named == {word.decode() for word in container.subcommands}

@@ -92,7 +92,7 @@ def test_undeclared_keys_that_a_script_reads_are_tracked(node, name):
     writer.all(f"EVAL {CALL} GET d", "MSET a 1 c 1 d 1")
     assert invalidated(client) == [[b"a", b"c"]]
     assert invalidated(other) == []
-    assert not cluster[node].service.tracking._scripts._callers
+    assert not cluster[node].service.push.tracking._scripts._callers
 
 
 def test_a_script_is_tracked_only_if_the_client_opts_in():

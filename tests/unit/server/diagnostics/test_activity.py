@@ -216,7 +216,7 @@ def test_the_rows_are_bounded_and_keep_the_busiest_source(monkeypatch):
         client.send(pipeline(*["PING"] * (9 if number == 3 else 1)))
         if number % 2:
             client.lose()
-        assert len(node.service.activity._current.sources) <= 10
+        assert len(node.service.client_services.activity._current.sources) <= 10
     report = measured(viewer, "RAFT TOP 1000")
     assert (len(report["sources"]), len(report["clients"]), report["commands"]) == (5, 5, 48)
     assert report["sources"][0]["host"] == b"10.0.1.3"

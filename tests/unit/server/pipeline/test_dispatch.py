@@ -182,7 +182,7 @@ class TestHold:
         assert client.replies() == []
         node.replica.lead("n1")
         assert client.replies() == [f"MOVED {key_slot(b'a')} 127.0.0.1:7001", b"PONG"]
-        assert not node.service.holding.streams
+        assert not node.service.context.holding.streams
 
     def test_until_this_node_leads(self) -> None:
         node = Node("n2", leader=None)
@@ -218,7 +218,7 @@ class TestHold:
         node.replica.lead("n2")
         node.replica.turn()
         assert node.replica.asked == []
-        assert not node.service.holding.streams
+        assert not node.service.context.holding.streams
 
     def test_dropped_when_the_client_half_closed(self) -> None:
         node = Node("n2", leader=None)
@@ -317,7 +317,7 @@ class TestDeadline:
         node.replica.turn()
         assert client.replies() == [b"OK"]
         node.wait(50)
-        assert node.service.holding._timed == []
+        assert node.service.context.holding._timed == []
         client.send("SET a 2")
         node.wait(5000)
         assert client.replies() == []

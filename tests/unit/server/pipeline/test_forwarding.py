@@ -150,7 +150,7 @@ class TestRelay:
         cluster.turn()
         assert cluster["n2"].service.statistics.forwards_sent == 1
         assert cluster["n1"].service.statistics.forwards_received == 1
-        assert cluster["n2"].service.forwarder.pending_bytes == {"n1": 0}
+        assert cluster["n2"].service.peers.forwarder.pending_bytes == {"n1": 0}
 
 
 class TestRefused:
@@ -183,7 +183,7 @@ class TestRefused:
         client.lose()
         cluster["n1"].replica.lead(None)
         cluster["n2"].network.deliver()
-        assert cluster["n2"].service.holding.streams == set()
+        assert cluster["n2"].service.context.holding.streams == set()
         assert cluster["n2"].service.statistics.forwards_sent == 1
 
     def test_and_in_time_the_request_is_refused(self) -> None:
@@ -591,7 +591,7 @@ class TestLost:
         for client in clients:
             client.send(encode("SET", "a", b"x" * 4_000_000))
         assert len(node.network.frames) == 2
-        assert len(node.service.holding.streams) == 2
+        assert len(node.service.context.holding.streams) == 2
         node.network.is_holding = False
         node.network.deliver()
         cluster.turn()
@@ -606,7 +606,7 @@ class TestLost:
         client.lose()
         cluster.turn()
         assert client.replies() == []
-        assert cluster["n2"].service.forwarder.pending_bytes == {"n1": 0}
+        assert cluster["n2"].service.peers.forwarder.pending_bytes == {"n1": 0}
 
 
 class TestFrames:

@@ -48,7 +48,7 @@ def test_large_replies_all_reach_a_followers_client(queue):
 
 def test_large_replies_wait_for_room_on_the_link(queue):
     cluster, client = queue
-    leader = cluster.server("leader").service.relay
+    leader = cluster.server("leader").service.peers.relay
     leader._network.queued_bytes = lambda _: Limits().peer_queue_bytes_max
     cluster.send(client, *POPS)
     cluster.sim.run(400)
@@ -60,7 +60,7 @@ def test_large_replies_wait_for_room_on_the_link(queue):
 
 def test_large_replies_get_their_turn_on_a_link_that_stays_busy(queue):
     cluster, client = queue
-    links = cluster.server("leader").service.relay._network
+    links = cluster.server("leader").service.peers.relay._network
     links.queued_bytes = lambda _: Limits().peer_queue_bytes_max // 2
     assert cluster.ask(client, *POPS)[2::3] == [[job] for job in JOBS]
 

@@ -186,7 +186,7 @@ def test_a_node_that_only_applies_such_a_refusal_does_not_log_it(cluster):
     follower = cluster["n2"]
     assert follower.shared.apply([(int(Opcode.SESSION_CLOSE), 1)]) == [ErrorReply(NOT_THE_OWNER)]
     follower.service.turn_ended()
-    assert follower.service.denials.entries == []
+    assert follower.service.context.denials.entries == []
 
 
 def test_the_forwarded_script_of_a_restricted_user_runs_once_though_its_leader_dies(cluster):

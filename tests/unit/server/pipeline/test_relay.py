@@ -153,7 +153,7 @@ class TestBundles:
         assert proxy.leader.client().ask("RPUSH jobs a") == 1
         proxy.round()
         assert proxy.leader.client().ask("LLEN jobs") == 1
-        assert proxy.leader.service.relay.waiting == {}
+        assert proxy.leader.service.peers.relay.waiting == {}
 
     def test_each_client_finds_its_own_results_in_the_log(self):
         proxy = Proxy()
@@ -217,7 +217,7 @@ class TestReusedPipelines:
             assert proxy.ask(plain, "HGETALL zero") == [b"f", b"v"]
             assert proxy.ask(other, "KEYS *") == [b"two"]
             assert proxy.ask(plain, "KEYS *") == [b"zero"]
-        assert len(proxy.leader.service.relay.idle) == 1
+        assert len(proxy.leader.service.peers.relay.idle) == 1
 
     def test_permissions_are_those_of_the_forwards_user_at_that_moment(self):
         leader = Proxy().leader
@@ -242,7 +242,7 @@ class TestReusedPipelines:
             assert write_as(user) == before
             assert admin.ask(f"ACL {change}") in (b"OK", 1)
             assert [write_as(user), write_as(user)] == [after] * 2
-        assert len(leader.service.relay.idle) == 1
+        assert len(leader.service.peers.relay.idle) == 1
 
     def test_an_unknown_outcome_does_not_reach_the_next_client(self):
         proxy = Proxy()
@@ -276,10 +276,10 @@ class TestReusedPipelines:
         try:
             proxy.send(*["INCR n", "BLPOP jobs 0"] * 10)
             proxy.round()
-            assert len(service.relay.waiting) == len(service.blocked) == 10
+            assert len(service.peers.relay.waiting) == len(service.blocked) == 10
             proxy.leader.listener.peer_down(N2)
-            assert len(service.relay.waiting) == len(service.blocked) == 0
+            assert len(service.peers.relay.waiting) == len(service.blocked) == 0
             pipelines = [one for one in gc.get_objects(0) if type(one) is RequestPipeline]
-            assert sum(one.context is service.relay.context for one in pipelines) == 3
+            assert sum(one.context is service.peers.relay.context for one in pipelines) == 3
         finally:
             gc.enable()

@@ -153,7 +153,9 @@ def test_the_target_decides_by_its_own_rules_and_its_own_list():
     node = cluster["n1"]
     ann = node.service.accounts.find(b"ann").number
     assert reply_to(node, ann, b"RAFT", b"SNAPSHOT").startswith(b"-NOPERM")
-    assert node.service.denials.entries[0].client == b"addr=10.0.0.1:5 name= user=ann node=n2"
+    assert (
+        node.service.context.denials.entries[0].client == b"addr=10.0.0.1:5 name= user=ann node=n2"
+    )
     assert reply_to(node, ann, b"FLUSHALL").startswith(b"-ERR n1 does not run this command")
     assert reply_to(node, ann, b"SLOWLOG", b"LEN") == b":0\r\n"
     node.client().ask("ACL SETUSER default >pw")
@@ -176,7 +178,7 @@ def test_a_login_that_no_leader_has_confirmed_gets_nothing(line):
             node.service.turn_ended()
     assert client.replies() == [b"OK", UNCONFIRMED.message]
     assert commands_sent(node) == []
-    assert not node.service.activity
+    assert not node.service.client_services.activity
 
 
 def test_every_listed_command_is_local_and_runs_without_a_connection():

@@ -69,7 +69,7 @@ class TestRuns:
             b"OK",
             b"OK",
         ]
-        spec = node.service.table.by_command[b"SET"]
+        spec = node.service.context.table.by_command[b"SET"]
         assert (spec.calls, spec.failed) == (6, 1)
         assert node.shared.store.key_count == 5
 
@@ -160,7 +160,7 @@ class TestRuns:
         client = node.client()
         client.send(pipeline("SET a 1", "set a 1", "Set a 1", "GET", "PING"))
         node.replica.turn()
-        table = node.service.table
+        table = node.service.context.table
         assert table.by_command[b"set"].calls == 3
         assert (table.by_command[b"get"].calls, table.by_command[b"get"].rejected) == (0, 1)
         assert table.by_command[b"ping"].calls == 1
@@ -756,7 +756,7 @@ def test_messages_that_wait_behind_a_long_answer_do_not_hurry_it() -> None:
     passes = 0
     while b"flash" not in client.transport.written:
         before = len(client.transport.written)
-        node.service.publications.flush()
+        node.service.peers.publications.flush()
         node.service.turn_ended()
         passes += 1
         assert len(client.transport.written) - before < 20 * SLICE_ELEMENTS

@@ -54,7 +54,7 @@ def test_no_command_of_the_catalogue_uses_the_store_of_a_witness(case):
         client.send(encode(*words) + (encode("EXEC") if mode == "MULTI" else b""))
         node.wait(0 if leader else 2100)
         assert uses_of_the_store(node.replica) == (0, []), words
-        spec = node.service.table.find(list(words))
+        spec = node.service.context.table.find(list(words))
         if spec is not None and spec.kind != Kind.LOCAL:
             replies = client.replies()
             is_forwarded = node.service.statistics.forwards_sent > forwards

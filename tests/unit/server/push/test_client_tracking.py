@@ -103,12 +103,12 @@ class TestWhatIsTold:
         assert client.ask("CLIENT TRACKING OFF") == b"OK"
         other.ask("SET a 1")
         assert told(client) == []
-        assert node.service.watches.on_change is None
+        assert node.service.push.watches.on_change is None
         gone = tracked(node)
         gone.ask("GET a")
         gone.lose()
         other.ask("SET a 2")
-        assert not node.service.tracking
+        assert not node.service.push.tracking
 
     def test_in_resp2_nothing_is_told(self) -> None:
         node = Node()
@@ -220,7 +220,7 @@ class TestWhenChangesMayBeMissing:
     def test_keys_that_take_too_much_memory_are_told(self) -> None:
         node = Node()
         client = tracked(node)
-        node.service.tracking.bytes_max = 5000
+        node.service.push.tracking.bytes_max = 5000
         forgotten = []
         for number in range(100):
             client.send(f"GET {number}")
@@ -317,7 +317,7 @@ def settle(cluster: Cluster) -> None:
             node.network.flush()
             node.wait(50)
     for node in cluster.nodes.values():
-        assert node.service.tracking._bytes == counted_bytes(node.service.tracking)
+        assert node.service.push.tracking._bytes == counted_bytes(node.service.push.tracking)
 
 
 @pytest.mark.parametrize("seed", first_short(range(60), 10))
@@ -328,7 +328,7 @@ def test_nothing_is_kept_that_has_changed(seed: int) -> None:
     keepers = [Keeper(cluster[name]) for name in ("n1", "n2", "n3")]
     if seed % 3 == 0:
         for node in cluster.nodes.values():
-            node.service.tracking.bytes_max = 1500
+            node.service.push.tracking.bytes_max = 1500
     writer = cluster["n1"].client()
     keys = [b"%d" % number for number in range(6)]
     for step in range(300):

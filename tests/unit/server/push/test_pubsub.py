@@ -26,7 +26,7 @@ def listening(node: Node, *lines: str) -> Client:
 def settle(cluster: Cluster | Node) -> None:
     """Let everything that waits for the next pass of the event loop happen."""
     for node in cluster.nodes.values() if isinstance(cluster, Cluster) else [cluster]:
-        node.service.publications.flush()
+        node.service.peers.publications.flush()
     for node in cluster.nodes.values() if isinstance(cluster, Cluster) else [cluster]:
         node.service.turn_ended()
 

@@ -93,7 +93,9 @@ def test_changes_for_a_stalled_peer_are_bounded_and_then_replaced():
     client.send(f"SUBSCRIBE {names}")
     client.send("UNSUBSCRIBE")
     assert len(node.network.frames) == 2
-    assert all(peer.unsent is None for peer in node.service.remote_subscriptions._peers.values())
+    assert all(
+        peer.unsent is None for peer in node.service.peers.remote_subscriptions._peers.values()
+    )
     node.network.is_holding = False
     node.network.deliver()
     node.wait(1)
@@ -136,7 +138,7 @@ def test_a_frame_with_invalid_fields_changes_nothing(kind, fields):
     client_of(cluster["n2"], "SUBSCRIBE news")
     node.listener.received("n2", kind, msgspec.msgpack.encode(fields))
     assert len(node.observer.events) == 1
-    assert node.service.remote_subscriptions.totals == ({b"news": 1}, {}, {})
+    assert node.service.peers.remote_subscriptions.totals == ({b"news": 1}, {}, {})
 
 
 def golden_frames(name):
@@ -158,7 +160,7 @@ def test_the_bytes_of_subscriber_counts_never_change():
 def test_the_bytes_of_a_question_for_clients_and_its_answer_never_change():
     node = Cluster()["n1"]
     node.network.is_holding, node.clock.now = True, 6
-    clients = RemoteClients(node.service._context, node.network, lambda: [(3, True, b"id=3\n")])
+    clients = RemoteClients(node.service.context, node.network, lambda: [(3, True, b"id=3\n")])
     clients.ask(list)
     clients.received("n2", node.network.frames[0][2])
     assert sent_frames(node, "n2") == golden_frames("peer-clients-v5.txt")
