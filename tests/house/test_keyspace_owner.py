@@ -19,7 +19,7 @@ def trespasses(tree: ast.AST) -> list[str]:
         f"line {node.lineno}: {ast.unparse(node)}"
         for node in ast.walk(tree)
         if isinstance(node, ast.Attribute)
-        and ast.unparse(node.value).endswith("keyspace")
+        and ast.unparse(node.value).endswith(("keyspace", "keyspace.dataset", "keyspace.undo"))
         and (
             node.attr in Keyspace.INTERNAL
             or node.attr.startswith("_")
@@ -38,7 +38,7 @@ def test_other_modules_keep_out_of_the_keyspace() -> None:
 
 
 @pytest.mark.parametrize(
-    "code", ["keyspace.buckets[0]", "self._keyspace.dataset_bytes += 1", "keyspace._remove(key, 0)"]
+    "code", ["keyspace.buckets[0]", "self._keyspace.dataset.used += 1", "keyspace._remove(key, 0)"]
 )
 def test_a_trespass_is_found(code: str) -> None:
     assert trespasses(ast.parse(code))

@@ -78,7 +78,7 @@ def test_a_value_set_at_run_time_holds_until_it_is_reset(seed):
 @pytest.mark.slow
 def test_a_new_leader_whose_file_overrides_it_is_noticed(monkeypatch):
     def ignoring_the_override(keyspace, command):
-        keyspace.limit_dataset(command[1])
+        keyspace.dataset.set_limit(command[1])
         return limit_dataset(keyspace, command)
 
     monkeypatch.setitem(store._HANDLERS, int(Opcode.LIMIT_DATASET), ignoring_the_override)

@@ -175,7 +175,7 @@ def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
             if type(opcode) is int and opcode in _KNOWN:
                 raise TypeError("this command cannot be chunked")
             raise ProtocolError(f"opcode {opcode!r} is not known to this version")
-        if keyspace.dataset_bytes > keyspace.dataset_bound and opcode in GROWING_OPCODES:
+        if keyspace.dataset.used > keyspace.dataset.bound and opcode in GROWING_OPCODES:
             raise CommandError(OUT_OF_MEMORY)
         return handler(keyspace, whole)
 

@@ -111,7 +111,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     revision = keyspace.revision
     try:
         try:
-            if keyspace.dataset_bytes > keyspace.dataset_bound and inner[0] in GROWING_OPCODES:
+            if keyspace.dataset.used > keyspace.dataset.bound and inner[0] in GROWING_OPCODES:
                 raise CommandError(OUT_OF_MEMORY)
             result = GUARD.run(handler, keyspace, inner)
             if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:

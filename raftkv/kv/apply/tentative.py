@@ -54,7 +54,7 @@ def execute(
         return None
     revision = keyspace.revision
     try:
-        if keyspace.dataset_bytes > keyspace.dataset_bound and command[0] in GROWING_OPCODES:
+        if keyspace.dataset.used > keyspace.dataset.bound and command[0] in GROWING_OPCODES:
             return ErrorReply(OUT_OF_MEMORY)
         result = GUARD.run(handlers[command[0]], keyspace, command)
         if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:

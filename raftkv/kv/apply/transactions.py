@@ -210,7 +210,7 @@ def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
 
 def _check_room(keyspace: Keyspace, commands: list[Command]) -> None:
     """Raise `CommandError` if the dataset is at `maxmemory` and a command may add data."""
-    if keyspace.dataset_bytes > keyspace.dataset_bound and any(
+    if keyspace.dataset.used > keyspace.dataset.bound and any(
         command[0] in GROWING_OPCODES for command in commands
     ):
         raise CommandError(_ABORTED)
@@ -230,7 +230,7 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     # Do this before computing the limit: a dry run holds more expired keys, and must not gain room
     # from them.
     _remove_expired(keyspace, commands)
-    bytes_max = _dataset_limit(keyspace, commands) if keyspace.dataset_bytes_max else UNLIMITED
+    bytes_max = _dataset_limit(keyspace, commands) if keyspace.dataset.maxmemory else UNLIMITED
     try:
         _run(keyspace, commands, results, bytes_max)
     except AbortError as error:
@@ -250,7 +250,7 @@ def _dataset_limit(keyspace: Keyspace, commands: list[Command]) -> int:
     had_dry_run = any(command[0] == _SCRIPTED for command in commands)
     if keyspace.cluster_version < cluster_version.OVERSHOOT_LIMIT or had_dry_run:
         return UNLIMITED
-    return keyspace.overshoot_limit()
+    return keyspace.dataset.overshoot_limit()
 
 
 def _run(
@@ -285,8 +285,8 @@ def _run(
         except CommandError as error:
             result = ErrorReply(error.message)
         if results is not None:
-            if usage.written or keyspace.dataset_bytes > bytes_max:
-                if keyspace.dataset_bytes + usage.flushed_since(written) > bytes_max:
+            if usage.written or keyspace.dataset.used > bytes_max:
+                if keyspace.dataset.used + usage.flushed_since(written) > bytes_max:
                     raise AbortError(OVERSHOOT)
                 if usage.written > WRITTEN_BYTES_FREE:
                     charge_result(keyspace, command, result)

@@ -53,8 +53,8 @@ def configure(keyspace: Keyspace, command: Command) -> object:
             # A reset may have overtaken this entry.
             setting = before if before.override is None else before._replace(baseline=value)
         elif name == MAXMEMORY:
-            configured = before.configured or b"%d" % keyspace.dataset_bytes_max
-            keyspace.limit_dataset(int(configured if value is None else value))
+            configured = before.configured or b"%d" % keyspace.dataset.maxmemory
+            keyspace.dataset.set_limit(int(configured if value is None else value))
             setting = UNSET if value is None else Setting(configured, value)
         else:
             setting = Setting(before.configured, value)
@@ -73,7 +73,7 @@ def limit_dataset(keyspace: Keyspace, command: Command) -> object:
     system = keyspace.system
     overridden = system.settings.get(MAXMEMORY)
     if overridden is None:
-        keyspace.limit_dataset(bytes_max)
+        keyspace.dataset.set_limit(bytes_max)
     else:
         setting = overridden._replace(configured=b"%d" % bytes_max)
         system.settings = with_setting(system.settings, MAXMEMORY, setting)

@@ -379,8 +379,8 @@ def _ignore(_command: Command, _error: Exception) -> None:
 
 def _imitate_apply(keyspace: Keyspace, result: object) -> None:
     """Spend the time and memory that apply needs for a command's history and state hash."""
-    if GUARD.ticks and keyspace.undo:
-        move_to_history([*keyspace.undo], History(), keyspace.revision, keyspace.held, 0)
+    if GUARD.ticks and keyspace.undo.records:
+        move_to_history([*keyspace.undo.records], History(), keyspace.revision, keyspace.held, 0)
     if isinstance(result, list):
         try:
             hash_results(blake2b().update, result, [])

@@ -154,14 +154,13 @@ class SnapshotLoader:
             raise ProtocolError(
                 f"snapshot has {keyspace.key_count()} live keys, expected {meta.key_count}"
             )
-        if meta.dataset_bytes is not None and keyspace.dataset_bytes != meta.dataset_bytes:
+        if meta.dataset_bytes is not None and keyspace.dataset.used != meta.dataset_bytes:
             raise ProtocolError(
-                f"snapshot has {keyspace.dataset_bytes} dataset bytes, "
-                f"expected {meta.dataset_bytes}"
+                f"snapshot has {keyspace.dataset.used} dataset bytes, expected {meta.dataset_bytes}"
             )
         if DEFAULT not in keyspace.system.users.by_name:
             raise ProtocolError("snapshot has no default user")
-        keyspace.limit_dataset(meta.dataset_bytes_max)
+        keyspace.dataset.set_limit(meta.dataset_bytes_max)
         return KvStore.restored(keyspace, meta)
 
     def _take(self, kind: int, body: memoryview) -> None:

@@ -190,8 +190,8 @@ class StateSnapshot:
             revision=keyspace.revision,
             state_hash=state_hash,
             key_count=keyspace.key_count(),
-            dataset_bytes=keyspace.dataset_bytes,
-            dataset_bytes_max=keyspace.dataset_bytes_max,
+            dataset_bytes=keyspace.dataset.used,
+            dataset_bytes_max=keyspace.dataset.maxmemory,
             history=HistoryMeta(
                 compacted=history.compacted,
                 revisions_kept=history.revisions_kept,

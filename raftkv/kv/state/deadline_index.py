@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
+from raftkv.kv.state.entries import VALUE, Entry, Value
+
 # Later than any deadline and any log time.
 NEVER: Final = 1 << 64
 # A chunk is halved when it outgrows this.
@@ -25,10 +27,11 @@ class DeadlineIndex:
     """A sorted set of (deadline, key).
 
     Attributes:
+        count: The number of items; unlike `len`, it costs no call.
         first_ms: The earliest deadline, or `NEVER`.
     """
 
-    __slots__ = ("_bounds", "_count", "_keys", "_times", "first_ms")
+    __slots__ = ("_bounds", "_keys", "_times", "count", "first_ms")
 
     def __init__(self, ordered: Iterable[tuple[int, bytes]] = ()) -> None:
         self._times: list[list[int]] = []
@@ -41,11 +44,11 @@ class DeadlineIndex:
             self._keys.append([key for _, key in chunk])
             self._bounds.append(chunk[-1])
         del self._bounds[-1:]
-        self._count = sum(map(len, self._times))
+        self.count = sum(map(len, self._times))
         self.first_ms = self._times[0][0] if self._times else NEVER
 
     def __len__(self) -> int:
-        return self._count
+        return self.count
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
         return chain.from_iterable(map(zip, self._times, self._keys))
@@ -65,7 +68,7 @@ class DeadlineIndex:
         Returns:
             The deadline. If other keys have it too, this is their object, which saves memory.
         """
-        if not self._count:
+        if not self.count:
             self._times, self._keys = [[]], [[]]
         number = bisect_left(self._bounds, (deadline_ms, key))
         times, keys = self._times[number], self._keys[number]
@@ -75,7 +78,7 @@ class DeadlineIndex:
             position = bisect_left(keys, key, bisect_left(times, deadline_ms), position)
         times.insert(position, deadline_ms)
         keys.insert(position, key)
-        self._count += 1
+        self.count += 1
         if deadline_ms < self.first_ms:
             self.first_ms = deadline_ms
         if len(times) > CHUNK_ITEMS_MAX:
@@ -87,7 +90,7 @@ class DeadlineIndex:
 
     def discard(self, deadline_ms: int, key: bytes) -> None:
         """Remove an item if it is there."""
-        if not self._count:
+        if not self.count:
             return
         number = bisect_left(self._bounds, (deadline_ms, key))
         times, keys = self._times[number], self._keys[number]
@@ -96,7 +99,7 @@ class DeadlineIndex:
         if position == end or keys[position] != key:
             return
         del times[position], keys[position]
-        self._count -= 1
+        self.count -= 1
         if not times:
             self.drop_chunk(number)
         elif not position:
@@ -106,7 +109,7 @@ class DeadlineIndex:
         """Remove the first item and return its key; faster than `discard`."""
         times, key = self._times[0], self._keys[0].pop(0)
         del times[0]
-        self._count -= 1
+        self.count -= 1
         if times:
             self.first_ms = times[0]
         else:
@@ -116,7 +119,7 @@ class DeadlineIndex:
     def drop_chunk(self, number: int = -1) -> None:
         """Remove the items of one chunk; lazy free empties an index this way."""
         del self._keys[number]
-        self._count -= len(self._times.pop(number))
+        self.count -= len(self._times.pop(number))
         if self._bounds:
             del self._bounds[min(number, len(self._bounds) - 1)]
         self.first_ms = self._times[0][0] if self._times else NEVER
@@ -144,3 +147,20 @@ class DeadlineIndex:
             if first < len(times):
                 yield from zip(times[first::step], keys[first::step], strict=True)
             first = (first - len(times)) % step
+
+
+class FieldDeadlines(DeadlineIndex):
+    """One item for each hash with expiring fields; empty in most stores."""
+
+    __slots__ = ()
+
+    def update(self, key: bytes, before: Entry | None, value: Value | None) -> None:
+        """Re-index the deadline of a hash's earliest expiring field when its value changes."""
+        old_ms = 0 if before is None or type(before[VALUE]) is bytes else before[VALUE].due_ms
+        new_ms = 0 if value is None or type(value) is bytes else value.due_ms
+        if old_ms == new_ms:
+            return
+        if old_ms:
+            self.discard(old_ms, key)
+        if new_ms:
+            self.add(new_ms, key)

@@ -82,7 +82,7 @@ def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
     before = revision = keyspace.revision
     add_change = history.recent.append
     changed = 0
-    size, bound = keyspace.dataset_bytes, keyspace.dataset_bound
+    size, bound = keyspace.dataset.used, keyspace.dataset.bound
     try:
         for opcode, key, value in islice(commands, first, first + CHUNK_CHANGES):
             if opcode != _SET or value.__class__ is not bytes or size > bound:
@@ -120,7 +120,7 @@ def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
         pass
     if revision != before:
         keyspace.revision = revision
-        keyspace.dataset_bytes = size
+        keyspace.dataset.used = size
         count = revision - before
         history.extended(count, changed + count * CHANGE_BYTES, revision)
     return first + revision - before

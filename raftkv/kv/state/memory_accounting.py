@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
+
 # `hot_loops.set_run` inlines the formula for strings.
 ENTRY_BYTES: Final = 290
 DEADLINE_BYTES: Final = 112
@@ -27,3 +29,28 @@ def bytes_of(key: bytes, value: Any, deadline_ms: int) -> int:
     else:
         size = len(key) + value.content_bytes + value.size * value.overhead_bytes + ENTRY_BYTES
     return size + DEADLINE_BYTES if deadline_ms else size
+
+
+class DatasetSize:
+    """The accounted size of all keys, and its limit.
+
+    Attributes:
+        used: The sum of `bytes_of`; the keyspace updates it with each write.
+        maxmemory: The replicated limit, or 0 for none.
+        bound: The same, but `UNLIMITED` for none.
+    """
+
+    __slots__ = ("bound", "maxmemory", "used")
+
+    def __init__(self) -> None:
+        self.used = self.maxmemory = 0
+        self.bound = UNLIMITED
+
+    def set_limit(self, maxmemory: int) -> None:
+        """Set the size above which commands that may add data are refused; 0 for none."""
+        self.maxmemory = maxmemory
+        self.bound = maxmemory or UNLIMITED
+
+    def overshoot_limit(self) -> int:
+        """Return the maximum size that a transaction or script starting now may reach."""
+        return max(self.bound + OVERSHOOT_BYTES_MAX, self.used)

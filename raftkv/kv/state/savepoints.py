@@ -21,33 +21,33 @@ class Savepoint:
         self._keyspace = keyspace
         # What commands change besides keys, leases and sessions, which have their own undo.
         self._times = keyspace.log_time_ms, keyspace.lease_time_ms
-        self._cluster_version, self._expired = keyspace.cluster_version, keyspace.expired
-        self._dataset_bytes_max = keyspace.dataset_bytes_max
-        self._batch = batch.random_state, batch.usage
+        self._cluster_version = keyspace.cluster_version
+        self._dataset_bytes_max = keyspace.dataset.maxmemory
+        self._batch = batch.random_state, batch.usage, batch.expired
         self._local = local.at_checkpoint, local.ready
         self._system = system.chunks, system.scripts, system.settings, system.users
         self._backup_times = system.backup_times
         self._sessions = system.sessions.save()
         self._revision = keyspace.revision
-        self._intervals = keyspace.undo_intervals
+        self._shortened_count = keyspace.undo.shortened_count
         self._undo: list[UndoRecord] = []
         self._lease_undo: list[Any] = []
         keyspace.log_time_ms = max(log_time_ms, keyspace.log_time_ms)
         keyspace.lease_time_ms = max(lease_time_ms, keyspace.lease_time_ms)
-        keyspace.expired = []
+        batch.expired = []
         batch.random_state, batch.copied_bytes, batch.usage = seed, 0, EntryUsage()
         local.ready = {}
 
     def end_command(self) -> None:
         """Set aside the last command's undo records, so a later failure does not roll it back."""
         keyspace = self._keyspace
-        undo, lease_undo = keyspace.undo, keyspace.leases.undo
+        undo, lease_undo = keyspace.undo.records, keyspace.leases.undo
         if undo:
             self._undo += undo
             undo.clear()
-            if keyspace.undo_intervals != self._intervals:
-                self._intervals = keyspace.undo_intervals
-                keyspace.drop_intermediate(self._undo)
+            if keyspace.undo.shortened_count != self._shortened_count:
+                self._shortened_count = keyspace.undo.shortened_count
+                keyspace.undo.compact(self._undo)
         if lease_undo:
             self._lease_undo += lease_undo
             lease_undo.clear()
@@ -55,13 +55,13 @@ class Savepoint:
     def roll_back(self) -> None:
         keyspace = self._keyspace
         self.end_command()
-        keyspace.undo, keyspace.leases.undo = self._undo, self._lease_undo
+        keyspace.undo.records, keyspace.leases.undo = self._undo, self._lease_undo
         keyspace.roll_back(self._revision)
         batch, local, system = keyspace.batch, keyspace.local, keyspace.system
         keyspace.log_time_ms, keyspace.lease_time_ms = self._times
-        keyspace.cluster_version, keyspace.expired = self._cluster_version, self._expired
-        keyspace.limit_dataset(self._dataset_bytes_max)
-        batch.random_state, batch.usage = self._batch
+        keyspace.cluster_version = self._cluster_version
+        keyspace.dataset.set_limit(self._dataset_bytes_max)
+        batch.random_state, batch.usage, batch.expired = self._batch
         local.at_checkpoint, local.ready = self._local
         system.chunks, system.scripts, system.settings, system.users = self._system
         system.backup_times = self._backup_times
@@ -74,21 +74,21 @@ class NestedUndo:
     A script that fails inside a transaction must not undo the commands before it.
     """
 
-    __slots__ = ("_intervals", "_keyspace", "_outer", "_outer_leases")
+    __slots__ = ("_keyspace", "_outer", "_outer_leases", "_shortened_count")
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
-        self._intervals = keyspace.undo_intervals
-        self._outer, self._outer_leases = keyspace.undo, keyspace.leases.undo
+        self._shortened_count = keyspace.undo.shortened_count
+        self._outer, self._outer_leases = keyspace.undo.records, keyspace.leases.undo
         if self._outer or self._outer_leases:
-            keyspace.undo, keyspace.leases.undo = [], []
+            keyspace.undo.records, keyspace.leases.undo = [], []
 
     def close(self) -> None:
         """Append the nested undo records to the outer ones."""
         keyspace = self._keyspace
-        if keyspace.undo is not self._outer:
-            self._outer += keyspace.undo
+        if keyspace.undo.records is not self._outer:
+            self._outer += keyspace.undo.records
             self._outer_leases += keyspace.leases.undo
-            keyspace.undo, keyspace.leases.undo = self._outer, self._outer_leases
-            if keyspace.undo_intervals != self._intervals:
-                keyspace.drop_intermediate(self._outer)
+            keyspace.undo.records, keyspace.leases.undo = self._outer, self._outer_leases
+            if keyspace.undo.shortened_count != self._shortened_count:
+                keyspace.undo.compact(self._outer)

@@ -3,14 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.state.database_index import DatabaseIndex
-from raftkv.kv.state.deadline_index import DeadlineIndex
-from raftkv.kv.state.edits import ARRAY_OF_ONE, Edits, Moved, outweigh
-from raftkv.kv.state.entries import VALUE, Bucket, Entry
+from raftkv.kv.state.deadline_index import DeadlineIndex, FieldDeadlines
+from raftkv.kv.state.edits import (
+    ARRAY_OF_ONE,
+    EDITS_BYTES_MAX,
+    SHORT_BYTES,
+    Edit,
+    Edits,
+    Moved,
+    outweigh,
+    pack,
+)
+from raftkv.kv.state.entries import VALUE, Bucket, Entry, Value
 from raftkv.kv.state.entry_memory import FLUSH_BYTES
 from raftkv.kv.state.history import DELETE, EXPIRE, PUT, History
+from raftkv.kv.state.lazyfree import LazyFree
+
+# Intermediate versions are dropped each time this many bytes have been written.
+_UNDO_INTERVAL_BYTES: Final = 16 * 1024 * 1024
+# Estimate of what a new version of a collection does not share with the previous one.
+UNSHARED_BYTES: Final = 2048
 
 
 class Move:
@@ -45,9 +61,54 @@ class BeforeFlush(NamedTuple):
 
     buckets: list[Bucket]
     deadlines: DeadlineIndex
-    field_deadlines: DeadlineIndex
+    field_deadlines: FieldDeadlines
     databases: DatabaseIndex | None
     dataset_bytes: int
+
+
+class UndoLog:
+    """The undo records of the running command, and the bound on the memory that they retain.
+
+    Attributes:
+        records: Oldest first.
+        room_bytes: What may still be written before `shorten` is due; writes subtract from it.
+        shortened_count: Calls of `shorten`, after which records set aside need `compact` too.
+    """
+
+    __slots__ = ("_lazy_free", "records", "room_bytes", "shortened_count")
+
+    def __init__(self, lazy_free: LazyFree) -> None:
+        self._lazy_free = lazy_free
+        self.records: list[UndoRecord] = []
+        self.room_bytes = _UNDO_INTERVAL_BYTES
+        self.shortened_count = 0
+
+    def pack_edit(self, edit: Edit, before: Value, grown: int, version: int) -> bytes | None:
+        """Pack an edit, or return None if the history must keep the whole value `before`.
+
+        A write that has shrunk the value by more than edits may hold is not even packed.
+        """
+        if version < cluster_version.HISTORY_EDITS or -grown > EDITS_BYTES_MAX:
+            return None
+        if before.__class__ is bytes and len(before) <= SHORT_BYTES:
+            return None
+        packed = pack(edit)
+        if len(packed) > SHORT_BYTES:
+            if outweigh(len(packed), before):
+                return None
+            self.room_bytes -= len(packed)
+        return packed
+
+    def shorten(self) -> None:
+        """Compact the records, and renew `room_bytes`."""
+        self.room_bytes = _UNDO_INTERVAL_BYTES
+        self.shortened_count += 1
+        self.compact(self.records)
+
+    def compact(self, records: list[UndoRecord]) -> None:
+        """Drop the records of intermediate versions, and free the values only they held."""
+        if drop_intermediate(records):
+            self._lazy_free.free_nodes()
 
 
 def drop_intermediate(undo: list[UndoRecord]) -> bool:

@@ -42,7 +42,7 @@ class WitnessStore(KvStore):
         witness, source = cls(), store._keyspace
         keyspace = witness._keyspace
         keyspace.begin_batch(source.log_time_ms, source.lease_time_ms, 0, source.cluster_version)
-        keyspace.limit_dataset(source.dataset_bytes_max)
+        keyspace.dataset.set_limit(source.dataset.maxmemory)
         keyspace.system.users = source.system.users
         keyspace.system.settings = source.system.settings
         keyspace.system.backup_times = source.system.backup_times

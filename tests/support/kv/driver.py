@@ -88,14 +88,14 @@ def check_invariants(store: KvStore) -> None:
             if isinstance(entry[0], ExpiringHash):
                 _check_times(entry[0], deadline_ms)
                 with_fields.append((entry[0].due_ms, key))
-    assert keyspace.dataset_bytes == size
+    assert keyspace.dataset.used == size
     assert list(keyspace.deadlines) == sorted(with_deadline)
     assert list(keyspace.field_deadlines) == sorted(with_fields)
-    assert keyspace.expiring_hashes == len(with_fields)
+    assert keyspace.field_deadlines.count == len(with_fields)
     check_leases(keyspace)
     _check_databases(keyspace)
-    assert not keyspace.undo
-    assert not keyspace.expired
+    assert not keyspace.undo.records
+    assert not keyspace.batch.expired
     for number, (hashes, keys) in keyspace.orders.items():
         assert sorted(keys) == sorted(keyspace.buckets[number])
         assert hashes == sorted(hashes)

@@ -205,14 +205,14 @@ def test_a_write_removes_the_dead_key_it_touches_first(command: Command, expecte
     revision = store.revision
     results = store._run(1, [command])
     assert results == [expected]
-    assert b"z" in keyspace.expired
+    assert b"z" in keyspace.batch.expired
     entry = keyspace.find(b"z")
     if entry is None:
         assert (1000, b"z") not in keyspace.deadlines
     else:
         # A new key: its own revisions, version 1, no deadline.
         assert entry[1:] == (0, revision + 2, revision + 2, 1)
-    keyspace.expired.clear()
+    keyspace.batch.expired.clear()
     check_invariants(store)
 
 

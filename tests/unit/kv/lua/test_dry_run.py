@@ -9,7 +9,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode, RangeReadFlag
 from raftkv.kv.commands.leases import LEASE_EXISTS
 from raftkv.kv.lua.effects import ScriptClock, Scripting
-from raftkv.kv.state import keyspace, sessions
+from raftkv.kv.state import memory_accounting, sessions
 from raftkv.kv.store import EXPIRE_SLICE_KEYS
 from tests.support.kv.commands import LIMITS, command, grant, leased_set, multi
 from tests.support.kv.driver import apply, rehearsed, snapshot_bytes
@@ -98,7 +98,7 @@ def test_a_transaction_whose_result_no_session_keeps_publishes_nothing():
     ids=["command", "script"],
 )
 def test_far_above_maxmemory_a_script_sees_what_became_of_a_transaction(grow, monkeypatch):
-    monkeypatch.setattr(keyspace, "OVERSHOOT_BYTES_MAX", 0)
+    monkeypatch.setattr(memory_accounting, "OVERSHOOT_BYTES_MAX", 0)
     leader = leader_at()
     leader.take(command("SET", "a", "v"))
     let_expire(leader, EXPIRE_SLICE_KEYS + 2)

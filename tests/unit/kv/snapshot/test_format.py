@@ -47,24 +47,21 @@ STORE_DERIVED = {
     "alarms",  # what this process saw; not replicated
 }
 KEYSPACE_IN_IMAGE = {
-    *("buckets", "cluster_version", "dataset_bytes", "dataset_bytes_max", "history"),
+    *("buckets", "cluster_version", "dataset", "history"),
     *("lease_time_ms", "leases", "log_time_ms", "revision", "system"),
 }
 KEYSPACE_DERIVED = {
     "batch",  # reset for each batch
     "databases",  # from the keys, or from what is gone
-    "dataset_bound",  # from the limit
-    *("deadlines", "expiring_hashes", "field_deadlines"),  # from the entries
-    "expired",  # empty between batches
+    *("deadlines", "field_deadlines"),  # from the entries
     "lazy_free",  # memory to be freed
     *("key_order", "orders"),  # caches
     "local",  # not replicated
-    "undo",  # empty between batches
-    *("_undo_room", "undo_intervals"),  # when `undo` is shortened, which is not observable
+    "undo",  # empty between batches; when it is shortened is not observable
     "views",  # of this process
 }
 SYSTEM_IN_IMAGE = {"backup_times", "chunks", "scripts", "sessions", "settings", "users"}
-BATCH_DERIVED = {"copied_bytes", "random_state", "run_script", "usage"}
+BATCH_DERIVED = {"copied_bytes", "expired", "random_state", "run_script", "usage"}
 LOCAL_DERIVED = {
     *("expired_count", "hits", "misses"),  # what happened on this node
     *("awaited", "denied", "events", "ready"),  # for the server of this process
@@ -139,7 +136,9 @@ def test_every_attribute_is_in_the_image_or_derived() -> None:
     restored = reload(store)
     for name in ("applied_index", "state_hash", "key_count", "next_deadline_ms"):
         assert getattr(store, name) == getattr(restored, name)
-    for name in KEYSPACE_IN_IMAGE - {"history", "leases", "system"}:
+    for name in store._keyspace.dataset.__slots__:
+        assert getattr(store._keyspace.dataset, name) == getattr(restored._keyspace.dataset, name)
+    for name in KEYSPACE_IN_IMAGE - {"dataset", "history", "leases", "system"}:
         assert getattr(store._keyspace, name) == getattr(restored._keyspace, name)
     assert list(store._keyspace.deadlines) == list(restored._keyspace.deadlines)
     assert set(BatchState.__slots__) == BATCH_DERIVED

@@ -17,7 +17,7 @@ from raftkv.kv.commands import past_values
 from raftkv.kv.commands.mvcc_reads import value_result
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.snapshot.writer import PIECE_HEADER, PIECE_HISTORY, TYPE_EDITS, TYPE_MOVED
-from raftkv.kv.state import edits, history, keyspace, undo
+from raftkv.kv.state import edits, history, undo
 from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import value_bytes
 from raftkv.kv.store import KvStore
@@ -241,7 +241,7 @@ def test_past_reads_agree_with_copies_of_small_values(seed):
 @pytest.mark.parametrize("seed", range(2))
 def test_past_reads_agree_with_copies_of_large_values(seed, monkeypatch):
     # Only the leader's count of undo records includes dry runs, so the nodes merge at other points.
-    monkeypatch.setattr(keyspace, "_UNDO_INTERVAL_BYTES", 9000)
+    monkeypatch.setattr(undo, "_UNDO_INTERVAL_BYTES", 9000)
     log = Modelled(seed)
     for _ in range(250):
         requests = [some_request(log) for _ in range(log.random.choice((1, 1, 2, 6)))]

@@ -124,7 +124,7 @@ def test_a_key_made_and_removed_by_a_transaction_leaves_no_event():
     apply(store, [multi(*long_copies)], at_ms=1000)
     assert store.history.events(before, 10) == []
     keyspace = store._keyspace
-    keyspace.undo.append((b"gone", None, 0, None))
+    keyspace.undo.records.append((b"gone", None, 0, None))
     keyspace.record()
     assert store.history.events(before, 10) == []
 
@@ -338,8 +338,8 @@ def test_an_error_that_a_script_makes_up_does_not_drop_its_changes():
 
 
 def _record_every_key(self, record=Keyspace.record):
-    key, before, _, _ = self.undo[0]
-    if len(self.undo) == 1 and before is None and self.held(key) is None:
+    key, before, _, _ = self.undo.records[0]
+    if len(self.undo.records) == 1 and before is None and self.held(key) is None:
         self.history.add(self.revision, history.DELETE, key, None, None)
     record(self)
 

@@ -126,7 +126,7 @@ def test_what_does_not_grow_makes_room() -> None:
     assert apply(store, [(SET, b"a", b""), (DEL, b"list"), (SET, b"a", b"")]) == [FULL, 1, OK]
     limit(store, 0)
     assert apply(store, [(SET, b"big", b"x" * 10_000)]) == [OK]
-    assert store._keyspace.dataset_bound == UNLIMITED
+    assert store._keyspace.dataset.bound == UNLIMITED
 
 
 def test_reads_and_pops_and_deadlines_are_never_refused() -> None:
@@ -187,7 +187,7 @@ def test_no_limit_is_inside_a_transaction() -> None:
 def test_an_image_that_counts_otherwise_is_refused() -> None:
     store = full_store()
     pieces = list(store.start_snapshot().slices())
-    store._keyspace.dataset_bytes += 1
+    store._keyspace.dataset.used += 1
     loader = SnapshotLoader()
     for piece in [next(store.start_snapshot().slices()), *pieces[1:]]:
         loader.feed(piece)
