@@ -131,14 +131,14 @@ class Scripting:
         except CommandError as error:
             self.done.append(ScriptOutcome(ErrorReply(error.message), (), _SCRIPT_BYTES))
             return self.done[-1].result
-        calls = runner.calls
-        calls.asker, calls.messages = self.asker, self.messages
+        output = runner.calls.output
+        output.asker, output.messages = self.asker, self.messages
         budget = self._budget(keyspace, self.reply_bytes)
         if self._result_bytes_max:
             budget = Budget(min(budget.time_ms, self._time_left_ms()), budget.reply_bytes)
         batch, revision, known = keyspace.batch, keyspace.revision, keyspace.system.scripts
         random_state, copied, usage = batch.random_state, batch.copied_bytes, batch.usage.save()
-        published, nested_undo = len(calls.messages), NestedUndo(keyspace)
+        published, nested_undo = len(output.messages), NestedUndo(keyspace)
         keep_effects = False
         result: object = None
         try:
@@ -157,18 +157,18 @@ class Scripting:
                 keyspace.system.scripts = known
                 batch.random_state, batch.copied_bytes = random_state, copied
                 batch.usage.restore(usage)
-                del calls.messages[published:]
-                calls.forget()
+                del output.messages[published:]
+                output.forget()
             nested_undo.close()
-        keyspace.revision = revision + calls.has_changed
-        size = calls.size
+        keyspace.revision = revision + output.has_changed
+        size = output.size
         if self._result_bytes_max:
             size += size_of(result) + _SCRIPT_BYTES
-            self._take_room(size + calls.published_bytes)
+            self._take_room(size + output.published_bytes)
             self._time_left_ms()
         elif keep_effects:
             self.reply_bytes += runner.reply_bytes
-        self.done.append(ScriptOutcome(result, tuple(calls.effects), size))
+        self.done.append(ScriptOutcome(result, tuple(output.effects), size))
         return result
 
     def _time_left_ms(self) -> int:
