@@ -18,12 +18,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from raftkv.encoding.framing import HEADER_SIZE, encode_frame_header
+from raftkv.encoding.framing import encode_frame_header
 from raftkv.engine.ready import LogEntry, RecoveredLog, SnapshotRecord, WalRecord
 from raftkv.errors import DiskFailedError, DiskFullError, NoSpaceAtSyncError
 from raftkv.seams import Disk, DiskFile, Observer
 from raftkv.storage.damage import damaged
-from raftkv.storage.encryption_keys import ENCRYPTION_OVERHEAD_BYTES
 from raftkv.storage.wal_format import (
     BATCH_HEAD,
     DIRECTORY,
@@ -47,6 +46,7 @@ from raftkv.storage.wal_segments import (
     PreparedSegment,
     Recovered,
     Segment,
+    SegmentWriter,
     SyncJob,
     create_first,
     grow,
@@ -91,23 +91,23 @@ class Wal:
         self._cluster_id = cluster_id
         self._disk_id = disk_id
         self._segments = recovered.segments
-        self._digest = recovered.digest
         self._state = recovered.state
         self._index = recovered.index
         self._restart = recovered.restart
         self._restart_sequence = 0
         self.last_sequence = self.synced_sequence = WriteSequence(recovered.sequence)
         self._synced = recovered.synced
-        self._file = disk.open(segment_name(last.number))
-        self._position = last.end
-        self._marked_end = last.end
+        kept_bytes = self._kept_bytes(reserve=False)
+        self._overhead_bytes = SEGMENT_HEADER_SIZE_MAX + kept_bytes
+        file = disk.open(segment_name(last.number))
+        self._writer = SegmentWriter(last, file, recovered.digest, kept_bytes)
+        self._writer.marked_end = last.end
         self._prepared: PreparedSegment | None = None
         self._unsynced: dict[int, DiskFile] = {}
         self._unmarked: list[tuple[Segment, DiskFile]] = []
         self._directory_changed = False
         self._job: SyncJob | None = None
         self._failed = False
-        self._set_limits()
 
     @classmethod
     def recover(
@@ -222,11 +222,11 @@ class Wal:
             ValueError: The records do not continue the log. The node must stop.
         """
         parts, size = encode_records(records)
-        self._begin(sequence, MARK_SIZE + self._encryption_bytes + size, reserve=reserve)
+        self._begin(sequence, MARK_SIZE + self._writer.encryption_bytes + size, reserve=reserve)
         self._failed = True
         self._state.apply(records)
         segment = self._segments[-1]
-        position = self._position
+        position = segment.end
         self._index.add(records, segment.number, position)
         for record in records:
             if type(record) is SnapshotRecord:
@@ -249,7 +249,10 @@ class Wal:
             head = parts[0]
             parts = [head, segment.cipher.seal(b"".join(parts[1:]), head)]
         header = encode_frame_header(KIND_BATCH, parts)
-        self._write(sequence, header, b"".join((header, *parts)))
+        self._writer.write(header, b"".join((header, *parts)))
+        self._failed = False
+        self.last_sequence = sequence
+        self._unsynced[segment.number] = self._writer.file
 
     def mark(self, sequence: WriteSequence) -> bool:
         """Write a sync mark, which proves to recovery that everything before it was durable.
@@ -264,20 +267,14 @@ class Wal:
             Whether a mark was written. False if the last frame is already a mark, if a write is
             unsynced, or if the segment has no room left for one.
         """
-        if self.synced_sequence != self.last_sequence or self._position == self._marked_end:
-            return False
-        if self._position + MARK_SIZE > self._reserve_limit:
+        if self.synced_sequence != self.last_sequence or not self._writer.may_mark():
             return False
         self._begin(sequence, MARK_SIZE, reserve=True)
-        frame = encode_mark(
-            self._segments[-1].tag,
-            self._position,
-            sequence,
-            self._synced,
-            self._state.commit_hint,
-        )
-        self._write(sequence, frame[:HEADER_SIZE], frame)
-        self._marked_end = self._position
+        self._failed = True
+        self._writer.mark(sequence, self._synced, self._state.commit_hint)
+        self._failed = False
+        self.last_sequence = sequence
+        self._unsynced[self._writer.segment.number] = self._writer.file
         return True
 
     def _begin(self, sequence: int, size: int, *, reserve: bool) -> None:
@@ -286,27 +283,15 @@ class Wal:
             raise DiskFailedError("the WAL has failed and cannot be written")
         if sequence <= self.last_sequence:
             raise ValueError(f"write out of sequence: got {sequence} after {self.last_sequence}")
-        limit = self._reserve_limit if reserve else self._entry_limit
-        if self._position + size > limit:
+        limit = self._writer.reserve_limit if reserve else self._writer.entry_limit
+        if self._writer.segment.end + size > limit:
             self._start_segment(size, reserve=reserve)
-
-    def _write(self, sequence: WriteSequence, header: bytes, frame: bytes) -> None:
-        """Write one frame at the end of the current segment."""
-        self._failed = True
-        write_preallocated(self._file, frame, self._position)
-        self._failed = False
-        self._digest.update(header)
-        segment = self._segments[-1]
-        self._position += len(frame)
-        segment.end = self._position
-        self.last_sequence = sequence
-        self._unsynced[segment.number] = self._file
 
     # ----------------------------------------------------------- segments
 
     def frame_bytes(self, records: Sequence[WalRecord]) -> int:
         """Size of the frame that `append` would write for these records, in bytes."""
-        return MARK_SIZE + self._encryption_bytes + encode_records(records)[1]
+        return MARK_SIZE + self._writer.encryption_bytes + encode_records(records)[1]
 
     def room_bytes(self) -> int:
         """Return the size of the largest frame that can be appended without allocating.
@@ -317,7 +302,7 @@ class Wal:
         """
         prepared = self._prepared
         whole = 0 if prepared is None else prepared.size - self._overhead_bytes
-        return max(0, self._entry_limit - self._position, whole)
+        return max(0, self._writer.entry_limit - self._writer.segment.end, whole)
 
     def needs_segment(self) -> bool:
         """Whether the next segment still has to be prepared."""
@@ -353,7 +338,7 @@ class Wal:
         If there appears to be enough space, a quota or another limit applies, and the result is the
         whole segment size.
         """
-        needed = SEGMENT_HEADER_SIZE_MAX + frame_bytes + self._kept_bytes(reserve=False)
+        needed = self._overhead_bytes + frame_bytes
         needed = max(self.segment_bytes, needed)
         free = self._disk.free_bytes()
         return needed - free if free < needed else needed
@@ -363,7 +348,7 @@ class Wal:
 
         Requires twice the size, since the worker may be allocating a segment at the same time.
         """
-        needed = SEGMENT_HEADER_SIZE_MAX + frame_bytes + self._kept_bytes(reserve=False)
+        needed = self._overhead_bytes + frame_bytes
         return self._disk.free_bytes() >= 2 * max(self.segment_bytes, needed)
 
     def prepare_segment(self, frame_bytes: int = 0) -> None:
@@ -381,7 +366,7 @@ class Wal:
             DiskFullError: There is no space; a partial allocation is released.
             DiskFailedError: The node must stop.
         """
-        needed = SEGMENT_HEADER_SIZE_MAX + frame_bytes + self._kept_bytes(reserve=False)
+        needed = self._overhead_bytes + frame_bytes
         prepared = self._prepared
         if prepared is None:
             size = max(self.segment_bytes, needed)
@@ -394,16 +379,6 @@ class Wal:
         if reserve:
             return MARK_SIZE
         return MARK_SIZE + min(RESERVE_BYTES, self.segment_bytes // 8)
-
-    def _set_limits(self) -> None:
-        size = self._segments[-1].size
-        # Encryption overhead per batch; the same for all segments that this object starts.
-        self._encryption_bytes = (
-            0 if self._segments[-1].cipher is None else ENCRYPTION_OVERHEAD_BYTES
-        )
-        self._overhead_bytes = SEGMENT_HEADER_SIZE_MAX + self._kept_bytes(reserve=False)
-        self._entry_limit = size - self._kept_bytes(reserve=False)
-        self._reserve_limit = size - self._kept_bytes(reserve=True)
 
     def _start_segment(self, frame_size: int, *, reserve: bool) -> None:
         """Switch to a new segment that has room for a frame of `frame_size` bytes."""
@@ -422,7 +397,7 @@ class Wal:
             hard_state=self._state.hard_state,
             synced=self._synced,
             previous_end=previous.end,
-            previous_digest=self._digest.digest(),
+            previous_digest=self._writer.digest.digest(),
             cluster_id=self._cluster_id,
             disk_id=self._disk_id,
             label=b"" if cipher is None else cipher.label,
@@ -432,14 +407,13 @@ class Wal:
         write_preallocated(prepared.file, frame, 0)
         self._disk.rename(prepared.name, segment_name(number))
         self._failed = False
-        self._unmarked.append((previous, self._file))
+        self._unmarked.append((previous, self._writer.file))
         self._directory_changed = True
-        self._file = prepared.file
-        self._segments.append(make_segment(header, frame, cipher))
-        self._digest = start_digest(frame)
-        self._position = len(frame)
-        self._marked_end = -1
-        self._set_limits()
+        segment = make_segment(header, frame, cipher)
+        self._segments.append(segment)
+        self._writer = SegmentWriter(
+            segment, prepared.file, start_digest(frame), self._kept_bytes(reserve=False)
+        )
 
     def _rotate_for_key_change(self) -> None:
         """Durably switch to a new segment, so that later writes use the current key setting.
@@ -500,7 +474,7 @@ class Wal:
         self._job = SyncJob(
             disk=self._disk,
             sequence=self.last_sequence,
-            end=SyncedEnd(self._segments[-1].number, self._position),
+            end=SyncedEnd(self._segments[-1].number, self._writer.segment.end),
             files=self._unsynced,
             directory=self._directory_changed,
             marks=marks,
@@ -619,7 +593,7 @@ class Wal:
     def close(self) -> None:
         """Close all files without syncing."""
         self._failed = True
-        self._file.close()
+        self._writer.file.close()
         for _, file in self._unmarked:
             file.close()
         if self._prepared is not None:

@@ -20,14 +20,17 @@ from raftkv.engine.log_on_disk import EvictedEntries
 from raftkv.engine.ready import LogEntry
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.seams import Cipher, Disk, DiskFile
+from raftkv.storage.encryption_keys import ENCRYPTION_OVERHEAD_BYTES
 from raftkv.storage.incremental_sync import allocate_in_steps, sync_disposable
 from raftkv.storage.wal_format import (
     DIGEST_SIZE,
     DIRECTORY,
+    MARK_SIZE,
     NO_DIGEST,
     URGENT_NAME,
     SegmentHeader,
     SyncedEnd,
+    encode_mark,
     encode_segment_header,
     segment_name,
     segment_tag,
@@ -73,6 +76,46 @@ class Recovered:
     sequence: int
     synced: SyncedEnd
     restart: tuple[int, int] | None
+
+
+class SegmentWriter:
+    """Appends frames to the last segment.
+
+    Attributes:
+        digest: Covers the frames so far; see `start_digest`.
+        marked_end: `segment.end` when the last frame was a sync mark.
+        encryption_bytes: What encryption adds to each batch.
+        entry_limit: The offset up to which ordinary frames may be written.
+        reserve_limit: The same for frames that may use the reserve; a closing mark still fits.
+    """
+
+    def __init__(
+        self, segment: Segment, file: DiskFile, digest: hashlib.blake2b, kept_bytes: int
+    ) -> None:
+        self.segment = segment
+        self.file = file
+        self.digest = digest
+        self.marked_end = -1
+        self.encryption_bytes = 0 if segment.cipher is None else ENCRYPTION_OVERHEAD_BYTES
+        self.entry_limit = segment.size - kept_bytes
+        self.reserve_limit = segment.size - MARK_SIZE
+
+    def write(self, header: bytes, frame: bytes) -> None:
+        """Write one frame, which begins with `header`."""
+        write_preallocated(self.file, frame, self.segment.end)
+        self.digest.update(header)
+        self.segment.end += len(frame)
+
+    def may_mark(self) -> bool:
+        """Whether the last frame is no sync mark, and there is room for one."""
+        end = self.segment.end
+        return end != self.marked_end and end + MARK_SIZE <= self.reserve_limit
+
+    def mark(self, sequence: WriteSequence, synced: SyncedEnd, commit_hint: int) -> None:
+        """Write a sync mark."""
+        frame = encode_mark(self.segment.tag, self.segment.end, sequence, synced, commit_hint)
+        self.write(frame[:HEADER_SIZE], frame)
+        self.marked_end = self.segment.end
 
 
 class PreparedSegment(NamedTuple):
