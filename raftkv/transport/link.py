@@ -16,7 +16,6 @@ import asyncio
 import contextlib
 import socket
 import struct
-import time
 from collections.abc import Callable, Collection
 from typing import Any, Protocol, cast
 
@@ -30,13 +29,13 @@ from raftkv.transport.handshake import (
     RefusalReason,
     Side,
 )
+from raftkv.transport.link_timers import LinkTimers, LinkTimes
 from raftkv.types import NodeId
 
 KIND_PING = 243
 KIND_PONG = 244
 # Token of pings that measure the round trip. Probe tokens count up from 1.
 _TIMED_TOKEN = 1 << 62
-_MEASURE_TICKS = 20
 # Whole frames are reported as `link_receiving` once per this many bytes: with TLS, even the reads
 # from a long backlog may all end between two frames.
 REPORT_BYTES = 4096
@@ -49,30 +48,6 @@ _TLS_RECORD = b"\x16\x03"
 _SPEAKS_TLS = "it speaks TLS, but this node's peer port does not (tls.peers)"
 _QUEUE_FULL = "more unsent bytes than limits.peer_queue_bytes_max"
 HANDSHAKE_TIMED_OUT = "handshake took too long"
-
-
-class LinkTimes(Protocol):
-    """Timeouts of a link, in ticks; see `mesh.MeshTiming`."""
-
-    @property
-    def accept_ticks(self) -> int:
-        """The number of ticks that an accepted connection has to complete its handshake."""
-        ...
-
-    @property
-    def dial_ticks(self) -> int:
-        """The number of ticks that a dialed connection has to complete its handshake."""
-        ...
-
-    @property
-    def ping_ticks(self) -> int:
-        """The number of ticks without data after which the peer is pinged."""
-        ...
-
-    @property
-    def dead_ticks(self) -> int:
-        """The number of ticks without data after which the link is closed."""
-        ...
 
 
 class LinkOwner(Protocol):
@@ -117,24 +92,17 @@ class PeerLink(asyncio.Protocol):
         close_reason: Why the link closed, for logs; empty while it is open.
         bytes_sent: Bytes passed to the transport.
         bytes_received: Bytes received.
-        round_trip_s: Last measured round-trip time; None before the first.
     """
 
     __slots__ = (
-        "_age_ticks",
         "_certified",
         "_decoder",
         "_frame_bytes_max",
         "_outgoing",
         "_outgoing_bytes",
         "_owner",
-        "_pinged_s",
         "_queue_bytes_max",
-        "_quiet_ticks",
         "_report_at_bytes",
-        "_sent_by_last_tick",
-        "_silent_ticks",
-        "_times",
         "_transport",
         "address",
         "bytes_received",
@@ -145,7 +113,7 @@ class PeerLink(asyncio.Protocol):
         "handshake",
         "is_closed",
         "is_up",
-        "round_trip_s",
+        "timers",
     )
 
     def __init__(
@@ -168,20 +136,14 @@ class PeerLink(asyncio.Protocol):
         self.bytes_received = 0
         self.frames_sent = 0
         self.frames_received = 0
-        self.round_trip_s: float | None = None
-        self._pinged_s: float | None = None
         self._owner = owner
-        self._times = times
+        self.timers = LinkTimers(times)
         self._frame_bytes_max = frame_bytes_max
         self._queue_bytes_max = queue_bytes_max
         self._decoder = FrameDecoder(HANDSHAKE_BODY_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
         self._outgoing: list[bytes] = []
         self._outgoing_bytes = 0
-        self._age_ticks = 0
-        self._silent_ticks = 0
-        self._quiet_ticks = 0
-        self._sent_by_last_tick = 0
         self._report_at_bytes = REPORT_BYTES
 
     @property
@@ -251,7 +213,7 @@ class PeerLink(asyncio.Protocol):
         """Decode frames and pass them on. Called by the event loop."""
         if self.is_closed:
             return
-        self._silent_ticks = 0
+        self.timers.silent_ticks = 0
         self.bytes_received += len(data)
         if not self.is_up:
             data = self._handshake_bytes(data)
@@ -314,7 +276,7 @@ class PeerLink(asyncio.Protocol):
 
     def _come_up(self) -> None:
         self._decoder.body_bytes_max = self._frame_bytes_max
-        self._age_ticks = 0
+        self.timers.age_ticks = 0
         self.is_up = True
         self._owner.link_up(self)
 
@@ -399,9 +361,7 @@ class PeerLink(asyncio.Protocol):
         self._write(encode_frame(KIND_PING, _TOKEN.pack(token)))
 
     def _pong(self, token: int) -> None:
-        if token == _TIMED_TOKEN and self._pinged_s is not None:
-            self.round_trip_s, self._pinged_s = time.perf_counter() - self._pinged_s, None
-        else:
+        if token != _TIMED_TOKEN or not self.timers.end_round_trip():
             self._owner.link_pong(self, token)
 
     def _write(self, data: bytes) -> None:
@@ -413,33 +373,24 @@ class PeerLink(asyncio.Protocol):
 
     def note_alive(self) -> None:
         """Reset the idle timer, because the peer sent data on its second connection (side link)."""
-        self._silent_ticks = 0
+        self.timers.silent_ticks = 0
 
     def tick(self) -> None:
         """Advance the timers: enforce the handshake and silence timeouts, and send pings."""
-        self._age_ticks += 1
-        self._silent_ticks += 1
-        has_sent, self._sent_by_last_tick = (
-            self.bytes_sent > self._sent_by_last_tick,
-            self.bytes_sent,
-        )
-        self._quiet_ticks = 0 if has_sent else self._quiet_ticks + 1
+        timers = self.timers
+        timers.tick(self.bytes_sent)
         if self.is_closed:
             # A peer that never reads our last frames must not keep the socket open.
-            if self._transport is not None and self._age_ticks >= self._times.accept_ticks:
+            if self._transport is not None and timers.is_overdue(is_dialing=False):
                 self._transport.abort()
         elif not self.is_up:
-            times = self._times
-            limit = times.dial_ticks if self.side is Side.DIALER else times.accept_ticks
-            if self._age_ticks >= limit:
+            if timers.is_overdue(is_dialing=self.side is Side.DIALER):
                 self.close(HANDSHAKE_TIMED_OUT)
-        elif self._silent_ticks >= self._times.dead_ticks:
+        elif timers.is_dead():
             self.close("nothing heard for too long")
-        elif self._age_ticks % _MEASURE_TICKS == 0 and self._pinged_s is None:
-            self._pinged_s = time.perf_counter()
+        elif timers.begin_round_trip():
             self.ping(_TIMED_TOKEN)
-        elif max(self._silent_ticks, self._quiet_ticks) >= self._times.ping_ticks:
-            # A peer that only sends must hear this node too; its own pings wait behind its data.
+        elif timers.needs_ping():
             self.ping(0)
 
     def close(self, reason: str) -> None:
@@ -467,7 +418,7 @@ class PeerLink(asyncio.Protocol):
         if not self.close_reason:
             self.close_reason = reason
         transport = self._transport
-        self._age_ticks = 0
+        self.timers.age_ticks = 0
         self._ended()
         if transport is not None:
             transport.close()
