@@ -21,7 +21,8 @@ from typing import Final, Literal
 from raftkv.config.schema import Config
 from raftkv.errors import ConfigError
 from raftkv.seams import Observer
-from raftkv.transport.mesh import PeerMesh, TlsContexts
+from raftkv.transport.mesh import PeerMesh
+from raftkv.transport.mesh_options import TlsContexts
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.transport.tls_certificates import (
     Certificates,

@@ -9,7 +9,7 @@ _MEASURE_TICKS = 20
 
 
 class LinkTimes(Protocol):
-    """Timeouts of a link, in ticks; see `mesh.MeshTiming`."""
+    """Timeouts of a link, in ticks; see `mesh_options.MeshTiming`."""
 
     @property
     def accept_ticks(self) -> int:

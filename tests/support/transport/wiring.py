@@ -22,7 +22,8 @@ from raftkv.transport.handshake import (
     LocalIdentity,
     Refusal,
 )
-from raftkv.transport.mesh import MeshTiming, PeerMesh, TlsContexts
+from raftkv.transport.mesh import PeerMesh
+from raftkv.transport.mesh_options import MeshTiming, TlsContexts
 from raftkv.types import Member, NodeId
 from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port

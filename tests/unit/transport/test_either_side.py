@@ -63,14 +63,16 @@ def test_dials_that_cross_leave_one_link_and_log_nothing_else(lead: int) -> None
         cluster = Cluster(*nodes)
         async with cluster:
             for node in nodes:
-                node.mesh._dialers["n1" if node.id == "n2" else "n2"].pause()
+                node.mesh._dialers.get("n1" if node.id == "n2" else "n2").pause()
             for node in nodes if lead < 0 else nodes[::-1]:
-                node.mesh._resume_dialers()
+                node.mesh._dialers.resume()
                 for _ in range(abs(lead)):
                     await asyncio.sleep(0)
             # A link and its side link.
             await until(
-                lambda: all([one.is_up for one in n.mesh._open] == [True] * 2 for n in nodes)
+                lambda: all(
+                    [one.is_up for one in n.mesh._connections.open] == [True] * 2 for n in nodes
+                )
             )
             for node in nodes:
                 assert [name for name, _ in node.observer.events] == ["peer_link_up"]
@@ -87,7 +89,9 @@ async def dialed_by_n2(probe_ticks: int):
         lambda *streams: accepted.put_nowait(RawPeer(*streams)), "127.0.0.1", port := free_port()
     )
     node = Node("n2", free_port(), timing=replace(QUICK, probe_ticks=probe_ticks))
-    local = node.mesh._local._replace(node_id="n1", incarnation=b"i" * 16, is_member=bool)
+    local = node.mesh._credentials.local._replace(
+        node_id="n1", incarnation=b"i" * 16, is_member=bool
+    )
     async with Cluster(node, others=(member("n1", port),)):
         raw, handshake = await accepted.get(), Handshake(local, bytes(32), target=None)
         server.close()

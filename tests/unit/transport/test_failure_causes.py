@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.transport.handshake import RefusalReason
-from raftkv.transport.mesh import TlsContexts
+from raftkv.transport.mesh_options import TlsContexts
 from tests.support.cluster.tls import make_certificates
 from tests.support.free_ports import free_port
 from tests.support.transport.wiring import TIMING, Cluster, Node, member, run, until

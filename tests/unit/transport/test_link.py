@@ -19,6 +19,7 @@ import uvloop
 
 from raftkv.config.schema import Limits
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame
+from raftkv.transport.connections import UNPROVEN_LINKS_MAX
 from raftkv.transport.handshake import (
     HANDSHAKE_BODY_BYTES_MAX,
     KIND_CHALLENGE,
@@ -28,7 +29,7 @@ from raftkv.transport.handshake import (
     RefusalReason,
 )
 from raftkv.transport.link import KIND_PING, KIND_PONG
-from raftkv.transport.mesh import UNPROVEN_LINKS_MAX, MeshTiming, TlsContexts
+from raftkv.transport.mesh_options import MeshTiming, TlsContexts
 from tests.support.free_ports import free_port
 from tests.support.programs import require_tool
 from tests.support.transport.wiring import (

@@ -11,7 +11,7 @@ from raftkv.encoding.framing import encode_frame
 from raftkv.transport.frames import Frame, FrameDecoder
 from raftkv.transport.handshake import Handshake, LocalIdentity
 from raftkv.transport.link import KIND_LINK_FIRST, PeerLink
-from raftkv.transport.mesh import MeshTiming
+from raftkv.transport.mesh_options import MeshTiming
 from raftkv.types import NodeId
 from tests.support.transport.wiring import HELLO, SECRET
 

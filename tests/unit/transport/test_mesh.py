@@ -10,7 +10,7 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import ConfigError
 from raftkv.transport.handshake import RefusalReason
-from raftkv.transport.mesh import MeshTiming
+from raftkv.transport.mesh_options import MeshTiming
 from tests.support.free_ports import free_port
 from tests.support.transport.wiring import (
     HELLO,

@@ -41,7 +41,9 @@ def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
     async def scenario() -> None:
         first, second = make_nodes(2, timing=KNOCKING)
         for node in (first, second):
-            node.mesh._local = node.mesh._local._replace(may_be_new_member=knows_more)
+            node.mesh._credentials.local = node.mesh._credentials.local._replace(
+                may_be_new_member=knows_more
+            )
         for stranger, host in ((second, first), (first, second)):
             cluster = Cluster(first, second)
             await first.mesh.start()
@@ -58,7 +60,7 @@ def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
 def test_a_stranger_that_knows_no_more_is_refused() -> None:
     async def scenario() -> None:
         first, second = make_nodes(2)
-        first.mesh._local = first.mesh._local._replace(
+        first.mesh._credentials.local = first.mesh._credentials.local._replace(
             may_be_new_member=lambda hello: hello.last_index > 9
         )
         cluster = Cluster(first, second)

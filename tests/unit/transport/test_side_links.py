@@ -13,7 +13,7 @@ import pytest
 from raftkv.seams import PEER_BUSY, PEER_RAFT
 from raftkv.transport.handshake import Handshake, HandshakeState
 from raftkv.transport.link import PeerLink
-from raftkv.transport.mesh import TlsContexts
+from raftkv.transport.mesh_options import TlsContexts
 from raftkv.transport.peer_secret import PeerSecrets
 from tests.support.cluster.tls import make_certificates
 from tests.support.free_ports import free_port

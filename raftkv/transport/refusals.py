@@ -1,0 +1,49 @@
+"""Reports refused handshakes to the log and to the node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftkv.seams import Observer
+from raftkv.transport.handshake import (
+    Refusal,
+    RefusalReason,
+)
+from raftkv.transport.link import PeerLink
+from raftkv.types import NodeId
+
+# The same refusal for the same node is logged at most once per this interval.
+REFUSAL_REPEAT_S = 60.0
+# Maximum refusals remembered for that, since an unauthenticated peer can claim any id.
+LOGGED_REFUSALS_MAX = 1000
+_OLD_NODE = (
+    "after `raftkv recover` or `restore`, a node of the old cluster must be stopped; it can join "
+    "the new one only with an empty data directory"
+)
+
+
+class RefusalReporter:
+    """Passes every refusal on, but logs repeats rarely, since a peer may retry often."""
+
+    def __init__(self, observer: Observer, on_refused: Callable[[NodeId, Refusal], None]) -> None:
+        self._observer = observer
+        self._on_refused = on_refused
+        self._logged_s: dict[tuple[NodeId, str], float] = {}
+
+    def report(self, link: PeerLink, refusal: Refusal, now_s: float) -> None:
+        logged_s = self._logged_s.get((link.node_id, link.close_reason))
+        if logged_s is None or now_s - logged_s >= REFUSAL_REPEAT_S:
+            if len(self._logged_s) >= LOGGED_REFUSALS_MAX:
+                self._logged_s.clear()
+            self._logged_s[link.node_id, link.close_reason] = now_s
+            self._observer.event(
+                "peer_link_refused",
+                node=link.node_id,
+                address=link.address,
+                reason=link.close_reason,
+                by_peer=refusal.by_peer,
+                proven=refusal.proven,
+                **({"advice": _OLD_NODE} if refusal.reason is RefusalReason.OTHER_CLUSTER else {}),
+            )
+        if link.node_id:
+            self._on_refused(link.node_id, refusal)
