@@ -19,10 +19,10 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.seams import DataKeys, DiskFile
+from raftkv.storage.damage import UnknownVersionError
 from raftkv.storage.snapshot_format import (
     HASH_SIZE,
     SnapshotFormatError,
-    UnknownVersionError,
     read_footer,
     read_header,
     walk,

@@ -14,7 +14,7 @@ EXIT_REFUSED = 7
 
 
 class RandomSource(Protocol):
-    """Source of election jitter and batch seeds."""
+    """Source of election jitter, batch seeds, cluster ids and disk ids."""
 
     def random(self) -> float:
         """Return a number in [0, 1)."""

@@ -13,7 +13,6 @@ Recovery blocks, and runs before the node serves any client.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Protocol
 
 from raftkv.config.schema import Config
 from raftkv.engine.core import EngineSettings, RaftCore, SafetyViolationError, join_log
@@ -28,6 +27,7 @@ from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster.admission import Admission
+from raftkv.replica.ports import RandomSource
 from raftkv.replica.snapshots.corruption_check import check_not_diverged
 from raftkv.replica.snapshots.interval import UNKNOWN_REPLAY_MS
 from raftkv.replica.writes.apply import replay_entry
@@ -50,18 +50,6 @@ INFLIGHT_BYTES_MAX = 8 << 20
 # Limit: size of a witness's WAL segments, because recovery holds a whole one in memory. A larger
 # write still gets a segment that it fits in.
 WITNESS_SEGMENT_BYTES_MAX = 4 << 20
-
-
-class RandomSource(Protocol):
-    """Source of cluster ids, disk ids and election jitter."""
-
-    def random(self) -> float:
-        """Return a number in [0, 1)."""
-        ...
-
-    def getrandbits(self, count: int, /) -> int:
-        """Return an integer with `count` random bits."""
-        ...
 
 
 @dataclass(slots=True, kw_only=True)

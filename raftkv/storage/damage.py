@@ -13,6 +13,18 @@ from raftkv.errors import DamagedDataError
 from raftkv.seams import Disk
 
 
+class UnknownVersionError(Exception):
+    """A snapshot or WAL segment has a later format version.
+
+    Attributes:
+        version: The version in the file.
+    """
+
+    def __init__(self, version: int) -> None:
+        super().__init__(f"format version {version}")
+        self.version = version
+
+
 def repair_advice(directory: str) -> str:
     """Return recovery instructions for damaged data in `directory`."""
     return (

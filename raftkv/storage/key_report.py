@@ -10,13 +10,13 @@ from __future__ import annotations
 import contextlib
 
 from raftkv.seams import Disk
+from raftkv.storage.damage import UnknownVersionError
 from raftkv.storage.encrypted_file import read_label
 from raftkv.storage.encryption_keys import key_id
 from raftkv.storage.snapshots import DIRECTORY as SNAPSHOTS
 from raftkv.storage.wal_format import (
     DIRECTORY,
     SEGMENT_HEADER_SIZE_MAX,
-    UnknownVersionError,
     decode_segment_header,
     parse_segment_name,
 )

@@ -24,6 +24,7 @@ from raftkv.encoding.framing import (
     verify_frame,
 )
 from raftkv.seams import DiskFile
+from raftkv.storage.damage import UnknownVersionError
 from raftkv.types import ROLE_CODES, Configuration, Index, Member, NodeId, SnapshotMeta, Term
 
 # Version 2 marks an encrypted file, which wraps one of the other versions.
@@ -67,18 +68,6 @@ class SnapshotFormatError(Exception):
         super().__init__(f"byte {position}: {detail}")
         self.position = position
         self.detail = detail
-
-
-class UnknownVersionError(Exception):
-    """The snapshot has a later format version.
-
-    Attributes:
-        version: The version in the file.
-    """
-
-    def __init__(self, version: int) -> None:
-        super().__init__(f"format version {version}")
-        self.version = version
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterator
 
 from raftkv.errors import DamagedDataError, DiskFullError, ProtocolError
 from raftkv.seams import Disk, DiskFile
-from raftkv.storage.damage import damaged, too_new
+from raftkv.storage.damage import UnknownVersionError, damaged, too_new
 from raftkv.storage.disk_reserve import RESERVE_NAME, DiskReserve
 from raftkv.storage.encrypted_file import begin_file, open_file, read_label
 from raftkv.storage.incremental_sync import IncrementalSync, sync_disposable
@@ -30,7 +30,6 @@ from raftkv.storage.snapshot_format import (
     VERSION,
     Footer,
     SnapshotFormatError,
-    UnknownVersionError,
     content_id,
     encode_chunk,
     encode_footer,

@@ -25,6 +25,7 @@ from raftkv.engine.ready import (
     WalRecord,
 )
 from raftkv.seams import Cipher
+from raftkv.storage.damage import UnknownVersionError
 from raftkv.storage.encryption_keys import LABEL_BYTES
 from raftkv.types import HardState, Index, NodeId, Term
 
@@ -116,18 +117,6 @@ class WalFrame(NamedTuple):
     synced: SyncedEnd
     commit_hint: int
     record_count: int
-
-
-class UnknownVersionError(Exception):
-    """A segment header has a later format version.
-
-    Attributes:
-        version: The version in the header.
-    """
-
-    def __init__(self, version: int) -> None:
-        super().__init__(f"format version {version}")
-        self.version = version
 
 
 def segment_name(number: int) -> str:

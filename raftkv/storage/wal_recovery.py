@@ -29,7 +29,7 @@ from raftkv.engine.log_on_disk import (
 from raftkv.engine.ready import EntryRecord, LogEntry, SnapshotRecord, TruncateRecord, WalRecord
 from raftkv.errors import DamagedDataError
 from raftkv.seams import Cipher, Disk, DiskFile, Observer
-from raftkv.storage.damage import damaged, too_new
+from raftkv.storage.damage import UnknownVersionError, damaged, too_new
 from raftkv.storage.wal_format import (
     DIGEST_SIZE,
     DIRECTORY,
@@ -41,7 +41,6 @@ from raftkv.storage.wal_format import (
     VERSION,
     SegmentHeader,
     SyncedEnd,
-    UnknownVersionError,
     WalFrame,
     decode_frame,
     decode_records,

@@ -12,14 +12,13 @@ from dataclasses import replace
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.replica.offline.survey import Survey, intact_snapshots, survey_from
 from raftkv.seams import Disk
-from raftkv.storage.damage import damaged, is_too_new
+from raftkv.storage.damage import UnknownVersionError, damaged, is_too_new
 from raftkv.storage.identity import IDENTITY_NAME, Identity, read_identity
 from raftkv.storage.replacement import check_finished
 from raftkv.storage.wal_format import DIRECTORY as WAL
 from raftkv.storage.wal_format import (
     SEGMENT_HEADER_SIZE_MAX,
     SegmentHeader,
-    UnknownVersionError,
     decode_segment_header,
     parse_segment_name,
 )

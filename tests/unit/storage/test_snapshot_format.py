@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame
+from raftkv.storage.damage import UnknownVersionError
 from raftkv.storage.snapshot_format import (
     FOOTER_SIZE,
     Footer,
     SnapshotFormatError,
-    UnknownVersionError,
     content_id,
     decode_chunk,
     decode_footer,

@@ -14,6 +14,7 @@ from raftkv.engine.ready import (
     TruncateRecord,
     WalRecord,
 )
+from raftkv.storage.damage import UnknownVersionError
 from raftkv.storage.wal_format import (
     BATCH_HEAD,
     KIND_BATCH,
@@ -23,7 +24,6 @@ from raftkv.storage.wal_format import (
     SEGMENT_HEADER_SIZE_MAX,
     SegmentHeader,
     SyncedEnd,
-    UnknownVersionError,
     decode_frame,
     decode_records,
     decode_segment_header,
