@@ -22,8 +22,8 @@ from raftkv.admin.samples import (
     SERIES_MAX,
     ProcessId,
     Reading,
+    SampleSeries,
     SampleStore,
-    Series,
     sample_between,
 )
 from raftkv.seams import PEER_SAMPLES, Observer
@@ -33,7 +33,7 @@ from raftkv.types import NodeId
 class NewSample(msgspec.Struct, tag="new", frozen=True):
     """The sender's newest sample."""
 
-    series: Series
+    series: SampleSeries
 
 
 class SampleRequest(msgspec.Struct, tag="question", frozen=True):
@@ -45,7 +45,7 @@ class SampleRequest(msgspec.Struct, tag="question", frozen=True):
 class SampleResponse(msgspec.Struct, tag="answer", frozen=True):
     """One of the series that a `SampleRequest` asked for."""
 
-    series: Series
+    series: SampleSeries
 
 
 _Message: TypeAlias = NewSample | SampleRequest | SampleResponse
@@ -90,7 +90,7 @@ class SampleExchange:
         self._read_ms = 0
         self._has_asked = False
 
-    def everything(self) -> list[Series]:
+    def everything(self) -> list[SampleSeries]:
         """Return the recent samples of all nodes."""
         return self._store.after({}, self._monotonic_s())
 
@@ -100,7 +100,7 @@ class SampleExchange:
         age_ms = round((now_s - self._origin_s) * 1000)
         sample = sample_between(self._reading, reading, self._read_ms, age_ms)
         self._reading, self._read_ms, self._has_asked = reading, age_ms, False
-        series = Series(self._process, age_ms, [sample])
+        series = SampleSeries(self._process, age_ms, [sample])
         self._store.add(series, now_s)
         self._store.expire(now_s)
         for node in peers:
@@ -123,7 +123,7 @@ class SampleExchange:
         elif not self._has_asked:
             self._has_asked = self._send(node, SampleRequest(list(self._store.ends().items())))
 
-    def _answer(self, node: NodeId, missing: list[Series]) -> None:
+    def _answer(self, node: NodeId, missing: list[SampleSeries]) -> None:
         # This process comes last: if the link gets busy, the peer still has a gap and asks again.
         for series in sorted(missing, key=lambda one: one.process == self._process):
             if not self._send(node, SampleResponse(series)):

@@ -70,7 +70,7 @@ class Sample(msgspec.Struct, array_like=True, frozen=True, gc=False):
     syncs: _Histogram
 
 
-class Series(msgspec.Struct, frozen=True):
+class SampleSeries(msgspec.Struct, frozen=True):
     """Consecutive samples of one process, as they are sent to peers and pages.
 
     Attributes:
@@ -131,12 +131,12 @@ class SampleStore:
         """Return the `to_ms` of each series' newest sample."""
         return {process: kept.samples[-1].to_ms for process, kept in self._kept.items()}
 
-    def continues(self, series: Series) -> bool:
+    def continues(self, series: SampleSeries) -> bool:
         """Whether `series` can be added without leaving a gap."""
         kept = self._kept.get(series.process)
         return series.samples[0].from_ms <= (kept.samples[-1].to_ms if kept is not None else 0)
 
-    def add(self, series: Series, now_s: float) -> int:
+    def add(self, series: SampleSeries, now_s: float) -> int:
         """Keep the samples that are newer than those of that process so far; return how many."""
         origin_s = now_s - series.age_ms / 1000
         kept = self._kept.get(series.process) or _Kept(origin_s, deque(maxlen=SAMPLES_MAX))
@@ -157,11 +157,11 @@ class SampleStore:
             if not kept.samples:
                 del self._kept[process]
 
-    def after(self, ends: Mapping[ProcessId, int], now_s: float) -> list[Series]:
+    def after(self, ends: Mapping[ProcessId, int], now_s: float) -> list[SampleSeries]:
         """Return the samples that a store with the given `ends` lacks."""
         found = []
         for process, kept in self._kept.items():
             end_ms = ends.get(process, -1)
             if samples := [sample for sample in kept.samples if sample.to_ms > end_ms]:
-                found.append(Series(process, round((now_s - kept.origin_s) * 1000), samples))
+                found.append(SampleSeries(process, round((now_s - kept.origin_s) * 1000), samples))
         return found

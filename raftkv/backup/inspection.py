@@ -15,7 +15,7 @@ from raftkv.backup.records import BackupError
 from raftkv.backup.source import Backup
 from raftkv.engine.ready import KIND_COMMANDS, LogEntry
 from raftkv.errors import ProtocolError
-from raftkv.kv.apply.batch_codec import Batch, decode_batch
+from raftkv.kv.apply.batch_codec import DecodedBatch, decode_batch
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog.databases import database_of
@@ -125,7 +125,7 @@ def _replay_entry(store: KvStore, entry: LogEntry, key: bytes | None) -> list[Fi
     return findings
 
 
-def _may_flush(batch: Batch) -> bool:
+def _may_flush(batch: DecodedBatch) -> bool:
     """Whether a batch has a flush, or a large command, whose content is in earlier entries."""
     return any(
         inner[0] in (Opcode.FLUSH, Opcode.WHOLE)
@@ -134,7 +134,7 @@ def _may_flush(batch: Batch) -> bool:
     )
 
 
-def _flushes(store: KvStore, batch: Batch) -> list[Finding]:
+def _flushes(store: KvStore, batch: DecodedBatch) -> list[Finding]:
     steps = store.steps_of(batch, b"")
     time_ms = max(batch.log_time_ms, store.log_time_ms)
     return [
@@ -156,7 +156,7 @@ def _flushed_database(command: Command) -> int | None:
     return int(only[0]) if only else None
 
 
-def _changes(store: KvStore, batch: Batch, key: bytes) -> list[Finding]:
+def _changes(store: KvStore, batch: DecodedBatch, key: bytes) -> list[Finding]:
     existed = store.find(key) is not None
     steps = store.steps_of(batch, key)
     time_ms = max(batch.log_time_ms, store.log_time_ms)

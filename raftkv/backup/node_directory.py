@@ -23,7 +23,7 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.offline.data_dir_reader import locked
 from raftkv.replica.offline.replay import ReplayError, replay
 from raftkv.replica.offline.salvage import salvage, segment_headers
-from raftkv.replica.offline.survey import Survey
+from raftkv.replica.offline.survey import DirectorySurvey
 from raftkv.seams import DataKeys
 from raftkv.storage.encrypted_file import read_label
 from raftkv.storage.encryption_keys import key_id, option_problem
@@ -39,7 +39,7 @@ _NO_OP: Final = bytes((KIND_NOOP,))
 class NodeBackup:
     """A snapshot of a node, or the empty store before its first entry; like `source.Backup`."""
 
-    def __init__(self, found: Survey, later: Sequence[NodeBackup]) -> None:
+    def __init__(self, found: DirectorySurvey, later: Sequence[NodeBackup]) -> None:
         self._found = found
         self._later = later
         self.damage = found.damage

@@ -16,7 +16,7 @@ from raftkv.backup.backup_file import BackupHeader
 from raftkv.backup.log_replay import LogReplay, Position
 from raftkv.backup.moments import format_moment, ranges_of
 from raftkv.backup.records import UNREADABLE, BackupError
-from raftkv.backup.source import Backup, History
+from raftkv.backup.source import Backup, BackupHistory
 from raftkv.backup.verification import is_short, verify_history
 from raftkv.errors import DamagedDataError, RaftKvError
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
@@ -77,7 +77,7 @@ def state_at(backups: Sequence[Backup], moment: Moment = NEWEST) -> PastState:
             replay gives another state than the cluster had. Also as `Backup` does.
         DamagedDataError: A file that is needed is damaged.
     """
-    newest = backups if isinstance(backups, History) else History(backups)
+    newest = backups if isinstance(backups, BackupHistory) else BackupHistory(backups)
     history = _history_of(newest, moment)
     warnings = list(history.warnings)
     if history is not newest:
@@ -123,7 +123,7 @@ def _covers(backups: Sequence[Backup], moment: Moment) -> bool:
     return any(one.covers(moment) for one in ranges_of(backups))
 
 
-def _history_of(newest: History, moment: Moment) -> History:
+def _history_of(newest: BackupHistory, moment: Moment) -> BackupHistory:
     if not newest.others:
         return newest
     found = [one for one in (*newest.others, newest) if _covers(one, moment)]
@@ -181,13 +181,13 @@ def _replayed(backup: Backup, moment: Moment) -> PastState | RaftKvError | None:
     return PastState(store, revision, time_ms, backup.header, tuple(warnings), unverified_from)
 
 
-def _not_covered(newest: History, moment: Moment, where: str) -> RaftKvError:
+def _not_covered(newest: BackupHistory, moment: Moment, where: str) -> RaftKvError:
     error = BackupError(f"{format_moment(moment)} {where}")
     return _with_ranges(error, newest, verifies=all(map(is_short, (*newest.others, newest))))
 
 
 def _with_ranges(
-    error: RaftKvError, newest: History, *, verifies: bool = True, replays: bool = False
+    error: RaftKvError, newest: BackupHistory, *, verifies: bool = True, replays: bool = False
 ) -> RaftKvError:
     """Return the error with a list of what the files still give."""
     lines = []

@@ -100,7 +100,7 @@ class BackupFile:
             yield BackupReader(stream, self.name, self._keys)
 
 
-class History(list[Backup]):
+class BackupHistory(list[Backup]):
     """The backups of one history that can be opened, oldest first.
 
     Attributes:
@@ -118,7 +118,7 @@ class History(list[Backup]):
     def __init__(self, backups: Iterable[Backup] = (), number: int = 1) -> None:
         super().__init__(backups)
         self.number = number
-        self.others: list[History] = []
+        self.others: list[BackupHistory] = []
         self.problems: list[RaftKvError] = []
         self.unopened: list[RaftKvError] = []
         self.warnings: list[str] = []
@@ -128,7 +128,7 @@ class History(list[Backup]):
         self.has_expired: Callable[[int], bool] = lambda _index: False
 
 
-def open_backups(path: str, keys: DataKeys, history: int | None = None) -> History:
+def open_backups(path: str, keys: DataKeys, history: int | None = None) -> BackupHistory:
     """Return the backups at `path`, reading only their headers. It or its `others` has one.
 
     Args:
@@ -145,7 +145,7 @@ def open_backups(path: str, keys: DataKeys, history: int | None = None) -> Histo
             raise BackupError(f"{path} is not a log archive, so it has no histories")
         if path != STANDARD_STREAM and directory.is_dir():
             return _node_history(path, keys)
-        return History([BackupFile(path, keys)])
+        return BackupHistory([BackupFile(path, keys)])
     named = archive.histories_of(directory)
     # An earlier history may have been deleted on purpose.
     places = {n: one for n, one in named.items() if archive.has_files(one) or 1 < n == max(named)}
@@ -165,9 +165,9 @@ def open_backups(path: str, keys: DataKeys, history: int | None = None) -> Histo
     return newest
 
 
-def _node_history(path: str, keys: DataKeys) -> History:
+def _node_history(path: str, keys: DataKeys) -> BackupHistory:
     backups = open_node_directory(path, keys)
-    history = History(backups)
+    history = BackupHistory(backups)
     history.problems += backups[-1].damage
     history.caveats = backups[-1].caveats
     return history
@@ -192,8 +192,8 @@ def open_base(
     return backup
 
 
-def _open_history(directory: Path, keys: DataKeys, number: int) -> History:
-    history = History(number=number)
+def _open_history(directory: Path, keys: DataKeys, number: int) -> BackupHistory:
+    history = BackupHistory(number=number)
     if not archive.has_files(directory):
         history.lost_end = BackupError(f"{directory} is the newest history, but has no files")
         history.problems.append(history.lost_end)
@@ -241,7 +241,7 @@ def _has_expired(directory: Path, keys: DataKeys, index: int) -> bool:
         return False
 
 
-def _manifest_of(directory: Path, keys: DataKeys, history: History) -> Manifest:
+def _manifest_of(directory: Path, keys: DataKeys, history: BackupHistory) -> Manifest:
     try:
         return archive.read_manifest(directory, keys)
     except DamagedDataError as error:

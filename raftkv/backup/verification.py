@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 from raftkv.backup.log_replay import LogReplay, blocks_up_to
 from raftkv.backup.moments import Range
 from raftkv.backup.records import UNREADABLE
-from raftkv.backup.source import Backup, History
+from raftkv.backup.source import Backup, BackupHistory
 from raftkv.errors import RaftKvError
 
 _SHORT_ITEMS_MAX: Final = 2_000_000
 
 
-class Segment(NamedTuple):
+class ArchiveSegment(NamedTuple):
     """An intact backup, and its log up to the next one.
 
     Attributes:
@@ -28,16 +28,16 @@ class Segment(NamedTuple):
     failure: RaftKvError | None
 
 
-class Verdict(NamedTuple):
+class ArchiveVerdict(NamedTuple):
     """The segments of a history, oldest first, and everything that is wrong with its files."""
 
-    segments: list[Segment]
+    segments: list[ArchiveSegment]
     problems: list[RaftKvError]
 
     @property
-    def runs(self) -> list[Segment]:
+    def runs(self) -> list[ArchiveSegment]:
         """The segments joined wherever no gap separates them."""
-        runs: list[Segment] = []
+        runs: list[ArchiveSegment] = []
         for one in self.segments:
             last = runs[-1] if runs else None
             if last and not last.failure and last.last_index == one.backup.header.meta.index:
@@ -47,13 +47,13 @@ class Verdict(NamedTuple):
         return runs
 
 
-def verify_history(history: History, *, replays: bool = False) -> Verdict:
+def verify_history(history: BackupHistory, *, replays: bool = False) -> ArchiveVerdict:
     """Check all checksums, and with `replays` also the state hashes.
 
     Without `replays`, data is loaded only to find the last good revision before damage.
     """
     problems = list(history.problems)
-    segments: list[Segment] = []
+    segments: list[ArchiveSegment] = []
     # Newest first, because a segment ends at the next backup that is intact.
     for backup in reversed(history):
         successor = segments[-1].backup if segments else None
@@ -67,10 +67,10 @@ def verify_history(history: History, *, replays: bool = False) -> Verdict:
             if not history.has_expired(backup.header.meta.index):
                 problems.append(error)
     segments.reverse()
-    return Verdict(segments, [*problems, *(one.failure for one in segments if one.failure)])
+    return ArchiveVerdict(segments, [*problems, *(one.failure for one in segments if one.failure)])
 
 
-def is_short(history: History) -> bool:
+def is_short(history: BackupHistory) -> bool:
     """Whether its files can be verified in seconds, in passing. A pipe cannot be read again."""
     if not all(os.path.isfile(one.name) for one in history):
         return False
@@ -78,7 +78,7 @@ def is_short(history: History) -> bool:
     return entries + sum(one.header.meta.keys for one in history) <= _SHORT_ITEMS_MAX
 
 
-def _verify_segment(backup: Backup, successor: Backup | None, *, replays: bool) -> Segment:
+def _verify_segment(backup: Backup, successor: Backup | None, *, replays: bool) -> ArchiveSegment:
     meta = backup.header.meta
     index, revision, time_ms = backup.last_index, backup.until_revision, backup.until_ms
     if successor:
@@ -94,7 +94,7 @@ def _verify_segment(backup: Backup, successor: Backup | None, *, replays: bool) 
             replay.check(successor.header.meta.state_hash)
         if failure := replay.failure:
             index, revision, time_ms = replay.good
-    return Segment(
+    return ArchiveSegment(
         backup, index, Range(meta.revision, revision, meta.log_time_ms, time_ms), failure
     )
 

@@ -32,7 +32,7 @@ from raftkv.migrate.importer import Importer, holds_commands, selected_by
 from raftkv.migrate.jsonl import read_command
 from raftkv.migrate.rdb_file import RdbFile, begins_with, is_rdb, peek
 from raftkv.migrate.redis_importer import RedisImporter
-from raftkv.migrate.redis_records import Source
+from raftkv.migrate.redis_records import ImportSource
 from raftkv.migrate.redis_source import RedisSource, is_address, parse_address
 from raftkv.migrate.text_lines import encoding_of
 
@@ -272,7 +272,7 @@ def _selected_at(offset: int, stream: BinaryIO) -> int:
     return database
 
 
-def _source_in(stream: BinaryIO, choices: ImportOptions, size: int | None) -> Source | None:
+def _source_in(stream: BinaryIO, choices: ImportOptions, size: int | None) -> ImportSource | None:
     """Return a reader for an RDB, etcd or Consul dump; None for a JSON Lines or RESP file.
 
     Args:

@@ -21,7 +21,7 @@ from raftkv.client.topology import ADDRESSES_MAX
 from raftkv.errors import ProtocolError
 from raftkv.gateway.probe import Probe
 from raftkv.gateway.relay import ClientEnd
-from raftkv.gateway.routing import STRANDED_S, Report, choose_node, find_leader, of_one_cluster
+from raftkv.gateway.routing import STRANDED_S, ProbeAnswer, choose_node, find_leader, of_one_cluster
 
 # The time between probes, normally and while connections are waiting.
 _IDLE_S: Final = 0.5
@@ -48,7 +48,7 @@ class WatchedNode:
 
     def __init__(self, address: str) -> None:
         self.address = address
-        self.report: Report | None = None
+        self.report: ProbeAnswer | None = None
         self.problem = ""
         self.clients: set[ClientEnd] = set()
         self.stranded_since_s: float | None = None
@@ -114,7 +114,7 @@ class Discovery:
         for node in self._nodes.values():
             node.clients.discard(client)
 
-    async def next_node(self) -> tuple[WatchedNode, Report]:
+    async def next_node(self) -> tuple[WatchedNode, ProbeAnswer]:
         """Return the best node for a new connection, once it has answered a fresh probe."""
         arrived_s = time.monotonic()
         while True:
@@ -145,10 +145,10 @@ class Discovery:
             node.report or node.problem for node in self._nodes.values()
         )
 
-    def _reports(self) -> list[Report]:
+    def _reports(self) -> list[ProbeAnswer]:
         return of_one_cluster(self._all_reports(), self._served)
 
-    def _all_reports(self) -> list[Report]:
+    def _all_reports(self) -> list[ProbeAnswer]:
         return [node.report for node in self._nodes.values() if node.report is not None]
 
     def _watch_new_nodes(self) -> None:
@@ -185,7 +185,7 @@ class Discovery:
             self._record(node, None, f"{node.address}: no answer in time")
             await asyncio.sleep(_IDLE_S)
 
-    def _record(self, node: WatchedNode, report: Report | None, problem: str) -> None:
+    def _record(self, node: WatchedNode, report: ProbeAnswer | None, problem: str) -> None:
         self._log_changes(node, report, problem)
         node.report, node.problem = report, problem
         conflict = several_clusters({one.address: one.cluster_id for one in self._all_reports()})
@@ -223,7 +223,7 @@ class Discovery:
             for client in tuple(node.clients):
                 client.abort()
 
-    def _log_changes(self, node: WatchedNode, report: Report | None, problem: str) -> None:
+    def _log_changes(self, node: WatchedNode, report: ProbeAnswer | None, problem: str) -> None:
         if report is None:
             if (
                 node.report is not None

@@ -25,7 +25,7 @@ from raftkv.client.protocol import (
 from raftkv.client.status import members_from_reply, status_from_reply
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import NoLeaderError, ProtocolError
-from raftkv.gateway.routing import Report
+from raftkv.gateway.routing import ProbeAnswer
 
 CONNECT_S: Final = 1.0
 REPLY_S: Final = 10.0
@@ -55,7 +55,7 @@ class Probe:
             self._streams[1].transport.abort()
             self._streams = None
 
-    async def ask(self) -> Report:
+    async def ask(self) -> ProbeAnswer:
         """Query the node's status and member list.
 
         Raises:
@@ -126,7 +126,7 @@ class Probe:
         if "invalid username-password pair" in str(reply):
             self._login_due_s = time.monotonic() + LOGIN_RETRY_S
 
-    async def _ask(self) -> Report:
+    async def _ask(self) -> ProbeAnswer:
         await self._log_in()
         asked_s = time.monotonic()
         reply, members, routing = await self._exchange(_QUESTIONS)
@@ -135,7 +135,7 @@ class Probe:
         if status is not None and status.error:
             raise ProtocolError(status.error)
         named = None if status else cluster_in(*await self._exchange([ASK_CLUSTER_ID]))
-        return Report(
+        return ProbeAnswer(
             address=self._address,
             endpoint=self._endpoint,
             asked_s=asked_s,

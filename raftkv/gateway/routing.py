@@ -19,7 +19,7 @@ STRANDED_S: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class ProbeAnswer:
     """A node's answer to one probe.
 
     Attributes:
@@ -61,7 +61,7 @@ class Report:
         return not self.status.leader_id
 
 
-def of_one_cluster(reports: Sequence[Report], served: str) -> list[Report]:
+def of_one_cluster(reports: Sequence[ProbeAnswer], served: str) -> list[ProbeAnswer]:
     """Return the reports of the cluster to use; none if that would be a guess.
 
     Among several, the one that got the last connection (`served`) is kept, also during an
@@ -81,14 +81,14 @@ def of_one_cluster(reports: Sequence[Report], served: str) -> list[Report]:
     return [one for one in reports if chosen and one.cluster_id == chosen]
 
 
-def find_leader(reports: Sequence[Report]) -> Report | None:
+def find_leader(reports: Sequence[ProbeAnswer]) -> ProbeAnswer | None:
     """Return the leader's probe result, unless another node reports a leader in a later term."""
     led = [(one, one.status) for one in reports if one.status and one.status.leader_id]
     term = max((status.term for _, status in led), default=0)
     return next((one for one, status in led if status.is_leader and status.term == term), None)
 
 
-def choose_node(reports: Sequence[Report], *, leaderless_s: float) -> Report | None:
+def choose_node(reports: Sequence[ProbeAnswer], *, leaderless_s: float) -> ProbeAnswer | None:
     """Return the node for a new connection, or None if the connection should wait.
 
     Args:

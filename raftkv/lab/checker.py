@@ -39,7 +39,7 @@ class Write(NamedTuple):
     outcome: WriteOutcome
 
 
-class Read(NamedTuple):
+class RegisterRead(NamedTuple):
     """A completed read of a register; the value is 0 if the key did not exist."""
 
     value: int
@@ -56,7 +56,7 @@ class Increment(NamedTuple):
     outcome: WriteOutcome
 
 
-def register_problems(writes: Sequence[Write], reads: Sequence[Read]) -> list[str]:
+def register_problems(writes: Sequence[Write], reads: Sequence[RegisterRead]) -> list[str]:
     """Check the history of a register.
 
     Args:
@@ -91,7 +91,7 @@ def register_problems(writes: Sequence[Write], reads: Sequence[Read]) -> list[st
     return problems
 
 
-def counter_problems(increments: Sequence[Increment], final: Read) -> list[str]:
+def counter_problems(increments: Sequence[Increment], final: RegisterRead) -> list[str]:
     """Check the history of a counter.
 
     Args:

@@ -32,7 +32,7 @@ from raftkv.errors import DefiniteError, RequestError
 from raftkv.lab.checker import (
     Check,
     Increment,
-    Read,
+    RegisterRead,
     Write,
     WriteOutcome,
     counter_problems,
@@ -64,7 +64,7 @@ def now_us() -> int:
 class _Register:
     key: str
     writes: list[Write] = field(default_factory=list)
-    reads: list[Read] = field(default_factory=list)
+    reads: list[RegisterRead] = field(default_factory=list)
 
 
 class LabLoad:
@@ -196,7 +196,7 @@ class LabLoad:
             value = await client.get(register.key)
         except RequestError:
             return  # a failed read has no effect and proves nothing
-        register.reads.append(Read(int(value or 0), called_us, now_us()))
+        register.reads.append(RegisterRead(int(value or 0), called_us, now_us()))
         self.read_count += 1
 
     async def _increment(self, client: AsyncClient[bytes]) -> None:
@@ -251,9 +251,9 @@ class LabLoad:
         for register in self._registers:
             called_us = now_us()
             value = int(await client.get(register.key) or 0)
-            register.reads.append(Read(value, called_us, now_us()))
+            register.reads.append(RegisterRead(value, called_us, now_us()))
         called_us = now_us()
-        final = Read(int(await client.get(_COUNTER) or 0), called_us, now_us())
+        final = RegisterRead(int(await client.get(_COUNTER) or 0), called_us, now_us())
         on_nodes: list[str] = []
         for name, address in nodes.items():
             on_nodes += key_problems(self._keys, await self._keys_on(client, address), name)
@@ -284,7 +284,7 @@ class LabLoad:
             tuple(problems),
         )
 
-    def _check_history(self, final: Read) -> list[Check]:
+    def _check_history(self, final: RegisterRead) -> list[Check]:
         writes = sum(len(one.writes) for one in self._registers)
         reads = sum(len(one.reads) for one in self._registers)
         stale = [

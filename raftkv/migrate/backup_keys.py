@@ -14,7 +14,7 @@ from raftkv.kv.state.entries import VALUE, Entry, own_deadline
 from raftkv.migrate.redis_records import BATCH_BYTES, BATCH_KEYS, LeftOut, Record
 
 
-class Name(NamedTuple):
+class TargetKey(NamedTuple):
     """A key of the receiving cluster."""
 
     db: int
@@ -36,16 +36,16 @@ class Selection(NamedTuple):
     into: int | None
     prefix: bytes
 
-    def target_of(self, stored_key: bytes) -> Name | None:
+    def target_of(self, stored_key: bytes) -> TargetKey | None:
         """Return where a key goes; None if it is not selected."""
         database, name = database_of(prefix_in(stored_key)), client_name(stored_key)
         if self.database in (None, database) and any(matches(name) for matches in self.matchers):
-            return Name(database if self.into is None else self.into, self.prefix + name)
+            return TargetKey(database if self.into is None else self.into, self.prefix + name)
         return None
 
 
 class BackupKeys:
-    """The selected keys of a past state; implements `redis_records.Source`.
+    """The selected keys of a past state; implements `redis_records.ImportSource`.
 
     Attributes:
         by_database: The keys to copy, by their new database and with their new names.
@@ -67,7 +67,7 @@ class BackupKeys:
         """
         self.left_out = LeftOut()
         self.libraries: list[bytes] = []
-        self.outcomes: defaultdict[str, list[Name]] = defaultdict(list)
+        self.outcomes: defaultdict[str, list[TargetKey]] = defaultdict(list)
         self.by_database: dict[int, list[tuple[bytes, Entry]]] = {}
         store = state.store
         wanted = {key: name for key, _, _ in store.entries() if (name := selection.target_of(key))}

@@ -81,7 +81,7 @@ def _shown(key: bytes) -> str:
 
 
 class DumpFile:
-    """A `redis_records.Source` that reads an etcd or Consul dump."""
+    """A `redis_records.ImportSource` that reads an etcd or Consul dump."""
 
     def __init__(
         self, stream: BinaryIO, *, maker: Maker, encoding: str, offset: int, is_inside: bool

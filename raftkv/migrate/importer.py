@@ -42,7 +42,7 @@ from raftkv.migrate.jsonl import (
     staging_key,
 )
 from raftkv.migrate.redis_records import LeftOut
-from raftkv.migrate.text_lines import Line, LinePosition, TextLines, encoding_of
+from raftkv.migrate.text_lines import InputLine, LinePosition, TextLines, encoding_of
 
 # Limits of one pipeline. A batch in the cluster holds one megabyte.
 _BATCH_COMMANDS = 512
@@ -228,7 +228,7 @@ class Importer:
                 self._is_confined = is_denied(error)
         return self._is_confined
 
-    def _parts(self, lines: Iterable[Line]) -> Iterator[tuple[Part, Line]]:
+    def _parts(self, lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]]:
         """Yield each parsed chunk with its line, checking that a key's chunks are in order."""
         expected: tuple[tuple[bytes, int], str, int] | None = None
         for line in lines:

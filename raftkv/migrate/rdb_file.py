@@ -107,7 +107,7 @@ class _FileReader(Reader):
 
 
 class RdbFile:
-    """A `Source` that reads one or all databases of an RDB file.
+    """An `ImportSource` that reads one or all databases of an RDB file.
 
     Attributes:
         left_out: What the file contains but is not imported.

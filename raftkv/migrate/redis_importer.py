@@ -29,7 +29,7 @@ from raftkv.migrate.databases import Clients
 from raftkv.migrate.importer import TRIES, Counts, is_denied, is_unsettled
 from raftkv.migrate.jsonl import Command, import_commands, staging_key
 from raftkv.migrate.redis_chunks import parts_of
-from raftkv.migrate.redis_records import UNREADABLE, Record, Source, kind_of
+from raftkv.migrate.redis_records import UNREADABLE, ImportSource, Record, kind_of
 
 # Larger values are sent in parts, because a node decodes a RESTORE payload in one go and stalls its
 # clients meanwhile. Streams get a higher limit, since they have few, large elements.
@@ -67,7 +67,7 @@ class RedisImporter:
     def __init__(
         self,
         clients: Clients,
-        source: Source,
+        source: ImportSource,
         *,
         keep_existing: bool = False,
         into: int | None = None,

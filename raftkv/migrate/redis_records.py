@@ -114,7 +114,7 @@ class LeftOut:
         }  # fmt: skip
 
 
-class Source(Protocol):
+class ImportSource(Protocol):
     """A source of keys to import.
 
     Attributes:

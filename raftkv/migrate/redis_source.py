@@ -56,7 +56,7 @@ _DATABASES_MAX: Final = 1024
 _FORBIDDEN: Final = "keys that the user of the source may not read"
 
 
-class Address(NamedTuple):
+class RedisAddress(NamedTuple):
     """Address and credentials of a Redis server.
 
     Attributes:
@@ -91,7 +91,7 @@ def is_address(text: str) -> bool:
     return re.match(r"[A-Za-z][\w+.-]*://", text) is not None
 
 
-def parse_address(text: str, warn: Callable[[str], None]) -> Address:
+def parse_address(text: str, warn: Callable[[str], None]) -> RedisAddress:
     """Parse a URL as the client does, and call `warn` for each unknown parameter.
 
     As in redis-cli, the password defaults to REDISCLI_AUTH, because other users can see
@@ -113,11 +113,11 @@ def parse_address(text: str, warn: Callable[[str], None]) -> Address:
     for warning in ignored:
         warn(warning)
     tls_files = files if uses_tls_urls(urls) else None
-    return Address(place, user, password, int(database) if database else None, tls_files)
+    return RedisAddress(place, user, password, int(database) if database else None, tls_files)
 
 
 class RedisSource:
-    """A `Source` that reads one or all databases of a running Redis.
+    """An `ImportSource` that reads one or all databases of a running Redis.
 
     Attributes:
         left_out: What the server contains but is not imported.
@@ -126,7 +126,9 @@ class RedisSource:
         is_part: The server is a Redis Cluster node, and so holds only some of the keys.
     """
 
-    def __init__(self, address: Address, *, offset: int = 0, database: int | None = None) -> None:
+    def __init__(
+        self, address: RedisAddress, *, offset: int = 0, database: int | None = None
+    ) -> None:
         """Connect to the server.
 
         Args:

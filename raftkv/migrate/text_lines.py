@@ -36,7 +36,7 @@ class LinePosition(NamedTuple):
         return f"line {self.number}" if self.number else f"byte {self.offset}"
 
 
-class Line(NamedTuple):
+class InputLine(NamedTuple):
     """A non-blank line; `text` is UTF-8 regardless of the file's encoding."""
 
     text: bytes
@@ -69,7 +69,7 @@ class TextLines:
         head = self._stream.peek(3) if hasattr(self._stream, "peek") else b""
         self._encoding, self._mark = encoding_of(head)
 
-    def read_from(self, place: LinePosition) -> Iterator[Line]:
+    def read_from(self, place: LinePosition) -> Iterator[InputLine]:
         """Yield the remaining non-blank lines of the stream.
 
         Args:
@@ -83,7 +83,7 @@ class TextLines:
             end = LinePosition(begin.offset + len(data), begin.number and begin.number + 1)
             text = self._decode(data if begin.offset else data.removeprefix(self._mark), begin)
             if text and not text.isspace():
-                yield Line(text, begin, end)
+                yield InputLine(text, begin, end)
             begin = end
 
     def _read(self) -> bytes:

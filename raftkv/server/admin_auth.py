@@ -19,9 +19,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import AUTH, Refusal
+from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.auth.logins import UNKNOWN_PASSWORD, WRONG_PASSWORD, Login
+from raftkv.server.auth.logins import UNKNOWN_PASSWORD, WRONG_PASSWORD, LoginAttempt
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.service import Service
 
@@ -52,11 +52,11 @@ class AdminLogin:
         self.used_ms = 0
 
     @property
-    def refusal(self) -> Refusal | None:
+    def refusal(self) -> AclRefusal | None:
         """The reason why this user is currently denied access, or None."""
         session = self._session
         if not self._accounts.admit(session) or not self._has_valid_password():
-            return Refusal(AUTH, session.user)
+            return AclRefusal(AUTH, session.user)
         return (
             None
             if session.acl_checker is None
@@ -133,11 +133,11 @@ class AdminLogins:
             if not checked.done():
                 checked.set_result(outcome)
             if isinstance(outcome, CommandError) and outcome.message in _WRONG:
-                self._log_denial(Refusal(AUTH, user), user, client, path)
+                self._log_denial(AclRefusal(AUTH, user), user, client, path)
 
         address = client.rpartition(":")[0]
         service.client_services.logins.begin(
-            Login(address, user, password, on_checked, is_abandoned)
+            LoginAttempt(address, user, password, on_checked, is_abandoned)
         )
         outcome = await checked
         if isinstance(outcome, CommandError):
@@ -154,7 +154,7 @@ class AdminLogins:
             raise CommandError(refusal.message)
         return access
 
-    def _log_denial(self, refusal: Refusal, user: bytes, client: str, path: str) -> None:
+    def _log_denial(self, refusal: AclRefusal, user: bytes, client: str, path: str) -> None:
         line = b"addr=%b name= cmd=%b user=%b" % (client.encode(), path.encode(), user)
         self._service.context.denials.add(
             refusal, user=user, context="toplevel", describe=lambda: line

@@ -12,11 +12,17 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import AUTH, Refusal
+from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.kv.acl.users import DEFAULT
 from raftkv.resp.encoder import encode_error
 from raftkv.server.auth.confirmation import LoginConfirmation
-from raftkv.server.auth.logins import NO_LEADER, UNKNOWN_PASSWORD, WRONG_PASSWORD, Login, Logins
+from raftkv.server.auth.logins import (
+    NO_LEADER,
+    UNKNOWN_PASSWORD,
+    WRONG_PASSWORD,
+    LoginAttempt,
+    Logins,
+)
 from raftkv.server.auth.quotas import Quotas
 from raftkv.server.auth.rate_limiter import Limited
 from raftkv.server.blocking.blocked_clients import BlockedClients
@@ -28,7 +34,7 @@ from raftkv.server.clients.session import UnconfirmedLogin
 from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.client_info import ListedConnection, describe
 from raftkv.server.diagnostics.remote_clients import Row
-from raftkv.server.diagnostics.traces import Step, Trace
+from raftkv.server.diagnostics.traces import Trace, TraceStep
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.acl_recheck import first_refusal
 from raftkv.server.push.client_tracking import Tracking
@@ -302,7 +308,7 @@ class ClientHandle:
                 return
             if outcome.message in (WRONG_PASSWORD, UNKNOWN_PASSWORD):
                 services.context.denials.add(
-                    Refusal(AUTH, user),
+                    AclRefusal(AUTH, user),
                     user=user,
                     context="toplevel",
                     describe=lambda: self.describe().rstrip(),
@@ -312,7 +318,9 @@ class ClientHandle:
         def is_abandoned() -> bool:
             return connection.number not in services.clients.by_number
 
-        login = Login(self.address.rpartition(":")[0], user, password, on_checked, is_abandoned)
+        login = LoginAttempt(
+            self.address.rpartition(":")[0], user, password, on_checked, is_abandoned
+        )
         services.logins.begin(login)
 
     @property
@@ -349,7 +357,7 @@ class ClientHandle:
         connection.trace = Trace(connection.stream)
 
     @property
-    def trace_steps(self) -> list[Step]:
+    def trace_steps(self) -> list[TraceStep]:
         """The steps that RAFT TRACE recorded for the last traced request, once it is answered."""
         trace = self._connection.trace
         return [] if trace is None else trace.steps

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Protocol
 
 from raftkv.config.limits import Limits
-from raftkv.kv.acl.checker import Refusal
+from raftkv.kv.acl.checker import AclRefusal
 from raftkv.kv.acl.users import Users
 from raftkv.kv.lua.host import ScriptHost
 from raftkv.kv.state.entries import Entry
@@ -113,7 +113,7 @@ class Store(Protocol):
         """The settings of the whole cluster."""
         ...
 
-    def take_denied(self) -> Sequence[tuple[bytes, Refusal]]:
+    def take_denied(self) -> Sequence[tuple[bytes, AclRefusal]]:
         """Return the store's ACL denials since the last call, each with its username."""
         ...
 

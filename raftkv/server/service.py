@@ -29,7 +29,7 @@ from raftkv.server.client_control import (
 )
 from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.clients.memory_budget import MemoryBudget
-from raftkv.server.clients.multi import Transaction
+from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.redirect_close import RedirectedClients
 from raftkv.server.clients.registry import ClientRegistry
 from raftkv.server.clients.reply_sink import ReplySink
@@ -201,7 +201,7 @@ class Service(Generic[C]):
         return CommandContext(handle, self._node_context)
 
     def open_pipeline(
-        self, client: ReplySink, session: ClientSession, transaction: Transaction | None = None
+        self, client: ReplySink, session: ClientSession, transaction: MultiState | None = None
     ) -> RequestPipeline:
         """Create the request pipeline for a local client or for one forwarded by another node."""
         return RequestPipeline(self.context, self._dispatcher, client, session, transaction)

@@ -65,7 +65,7 @@ def make_key(secret: bytes) -> DataKey:
     return DataKey(name, secret)
 
 
-class Cipher:
+class FileCipher:
     """Encrypts and decrypts the blocks of one file. Thread-safe.
 
     Attributes:
@@ -108,7 +108,7 @@ class Cipher:
             ) from error
 
 
-class DataKeys:
+class KeyRing:
     """A node's key ring; implements `seams.DataKeys`.
 
     Args:
@@ -136,13 +136,13 @@ class DataKeys:
         """Id of the key used for new files, or `plain`."""
         return PLAIN if self._newest is None else self._newest.id.hex()
 
-    def new_cipher(self) -> Cipher | None:
+    def new_cipher(self) -> FileCipher | None:
         """Return the cipher for a new file, or None if new files are unencrypted."""
         if self._newest is None:
             return None
         return self._cipher(self._newest, self._newest.id + self._random_bytes(SALT_BYTES))
 
-    def cipher_of(self, label: bytes, path: str) -> Cipher | None:
+    def cipher_of(self, label: bytes, path: str) -> FileCipher | None:
         """Return the cipher for an existing file.
 
         Args:
@@ -180,7 +180,7 @@ class DataKeys:
         secret = self._newest.secret
         return hashlib.blake2b(name.encode(), key=secret, digest_size=16).hexdigest()
 
-    def _cipher(self, key: DataKey, label: bytes) -> Cipher:
+    def _cipher(self, key: DataKey, label: bytes) -> FileCipher:
         # Imported lazily, since most nodes do not encrypt.
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
         from cryptography.hazmat.primitives.hashes import SHA256
@@ -188,10 +188,10 @@ class DataKeys:
 
         salt = label[ID_BYTES:]
         file_key = HKDF(SHA256(), KEY_BYTES, salt, b"file of raftkv").derive(key.secret)
-        return Cipher(AESGCM(file_key), label, self._random_bytes)
+        return FileCipher(AESGCM(file_key), label, self._random_bytes)
 
 
-NO_KEYS: Final = DataKeys()
+NO_KEYS: Final = KeyRing()
 
 
 def key_id(label: bytes) -> str:
@@ -202,7 +202,7 @@ def key_id(label: bytes) -> str:
 # ------------------------------------------------------------------------- key file
 
 
-def load_data_keys(path: str) -> DataKeys:
+def load_data_keys(path: str) -> KeyRing:
     """Read the key file. An empty `path` means no encryption.
 
     Raises:
@@ -211,7 +211,7 @@ def load_data_keys(path: str) -> DataKeys:
     if not path:
         return NO_KEYS
     keys, writes_plain = parse_keys(path, _read(path))
-    return DataKeys(keys, path=path, writes_plain=writes_plain)
+    return KeyRing(keys, path=path, writes_plain=writes_plain)
 
 
 def option_problem(error: ConfigError, option: str = "--data-key-file") -> str:

@@ -44,7 +44,7 @@ from raftkv.storage.wal_recovery import Recovery
 from raftkv.storage.wal_segments import (
     ClosingMark,
     PreparedSegment,
-    Recovered,
+    RecoveredWal,
     Segment,
     SegmentWriter,
     SyncJob,
@@ -83,7 +83,7 @@ class Wal:
         segment_bytes: int,
         cluster_id: str,
         disk_id: str,
-        recovered: Recovered,
+        recovered: RecoveredWal,
     ) -> None:
         last = recovered.segments[-1]
         self._disk = disk

@@ -52,7 +52,7 @@ from raftkv.storage.wal_format import (
     segment_tag,
 )
 from raftkv.storage.wal_reader import EntryIndex
-from raftkv.storage.wal_segments import Recovered, Segment, write_preallocated
+from raftkv.storage.wal_segments import RecoveredWal, Segment, write_preallocated
 from raftkv.storage.wal_state import LogState
 
 _ZEROS = bytes(256 * 1024)
@@ -175,7 +175,7 @@ class Recovery:
         self._proof = SyncedEnd(0, 0)
         self._last_mark = -1
 
-    def run(self) -> Recovered | None:
+    def run(self) -> RecoveredWal | None:
         """Read all segments, drop a torn tail, and make the rest durable.
 
         Returns:
@@ -192,7 +192,7 @@ class Recovery:
             for file in self._files.values():
                 file.close()
 
-    def _run(self) -> Recovered | None:
+    def _run(self) -> RecoveredWal | None:
         self._disk.make_directory(DIRECTORY)
         for leftover in (NEXT_NAME, URGENT_NAME):
             if self._disk.exists(leftover):
@@ -214,7 +214,7 @@ class Recovery:
         # A truncation in the oldest segment may have gone below its base index.
         lowest = self._segments[0]
         lowest.base_index = min(lowest.base_index, replay.evicted.base_index)
-        return Recovered(
+        return RecoveredWal(
             segments=self._segments,
             digest=self._digest,
             state=replay.state,

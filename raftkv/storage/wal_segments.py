@@ -64,7 +64,7 @@ class Segment:
 
 
 @dataclass(slots=True)
-class Recovered:
+class RecoveredWal:
     """The recovered state from which `Wal` continues."""
 
     segments: list[Segment]
@@ -243,7 +243,7 @@ def start_digest(header_frame: bytes) -> hashlib.blake2b:
     return hashlib.blake2b(header_frame[:HEADER_SIZE], digest_size=DIGEST_SIZE)
 
 
-def create_first(disk: Disk, *, segment_bytes: int, cluster_id: str, disk_id: str) -> Recovered:
+def create_first(disk: Disk, *, segment_bytes: int, cluster_id: str, disk_id: str) -> RecoveredWal:
     """Create segment 1, durable on return."""
     prepared = prepare(disk, URGENT_NAME, segment_bytes, spread=False)
     hard_state = HardState(Term(0), None)
@@ -269,7 +269,7 @@ def create_first(disk: Disk, *, segment_bytes: int, cluster_id: str, disk_id: st
     prepared.file.close()
     disk.rename(URGENT_NAME, segment_name(1))
     disk.sync_directory(DIRECTORY)
-    return Recovered(
+    return RecoveredWal(
         segments=[make_segment(header, frame, cipher)],
         digest=start_digest(frame),
         state=LogState(base_index=0, base_term=0, hard_state=hard_state, commit_hint=0),

@@ -18,7 +18,7 @@ from typing import Any, Final
 from raftkv.config.schema import Config, TlsConfig, split_address
 from raftkv.errors import ConfigError
 from raftkv.secret_files import read_node_file
-from raftkv.transport.tls_chain import Expiry, issuer_expiries, own_expiry
+from raftkv.transport.tls_chain import CertificateExpiry, issuer_expiries, own_expiry
 
 # Scheme of the URI that identifies a node to its peers: `raftkv://CLUSTER/NODE`.
 NODE_URI: Final = "raftkv://"
@@ -45,7 +45,7 @@ class Certificates:
         dialing: Context for outgoing peer connections.
     """
 
-    chain: tuple[Expiry, ...]
+    chain: tuple[CertificateExpiry, ...]
     clusters: frozenset[str]
     clients: ssl.SSLContext | None
     admin: ssl.SSLContext | None

@@ -20,7 +20,7 @@ _WARNING_S: Final = 14 * _DAY_S
 _PEM: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
 
-class Expiry(NamedTuple):
+class CertificateExpiry(NamedTuple):
     """The end of one certificate of a chain, and when to begin warning, in Unix seconds."""
 
     ends_s: int
@@ -29,13 +29,15 @@ class Expiry(NamedTuple):
     remedy: str
 
 
-def own_expiry(path: str, begins_s: int, ends_s: int) -> Expiry:
+def own_expiry(path: str, begins_s: int, ends_s: int) -> CertificateExpiry:
     """Return the expiry of a node's certificate; a short-lived one warns in its last third."""
     notice_s = min(_WARNING_S, (ends_s - begins_s) // 3)
-    return Expiry(ends_s, ends_s - notice_s, f"the certificate {path}", "replace the file")
+    return CertificateExpiry(
+        ends_s, ends_s - notice_s, f"the certificate {path}", "replace the file"
+    )
 
 
-def issuer_expiries(files: Sequence[tuple[str, bytes]]) -> list[Expiry]:
+def issuer_expiries(files: Sequence[tuple[str, bytes]]) -> list[CertificateExpiry]:
     """Return the expiry of each CA above a certificate.
 
     Args:
@@ -47,11 +49,13 @@ def issuer_expiries(files: Sequence[tuple[str, bytes]]) -> list[Expiry]:
     for issuer in issuers_of(own[0], list(paths)) if own else ():
         ends_s = int(issuer.not_valid_after_utc.timestamp())
         what = f"the CA {issuer.subject.rfc4514_string()} in {paths[issuer]}"
-        found.append(Expiry(ends_s, ends_s - _WARNING_S, what, "renew or replace the CA"))
+        found.append(
+            CertificateExpiry(ends_s, ends_s - _WARNING_S, what, "renew or replace the CA")
+        )
     return found
 
 
-def expiry_warning(chain: Sequence[Expiry], now_s: int) -> str:
+def expiry_warning(chain: Sequence[CertificateExpiry], now_s: int) -> str:
     """Return a warning about the first certificate to expire, if one is due."""
     due = [one for one in chain if now_s > one.warn_from_s]
     if not due:

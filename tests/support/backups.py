@@ -17,7 +17,7 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
+from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
 from tests.support.kv.driver import words
@@ -29,9 +29,9 @@ KEY = make_key(bytes(range(32)))
 _MEMBER = Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101", disk_id="a" * 32)
 
 
-def sample_keys() -> DataKeys:
+def sample_keys() -> KeyRing:
     """Return keys whose salts and nonces are reproducible."""
-    return DataKeys([KEY], random_bytes=random.Random(1).randbytes)
+    return KeyRing([KEY], random_bytes=random.Random(1).randbytes)
 
 
 def command_of(line: str) -> Command:
@@ -98,7 +98,7 @@ class LoggedStore:
         origin = Origin(node="n1", version="0.3.0", taken_ms=self.time_ms, snapshot_bytes=raw.size)
         return origin, raw.read(0, raw.size)
 
-    def backup(self, keys: DataKeys = NO_KEYS, block_bytes: int = 200) -> bytes:
+    def backup(self, keys: KeyRing = NO_KEYS, block_bytes: int = 200) -> bytes:
         origin, data = self.snapshot()
         source, target = BytesIO(data), BytesIO()
         write_backup(target, origin, lambda: source.read(block_bytes), keys)
@@ -172,7 +172,7 @@ def sample() -> LoggedStore:
     return logged
 
 
-def write_sample_archive(directory: Path, keys: DataKeys = NO_KEYS) -> LoggedStore:
+def write_sample_archive(directory: Path, keys: KeyRing = NO_KEYS) -> LoggedStore:
     """Write entries 4 to 7 in two files, a gap, a second backup at entry 9, and entry 10."""
     logged = sample()
     for runs, lines in enumerate((("SET a 1", "INCR a"), ("FLUSHALL", "SET b 2"))):

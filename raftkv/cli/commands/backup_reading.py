@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from raftkv.backup.backup_file import BackupHeader
     from raftkv.backup.inspection import Contents, Finding
     from raftkv.backup.moments import Range
-    from raftkv.backup.source import Backup, History
-    from raftkv.backup.verification import Segment, Verdict
+    from raftkv.backup.source import Backup, BackupHistory
+    from raftkv.backup.verification import ArchiveSegment, ArchiveVerdict
     from raftkv.seams import DataKeys
 
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
@@ -161,7 +161,7 @@ def verify(
         _fail_with(problems, as_json=as_json)
 
 
-def _show_segment(segment: Segment, *, as_json: bool) -> None:
+def _show_segment(segment: ArchiveSegment, *, as_json: bool) -> None:
     backup = segment.backup
     entries = segment.last_index - backup.header.meta.index
     if as_json:
@@ -175,7 +175,7 @@ def _show_segment(segment: Segment, *, as_json: bool) -> None:
     terminal.echo_value(f"{backup.name}: {state}; {summary(backup.header)}{log}")
 
 
-def _gaps_of(history: History, verdict: Verdict) -> list[RaftKvError]:
+def _gaps_of(history: BackupHistory, verdict: ArchiveVerdict) -> list[RaftKvError]:
     texts = [f"{path} is missing" for path in history.deleted]
     for before, after in pairwise(run.range for run in verdict.runs):
         texts.append(
@@ -275,7 +275,9 @@ def inspect(
         _fail_with(problems, as_json=as_json)
 
 
-def _show_headers(history: History, newest: History, *, as_json: bool) -> list[RaftKvError]:
+def _show_headers(
+    history: BackupHistory, newest: BackupHistory, *, as_json: bool
+) -> list[RaftKvError]:
     from raftkv.backup.moments import ranges_of
     from raftkv.backup.verification import is_short, verify_history
 
@@ -292,7 +294,7 @@ def _show_headers(history: History, newest: History, *, as_json: bool) -> list[R
 
 
 def _show_log(
-    history: History, newest: History, key: bytes | None, what: str, *, as_json: bool
+    history: BackupHistory, newest: BackupHistory, key: bytes | None, what: str, *, as_json: bool
 ) -> list[RaftKvError]:
     """Show the findings in all of a history that can be read; return what is wrong with it."""
     from raftkv.backup.inspection import contents_of, replay_findings
@@ -367,7 +369,9 @@ def _show_findings(
         terminal.echo_value("" if count else f"No {what} in the log after this backup.\n")
 
 
-def _show_ranges(ranges: list[Range], history: History, newest: History, *, as_json: bool) -> None:
+def _show_ranges(
+    ranges: list[Range], history: BackupHistory, newest: BackupHistory, *, as_json: bool
+) -> None:
     from raftkv.backup.moments import format_time
 
     for warning in (*history.warnings, *history.caveats(history[-1].last_index if history else 0)):

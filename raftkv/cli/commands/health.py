@@ -25,7 +25,7 @@ _NOT_TESTED = "judged by the nodes' status only; the test write was refused (it 
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HealthVerdict:
     """The result of a health check.
 
     Attributes:
@@ -38,7 +38,7 @@ class Verdict:
     is_tested: bool
 
 
-def check(target: Target) -> Verdict:
+def check(target: Target) -> HealthVerdict:
     """Find out within the target's deadline whether the cluster takes writes."""
     end_s = time.monotonic() + target.deadline_s
     found = survey(target, longest_s=target.deadline_s * 0.4)
@@ -48,7 +48,7 @@ def check(target: Target) -> Verdict:
         if node.failure is None or node.failure.cause is Cause.NO_PERMISSION
     ]
     if not usable or found.conflict:
-        return Verdict(found, findings.why_no_writes(found), is_tested=False)
+        return HealthVerdict(found, findings.why_no_writes(found), is_tested=False)
     if found.leader is not None:
         usable = [found.leader.status.address]
     left_s = end_s - time.monotonic()
@@ -56,12 +56,12 @@ def check(target: Target) -> Verdict:
         (reply,) = client.converse([_EMPTY_WRITE])
     # The user may not send it, or the cluster is too old to know it.
     if isinstance(reply, CommandError) and (reply.code == "NOPERM" or "unknown" in reply.message):
-        return Verdict(found, findings.why_no_writes(found), is_tested=False)
+        return HealthVerdict(found, findings.why_no_writes(found), is_tested=False)
     error = reply if isinstance(reply, RequestError) else None
     if bool(error) != bool(findings.why_no_writes(found)):
         # The cluster has changed meanwhile, for example by an election.
         found = survey(target, longest_s=end_s - time.monotonic())
-    return Verdict(found, _problem(error, found), is_tested=True)
+    return HealthVerdict(found, _problem(error, found), is_tested=True)
 
 
 def _problem(error: RequestError | None, found: Survey) -> str:
@@ -103,7 +103,7 @@ def health(strict: bool, target: Target) -> None:
         raise SystemExit(terminal.EXIT_FAILED)
 
 
-def _as_json(verdict: Verdict, notes: list[Note], *, is_healthy: bool) -> dict[str, object]:
+def _as_json(verdict: HealthVerdict, notes: list[Note], *, is_healthy: bool) -> dict[str, object]:
     leader = verdict.survey.leader
     return {
         "healthy": is_healthy,
@@ -118,7 +118,7 @@ def _as_json(verdict: Verdict, notes: list[Note], *, is_healthy: bool) -> dict[s
     }
 
 
-def _show(verdict: Verdict, notes: list[Note]) -> None:
+def _show(verdict: HealthVerdict, notes: list[Note]) -> None:
     state = findings.headline(verdict.survey)[0]
     if verdict.problem:
         nodes = verdict.survey.nodes

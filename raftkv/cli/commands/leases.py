@@ -18,7 +18,7 @@ import click
 
 from raftkv import Lock
 from raftkv.cli import terminal
-from raftkv.cli.commands.lock_guard import GRACE_S, Guard
+from raftkv.cli.commands.lock_guard import GRACE_S, LockGuard
 from raftkv.cli.options import Target, target_options
 from raftkv.errors import LeaseLostError, LockTimeoutError, OutcomeUnknownError, RaftKvError
 
@@ -188,7 +188,7 @@ def _run(words: tuple[str, ...], held: Lock, stop: _StopSignals) -> int:
         OutcomeUnknownError: The lock was lost or could not be renewed in time.
     """
     environment = {**os.environ, TOKEN_VARIABLE: str(held.check())}
-    with Guard() as guard:
+    with LockGuard() as guard:
         process = subprocess.Popen(words, env=environment)
         guard.watch(process.pid)
         try:

@@ -32,7 +32,7 @@ def _now_s() -> float:
     return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
 
 
-class Guard:
+class LockGuard:
     """Context manager that starts the watchdog process and reports lock renewals to it."""
 
     def __enter__(self) -> Self:

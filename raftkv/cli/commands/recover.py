@@ -30,11 +30,11 @@ from raftkv.replica.event_loop import SystemClock
 from raftkv.replica.offline import lost_majority
 from raftkv.replica.offline.data_dir_reader import locked
 from raftkv.replica.offline.lost_majority import Rebuilt
-from raftkv.replica.offline.survey import Survey, survey
+from raftkv.replica.offline.survey import DirectorySurvey, survey
 from raftkv.storage import replacement
 from raftkv.storage.damage import is_too_new
 from raftkv.storage.disk import RealDisk
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, load_data_keys, option_problem
+from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, load_data_keys, option_problem
 from raftkv.storage.identity import IDENTITY_NAME, read_identity
 from raftkv.storage.read_only import ReadOnlyDisk
 
@@ -59,7 +59,7 @@ class _Found(NamedTuple):
     """
 
     path: str
-    survey: Survey | None = None
+    survey: DirectorySurvey | None = None
     problem: str = ""
     blocks: bool = False
 
@@ -102,7 +102,7 @@ def recover(
 # ------------------------------------------------------------------------- reading
 
 
-def _open(path: str, keys: Sequence[DataKeys], locks: contextlib.ExitStack) -> _Found:
+def _open(path: str, keys: Sequence[KeyRing], locks: contextlib.ExitStack) -> _Found:
     """Lock a directory until `locks` is closed, and read it with the first keys that fit."""
     problem = ""
     if not os.access(path, os.R_OK | os.X_OK):

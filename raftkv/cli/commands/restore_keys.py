@@ -11,7 +11,7 @@ from raftkv.cli import terminal
 from raftkv.cli.progress import shown_progress
 from raftkv.encoding.text import count_of, printable
 from raftkv.errors import IndefiniteError, RaftKvError
-from raftkv.migrate.backup_keys import BackupKeys, Name
+from raftkv.migrate.backup_keys import BackupKeys, TargetKey
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.redis_importer import RedisImporter
 from raftkv.migrate.redis_records import BATCH_KEYS
@@ -34,7 +34,9 @@ def copy(clients: Clients, keys: BackupKeys, *, replaces: bool) -> None:
             keys,
             keep_existing=not replaces,
             progress=lambda _offset, done: show(done),
-            on_key=lambda one, outcome: keys.outcomes[outcome].append(Name(one.database, one.key)),
+            on_key=lambda one, outcome: keys.outcomes[outcome].append(
+                TargetKey(one.database, one.key)
+            ),
         )
         try:
             importer.run()
@@ -57,7 +59,7 @@ def preview(clients: Clients, keys: BackupKeys, *, replaces: bool) -> None:
                 pipeline.command(b"EXISTS", name)
             for name, exists in zip(names, pipeline.execute(), strict=True):
                 for outcome in if_it_exists if exists else ("copied",):
-                    keys.outcomes[outcome].append(Name(database, name))
+                    keys.outcomes[outcome].append(TargetKey(database, name))
 
 
 def report(keys: BackupKeys, facts: dict[str, Any], *, as_json: bool) -> None:
@@ -84,7 +86,7 @@ def report(keys: BackupKeys, facts: dict[str, Any], *, as_json: bool) -> None:
         click.echo(f"{click.style('left out:', fg='yellow')} {line}", err=True)
 
 
-def _list(names: list[Name], most: int) -> None:
+def _list(names: list[TargetKey], most: int) -> None:
     for database, key in names[:most]:
         click.echo(f"  db {database}  {printable(key)}")
     if len(names) > most:

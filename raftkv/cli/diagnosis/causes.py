@@ -163,7 +163,7 @@ class Cause(enum.Enum):
         self.remedy = remedy
 
 
-class Failure(NamedTuple):
+class ProbeFailure(NamedTuple):
     """A cause, with the words of the system or the node if they add anything."""
 
     cause: Cause
@@ -188,53 +188,57 @@ _VERIFY_MESSAGES = {
 }
 
 
-def of_connection_error(error: OSError) -> Failure | None:
+def of_connection_error(error: OSError) -> ProbeFailure | None:
     """Classify a failure to connect; None if the port is open and may speak another protocol."""
     text = error.strerror or str(error)
     if isinstance(error, socket.gaierror):
-        return Failure(Cause.UNKNOWN_HOST)
+        return ProbeFailure(Cause.UNKNOWN_HOST)
     if "resolving" in text or "idna" in text or "label" in text:
-        return Failure(Cause.UNKNOWN_HOST, text)
+        return ProbeFailure(Cause.UNKNOWN_HOST, text)
     if isinstance(error, ConnectionRefusedError):
-        return Failure(Cause.REFUSED)
+        return ProbeFailure(Cause.REFUSED)
     if text.startswith(_UNTRUSTED):
         known = (cause for part, cause in _VERIFY_MESSAGES.items() if part in text)
         cause = next(known, None)
-        return Failure(cause) if cause else Failure(Cause.BAD_CERTIFICATE, text[len(_UNTRUSTED) :])
+        return (
+            ProbeFailure(cause)
+            if cause
+            else ProbeFailure(Cause.BAD_CERTIFICATE, text[len(_UNTRUSTED) :])
+        )
     if isinstance(error, ConnectionError) or "handshake" in text:
         return None
     if isinstance(error, TimeoutError):
-        return Failure(Cause.UNREACHABLE, "timed out")
+        return ProbeFailure(Cause.UNREACHABLE, "timed out")
     if error.errno in (errno.EMFILE, errno.ENFILE):
-        return Failure(Cause.OTHER, text)
-    return Failure(Cause.UNREACHABLE, text.lower())
+        return ProbeFailure(Cause.OTHER, text)
+    return ProbeFailure(Cause.UNREACHABLE, text.lower())
 
 
-def of_first_bytes(data: bytes) -> Failure | None:
+def of_first_bytes(data: bytes) -> ProbeFailure | None:
     """Classify the start of the reply to a PING; None if it is in the Redis protocol."""
     if data.startswith(b"HTTP/"):
-        return Failure(Cause.RECOVERING if b'"recovering:' in data else Cause.HTTP_PORT)
-    return None if data[:1] in (b"+", b"-", b"$") else Failure(Cause.OTHER_PORT)
+        return ProbeFailure(Cause.RECOVERING if b'"recovering:' in data else Cause.HTTP_PORT)
+    return None if data[:1] in (b"+", b"-", b"$") else ProbeFailure(Cause.OTHER_PORT)
 
 
-def of_error_reply(text: str) -> Failure:
+def of_error_reply(text: str) -> ProbeFailure:
     """Classify a node's error reply to a login or to a request for its status."""
     code, _, rest = text.partition(" ")
     if code == "NOAUTH":
-        return Failure(Cause.NO_PASSWORD)
+        return ProbeFailure(Cause.NO_PASSWORD)
     if code == "WRONGPASS":
-        return Failure(Cause.WRONG_PASSWORD)
+        return ProbeFailure(Cause.WRONG_PASSWORD)
     if "invalid username-password pair" in text:
-        return Failure(Cause.WRONG_PASSWORD, "as far as a node without a leader knows")
+        return ProbeFailure(Cause.WRONG_PASSWORD, "as far as a node without a leader knows")
     if code == "NOPERM":
-        return Failure(Cause.NO_PERMISSION, rest.removeprefix("this user has no permissions "))
+        return ProbeFailure(Cause.NO_PERMISSION, rest.removeprefix("this user has no permissions "))
     if code == "LOADING":
-        return Failure(Cause.RECOVERING)
+        return ProbeFailure(Cause.RECOVERING)
     # Only nodes of 0.2.0 refuse logins without a leader.
     if "takes no new logins" in text:
-        return Failure(Cause.LOGIN_NEEDS_LEADER)
+        return ProbeFailure(Cause.LOGIN_NEEDS_LEADER)
     if "max number of clients" in text:
-        return Failure(Cause.TOO_MANY_CLIENTS, rest)
+        return ProbeFailure(Cause.TOO_MANY_CLIENTS, rest)
     if "unknown command" in text:
-        return Failure(Cause.OTHER_SERVER)
-    return Failure(Cause.OTHER, text)
+        return ProbeFailure(Cause.OTHER_SERVER)
+    return ProbeFailure(Cause.OTHER, text)

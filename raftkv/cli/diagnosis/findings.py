@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from raftkv.cli.diagnosis.causes import Cause, Failure
+from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
 from raftkv.cli.diagnosis.probe import Report
 from raftkv.cli.diagnosis.survey import Survey
 from raftkv.cli.target import Target
@@ -77,7 +77,7 @@ def _grouped(notes: Iterable[tuple[str, Note]]) -> list[Note]:
     return [Note(f"{', '.join(them)}: {note.text}", note.remedy) for note, them in names.items()]
 
 
-def remedy(failure: Failure, target: Target) -> str:
+def remedy(failure: ProbeFailure, target: Target) -> str:
     """Return the remedy for a failure, given where the command's settings came from."""
     cause = failure.cause
     if cause is Cause.UNKNOWN_HOST and target.source:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.diagnosis import causes
-from raftkv.cli.diagnosis.causes import Cause, Failure
+from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
 from raftkv.client import retry_policy
 from raftkv.client._sync.connection import Channel, Connection, open_channel
 from raftkv.client.cluster_check import ASK_CLUSTER_ID, ClusterCheck, WrongClusterError, cluster_in
@@ -54,14 +54,14 @@ class Report:
     """
 
     status: NodeStatus
-    failure: Failure | None = None
+    failure: ProbeFailure | None = None
     members: Sequence[dict[str, Any]] = ()
     info: dict[str, str] = field(default_factory=dict)
     addresses: Sequence[str] = ()
     cluster: str = ""
 
 
-def failed(address: str, failure: Failure, said: str = "") -> Report:
+def failed(address: str, failure: ProbeFailure, said: str = "") -> Report:
     """Return the report of a failure; `said` is the node's error reply, if any."""
     return Report(NodeStatus(address=address, error=said or f"{address}: {failure.text}"), failure)
 
@@ -84,14 +84,14 @@ def examine(
         try:
             reply = _ping(channel, end_s)
         except TimeoutError:
-            return failed(address, Failure(Cause.NO_REPLY))
+            return failed(address, ProbeFailure(Cause.NO_REPLY))
         except OSError:
             if tls is None:
                 return failed(address, _with_tls(address, end_s))
             # In TLS 1.3, the server judges the client after the client has ended its handshake.
             if has_certificate:
-                return failed(address, Failure(Cause.CLIENT_CERTIFICATE_REFUSED))
-            return failed(address, Failure(Cause.CLIENT_CERTIFICATE_REQUIRED))
+                return failed(address, ProbeFailure(Cause.CLIENT_CERTIFICATE_REFUSED))
+            return failed(address, ProbeFailure(Cause.CLIENT_CERTIFICATE_REQUIRED))
         if failure := causes.of_first_bytes(reply):
             return failed(address, failure)
         said = reply[1:].decode("utf-8", "replace").strip()
@@ -117,9 +117,9 @@ def _identify(connection: Connection, login: Login | None, pin: str | None, end_
         cluster = pin or cluster_in(ask(encode_request(ASK_CLUSTER_ID)))
     except WrongClusterError as error:
         if error.found == "":
-            return failed(address, Failure(Cause.NOT_JOINED))
+            return failed(address, ProbeFailure(Cause.NOT_JOINED))
         cause = Cause.OTHER_CLUSTER if error.found else Cause.NO_PERMISSION
-        return replace(failed(address, Failure(cause, str(error))), cluster=error.found or "")
+        return replace(failed(address, ProbeFailure(cause, str(error))), cluster=error.found or "")
     except ConnectionError as error:
         return failed(address, causes.of_error_reply(str(error)))
     report = _question(connection, login, end_s)
@@ -147,18 +147,18 @@ def _ping(channel: Channel, end_s: float) -> bytes:
     return data
 
 
-def _without_tls(address: str, end_s: float) -> Failure:
+def _without_tls(address: str, end_s: float) -> ProbeFailure:
     """Find out what a port speaks whose TLS handshake failed."""
     try:
         with contextlib.closing(open_channel(address, connect_s_max=_left_s(end_s))) as channel:
-            return causes.of_first_bytes(_ping(channel, end_s)) or Failure(Cause.NO_TLS)
+            return causes.of_first_bytes(_ping(channel, end_s)) or ProbeFailure(Cause.NO_TLS)
     except TimeoutError:
-        return Failure(Cause.NO_REPLY)
+        return ProbeFailure(Cause.NO_REPLY)
     except OSError as error:
-        return causes.of_connection_error(error) or Failure(Cause.OTHER_PORT)
+        return causes.of_connection_error(error) or ProbeFailure(Cause.OTHER_PORT)
 
 
-def _with_tls(address: str, end_s: float) -> Failure:
+def _with_tls(address: str, end_s: float) -> ProbeFailure:
     """Find out whether a port that closed a plain connection expects TLS."""
     from raftkv.client.tls import Tls
 
@@ -167,8 +167,8 @@ def _with_tls(address: str, end_s: float) -> Failure:
     except OSError as error:
         failure = causes.of_connection_error(error)
         if failure is None or failure.cause.role == "down":
-            return failure or Failure(Cause.OTHER_PORT)
-    return Failure(Cause.TLS_REQUIRED)
+            return failure or ProbeFailure(Cause.OTHER_PORT)
+    return ProbeFailure(Cause.TLS_REQUIRED)
 
 
 def _question(connection: Connection, login: Login | None, end_s: float) -> Report:
@@ -185,16 +185,18 @@ def _question(connection: Connection, login: Login | None, end_s: float) -> Repo
     if login is not None and replies and isinstance(replies[0], RequestError):
         return _refused(address, replies[0])
     if exchanged.fate is retry_policy.ExchangeStatus.TIMED_OUT:
-        return failed(address, Failure(Cause.SLOW_LOGIN if login else Cause.NO_REPLY))
+        return failed(address, ProbeFailure(Cause.SLOW_LOGIN if login else Cause.NO_REPLY))
     if exchanged.fate is not retry_policy.ExchangeStatus.COMPLETE:
-        return failed(address, Failure(Cause.OTHER, exchanged.detail.removeprefix(f"{address}: ")))
+        return failed(
+            address, ProbeFailure(Cause.OTHER, exchanged.detail.removeprefix(f"{address}: "))
+        )
     retry_policy.accept_handshake(route, address, replies[:count])
     reply, listed, *sections = replies[count : count + len(_QUESTIONS)]
     if isinstance(reply, RequestError):
         return _refused(address, reply)
     status = status_from_reply(address, reply)
     if status.error:
-        return failed(address, Failure(Cause.OTHER_SERVER), status.error)
+        return failed(address, ProbeFailure(Cause.OTHER_SERVER), status.error)
     members: list[dict[str, Any]] = []
     with contextlib.suppress(ProtocolError):
         members = [one for one in members_from_reply(listed) if {"id", "client"} <= one.keys()]
@@ -213,7 +215,7 @@ def _info_fields(sections: Sequence[object]) -> dict[str, str]:
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
 
-def reach(address: str, *, end_s: float) -> Failure | None:
+def reach(address: str, *, end_s: float) -> ProbeFailure | None:
     """Return why no TCP connection to an address can be made, or None. Nothing is sent."""
     try:
         open_channel(address, connect_s_max=_left_s(end_s)).close()

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.diagnosis.causes import Cause, Failure
+from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
 from raftkv.cli.diagnosis.probe import Report, examine, failed
 from raftkv.cli.target import Target
 from raftkv.client.cluster_check import cluster_key, is_digest, several_clusters
@@ -147,4 +147,4 @@ def _named(report: Report, node: str) -> Report:
 
 
 def _displaced(member: dict[str, Any]) -> Report:
-    return failed(str(member["client"]), Failure(Cause.OTHER_NODE))
+    return failed(str(member["client"]), ProbeFailure(Cause.OTHER_NODE))

@@ -43,7 +43,7 @@ class _Key(msgspec.Struct):
     writes: int
 
 
-class Sample(_Traffic):
+class TopReply(_Traffic):
     """One node's reply to RAFT TOP; docs/reference/top.md describes the fields."""
 
     span_ms: int
@@ -69,7 +69,7 @@ def fields_of(reply: Any) -> dict[str, Any]:
         raise ProtocolError(f"expected a map, got {reply!r:.200}") from None
 
 
-def sample_of(reply: object) -> Sample:
+def sample_of(reply: object) -> TopReply:
     """Check and convert a reply to RAFT TOP.
 
     Raises:
@@ -79,7 +79,7 @@ def sample_of(reply: object) -> Sample:
     try:
         for name in ("clients", "sources", "keys"):
             fields[name] = [fields_of(row) for row in fields[name]]
-        return msgspec.convert(fields, Sample)
+        return msgspec.convert(fields, TopReply)
     except (KeyError, TypeError, msgspec.ValidationError) as error:
         raise ProtocolError(f"unexpected reply to RAFT TOP: {error}") from None
 
@@ -94,7 +94,7 @@ class Answer:
     """
 
     node: str
-    sample: Sample | None = None
+    sample: TopReply | None = None
     error: str = ""
     info: Mapping[str, str] = field(default_factory=dict)
 
@@ -105,7 +105,7 @@ class Answer:
 
 
 @dataclass(slots=True, kw_only=True)
-class Rates:
+class ClientRates:
     """The traffic of one connection, or of several."""
 
     commands: float = 0.0
@@ -132,7 +132,7 @@ class NodeRow:
 
 
 @dataclass(slots=True, kw_only=True)
-class ClientRow(Rates):
+class ClientRow(ClientRates):
     """The connections that have the same host, name and user, on all nodes."""
 
     host: bytes
@@ -143,7 +143,7 @@ class ClientRow(Rates):
 
 
 @dataclass(slots=True, kw_only=True)
-class ConnectionRow(Rates):
+class ConnectionRow(ClientRates):
     """An open connection; `id` is its CLIENT ID on its node."""
 
     node: str

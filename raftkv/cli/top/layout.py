@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from rich.cells import cell_len, set_cell_size
 
 from raftkv.cli.replies import quote
-from raftkv.cli.top.figures import Figures, KeyRow, Rates
+from raftkv.cli.top.figures import ClientRates, Figures, KeyRow
 from raftkv.encoding.text import printable
 
 _GAP: Final = "  "
@@ -22,7 +22,7 @@ _NAME_WIDTH_MIN: Final = 20
 _CUT: Final = ".."
 
 
-class Line(NamedTuple):
+class StyledLine(NamedTuple):
     """A line of output, and its style in the notation of `rich`."""
 
     text: str = ""
@@ -62,7 +62,7 @@ def lines_of(
     by_connection: bool,
     width: int | None = None,
     height: int | None = None,
-) -> list[Line]:
+) -> list[StyledLine]:
     """Return the three tables, with at most `count` clients and keys.
 
     Args:
@@ -83,12 +83,14 @@ def lines_of(
     for position, row in enumerate(figures.nodes, 1):
         if row.error:
             lines[position] = lines[position]._replace(style="yellow" if row.role else "red")
-            lines += (Line(one, "yellow") for one in _wrapped(f"{row.node}: {row.error}", width))
+            lines += (
+                StyledLine(one, "yellow") for one in _wrapped(f"{row.node}: {row.error}", width)
+            )
     reporting = [row for row in figures.nodes if not row.error]
     if not reporting:
         return lines
     if all(row.commands is None for row in reporting):
-        return [*lines, Line(), Line("measuring...", "dim")]
+        return [*lines, StyledLine(), StyledLine("measuring...", "dim")]
     clients = _connections(figures) if by_connection else _clients(figures)
     keys = [
         (*map(_rate, (row.reads + row.writes, row.reads, row.writes)), str(row.db), _key(row))
@@ -100,12 +102,12 @@ def lines_of(
         room = max(2, height - len(lines) - 4)
         clients = clients[: max(room // 2, room - max(1, len(keys)))]
         keys = keys[: max(1, room - len(clients))]
-    lines += (Line(), *_table(_CONNECTIONS if by_connection else _CLIENTS, clients, width))
+    lines += (StyledLine(), *_table(_CONNECTIONS if by_connection else _CLIENTS, clients, width))
     title = "key (sampled)" if figures.sampled else "key"
-    lines += (Line(), *_table((*_KEYS, _Column(title, 0, True)), keys, width))
+    lines += (StyledLine(), *_table((*_KEYS, _Column(title, 0, True)), keys, width))
     if not keys:
         note = "no key stands out" if figures.sampled else "no key is in use"
-        lines.append(Line(note, "dim"))
+        lines.append(StyledLine(note, "dim"))
     return lines
 
 
@@ -129,7 +131,7 @@ def _connections(figures: Figures) -> list[tuple[str, ...]]:
     ]  # fmt: skip
 
 
-def _rates(row: Rates) -> tuple[str, str, str]:
+def _rates(row: ClientRates) -> tuple[str, str, str]:
     return _rate(row.commands), _size(row.bytes_in), _size(row.bytes_out)
 
 
@@ -173,7 +175,7 @@ def _wrapped(text: str, width: int | None) -> list[str]:
 
 def _table(
     columns: Sequence[_Column], rows: Sequence[Sequence[str]], width: int | None
-) -> list[Line]:
+) -> list[StyledLine]:
     """Return a heading and one line per row."""
     cells = [[column.title for column in columns], *rows]
     widths = {at: max(cell_len(row[at]) for row in cells) for at in range(len(columns))}
@@ -186,7 +188,7 @@ def _table(
         ).rstrip()
         for row in cells
     ]
-    return [Line(texts[0], "bold"), *map(Line, texts[1:])]
+    return [StyledLine(texts[0], "bold"), *map(StyledLine, texts[1:])]
 
 
 def _fitted(columns: Sequence[_Column], wanted: dict[int, int], width: int) -> dict[int, int]:

@@ -16,14 +16,14 @@ from rich.text import Text
 
 from raftkv.cli.terminal import printable_text
 from raftkv.cli.top.figures import Figures, figures_of
-from raftkv.cli.top.layout import Line, lines_of
+from raftkv.cli.top.layout import StyledLine, lines_of
 from raftkv.cli.top.polling import Poller
 from raftkv.errors import RequestError
 
 INTERVAL_S: Final = 1.0
 
 
-def text_of(lines: Sequence[Line]) -> Text:
+def text_of(lines: Sequence[StyledLine]) -> Text:
     """Join lines for a terminal; what is still too wide is cut off."""
     return Text("\n", no_wrap=True, overflow="crop").join(Text(*line) for line in lines)
 
@@ -41,7 +41,7 @@ def watch(poller: Poller, *, count: int, by_connection: bool) -> None:
         while True:
             width, height = console.size
             keys = f"q quit  c {'clients' if by_connection else 'connections'}"
-            heading = Line(f"raftkv top  {time.strftime('%H:%M:%S')}  {keys}", "dim")
+            heading = StyledLine(f"raftkv top  {time.strftime('%H:%M:%S')}  {keys}", "dim")
             if isinstance(shown, RequestError):
                 body = Text(printable_text(f"{shown}\nTrying again..."), style="red")
             else:
@@ -49,7 +49,7 @@ def watch(poller: Poller, *, count: int, by_connection: bool) -> None:
                     shown, count=count, by_connection=by_connection, width=width, height=height - 2
                 )
                 body = text_of(lines)
-            live.update(Group(text_of([heading, Line()]), body), refresh=True)
+            live.update(Group(text_of([heading, StyledLine()]), body), refresh=True)
             pressed = read_key(max(0.0, due_s - time.monotonic()))
             if b"q" in pressed:
                 return

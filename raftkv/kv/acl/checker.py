@@ -51,7 +51,7 @@ _SORTS: Final = frozenset((b"SORT", b"SORT_RO"))
 _SPECIAL: Final = frozenset(b"*?[\\")
 
 
-class Refusal(NamedTuple):
+class AclRefusal(NamedTuple):
     """The reason why a request is denied.
 
     Attributes:
@@ -105,7 +105,7 @@ class _Denial(NamedTuple):
 
     order: int
     position: int
-    refusal: Refusal
+    refusal: AclRefusal
 
 
 class _CompiledSelector:
@@ -240,7 +240,7 @@ class AclChecker:
             *(one.commands for one in self._selectors if one.has_all_keys and one.has_all_channels)
         )
 
-    def refusal(self, args: Sequence[bytes]) -> Refusal | None:
+    def refusal(self, args: Sequence[bytes]) -> AclRefusal | None:
         """Return why a request is denied; None if it is allowed or too malformed to check.
 
         Args:
@@ -258,10 +258,10 @@ class AclChecker:
                 if refusal is not None:
                     return refusal
         if type(args) is ReadByStoredName and not self.may_read_all_keys:
-            return Refusal(KEY, b"*")
+            return AclRefusal(KEY, b"*")
         return None
 
-    def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> Refusal | None:
+    def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> AclRefusal | None:
         if name == MALFORMED:
             return None
         worst = None
@@ -304,9 +304,9 @@ class UnauthenticatedChecker(AclChecker):
     def __init__(self) -> None:
         super().__init__(User(0))
 
-    def refusal(self, args: Sequence[bytes]) -> Refusal | None:
+    def refusal(self, args: Sequence[bytes]) -> AclRefusal | None:
         """Deny every command except those flagged `no_auth`, such as AUTH and QUIT."""
-        return None if name_of(args) in WITHOUT_LOGIN else Refusal(AUTH, b"")
+        return None if name_of(args) in WITHOUT_LOGIN else AclRefusal(AUTH, b"")
 
 
 def _check_selector(
@@ -314,25 +314,25 @@ def _check_selector(
 ) -> _Denial | None:
     """Return why one selector denies a request, or None if it allows it."""
     if not compiled.allows_command(name, args):
-        return _Denial(0, 0, Refusal(COMMAND, name.lower()))
+        return _Denial(0, 0, AclRefusal(COMMAND, name.lower()))
     if not compiled.has_all_keys:
         for position, uses in rules.uses(name, args):
             if position >= len(args):
                 break  # Too few arguments: the parser reports that.
             key = rules.name(args[position])
             if not compiled.allows_key(key, uses):
-                return _Denial(_ORDER.index(KEY), position, Refusal(KEY, key))
+                return _Denial(_ORDER.index(KEY), position, AclRefusal(KEY, key))
         for start, end in rules.ranges(name, args):
             if not compiled.allows_range(start, end):
-                return _Denial(_ORDER.index(KEY), 0, Refusal(KEY, start or b"*"))
+                return _Denial(_ORDER.index(KEY), 0, AclRefusal(KEY, start or b"*"))
         if name in _SORTS and not compiled.allows_range(b"", b""):
             for position in range(2, len(args) - 1):
                 option, pattern = args[position].upper(), args[position + 1]
                 if option == b"GET" or (option == b"BY" and b"*" in pattern):
-                    refusal = Refusal(KEY, pattern, option.decode())
+                    refusal = AclRefusal(KEY, pattern, option.decode())
                     return _Denial(_ORDER.index(KEY), position, refusal)
     channel_at = compiled.denied_channel(name, args)
     if channel_at is not None:
         subject = args[channel_at]
-        return _Denial(_ORDER.index(CHANNEL), channel_at, Refusal(CHANNEL, subject))
+        return _Denial(_ORDER.index(CHANNEL), channel_at, AclRefusal(CHANNEL, subject))
     return None

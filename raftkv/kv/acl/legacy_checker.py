@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import AclChecker, KeyRules, Refusal
+from raftkv.kv.acl.checker import AclChecker, AclRefusal, KeyRules
 from raftkv.kv.acl.key_flags import KeyUse, key_uses
 from raftkv.kv.acl.requests import MALFORMED, read_ranges
 from raftkv.kv.acl.selectors import Use
@@ -67,7 +67,7 @@ class LegacyAclChecker(AclChecker):
         for selector in self._selectors:
             selector.commands -= _LATER_COMMANDS
 
-    def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> Refusal | None:
+    def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> AclRefusal | None:
         if name == MALFORMED:
             raise CommandError(INTERNAL_ERROR.message)
         return super()._refusal_of(name, args)

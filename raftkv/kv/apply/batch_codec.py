@@ -39,7 +39,7 @@ _OPCODES: Final = frozenset(map(int, Opcode))
 _ARGUMENT_TYPES: Final = frozenset((int, bytes, type(None)))
 
 
-class Batch(NamedTuple):
+class DecodedBatch(NamedTuple):
     """A decoded payload.
 
     Attributes:
@@ -81,7 +81,9 @@ def round_trips(commands: Sequence[Command]) -> bool:
     return _ARGUMENT_TYPES.issuperset(map(type, chain.from_iterable(commands)))
 
 
-def decode_batch(payload: bytes | memoryview, commands: Sequence[Command] | None = None) -> Batch:
+def decode_batch(
+    payload: bytes | memoryview, commands: Sequence[Command] | None = None
+) -> DecodedBatch:
     """Decode a payload; the result holds no reference to it.
 
     A command with an argument of an invalid type becomes `MALFORMED`, which fails identically on
@@ -108,7 +110,7 @@ def decode_batch(payload: bytes | memoryview, commands: Sequence[Command] | None
         raise ProtocolError(f"cannot decode a batch of commands: {error}") from error
     # Twice as fast as the constructor of a named tuple.
     fields = (log_time_ms, lease_time_ms, seed, commands, version == BATCH_VERSION)
-    return tuple.__new__(Batch, fields)
+    return tuple.__new__(DecodedBatch, fields)
 
 
 def log_time_of(payload: bytes | memoryview) -> int:

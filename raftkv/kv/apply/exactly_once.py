@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv.acl.checker import SESSION, Refusal
+from raftkv.kv.acl.checker import SESSION, AclRefusal
 from raftkv.kv.apply import transactions
 from raftkv.kv.apply.event_recording import recording
 from raftkv.kv.apply.registry import HANDLERS as FAMILIES
@@ -211,7 +211,7 @@ def _own_session(keyspace: Keyspace, field: object) -> OnceSession | None:
         return session
     names = {one.number: name for name, one in keyspace.system.users.by_name.items()}
     if session.owner in names:
-        keyspace.local.note_denied(names.get(user, b""), Refusal(SESSION, b"%d" % session.id))
+        keyspace.local.note_denied(names.get(user, b""), AclRefusal(SESSION, b"%d" % session.id))
         raise CommandError(NOT_THE_OWNER)
     return None
 

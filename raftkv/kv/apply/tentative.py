@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
 from raftkv.kv.apply import chunked_commands
-from raftkv.kv.apply.batch_codec import Batch
+from raftkv.kv.apply.batch_codec import DecodedBatch
 from raftkv.kv.apply.transactions import charge_result
 from raftkv.kv.catalog.opcodes import (
     GROWING_OPCODES,
@@ -74,7 +74,11 @@ def execute(
 
 
 def commands_up_to(
-    keyspace: Keyspace, handlers: Mapping[int, Handler], batch: Batch, keys_max: int, revision: int
+    keyspace: Keyspace,
+    handlers: Mapping[int, Handler],
+    batch: DecodedBatch,
+    keys_max: int,
+    revision: int,
 ) -> int | None:
     """Count the commands of a batch that precede the first change of a key after `revision`.
 
@@ -108,7 +112,7 @@ def commands_up_to(
         savepoint.roll_back()
 
 
-class Step(NamedTuple):
+class BatchStep(NamedTuple):
     """The state after one step of a batch.
 
     Attributes:
@@ -124,10 +128,10 @@ class Step(NamedTuple):
 def steps_of(
     keyspace: Keyspace,
     handlers: Mapping[int, Handler],
-    batch: Batch,
+    batch: DecodedBatch,
     keys_max: int,
     key: bytes,
-) -> list[Step]:
+) -> list[BatchStep]:
     """Return the state after a batch has removed expired keys, and after each of its commands.
 
     `key` is the key to observe; the other arguments are those of `commands_up_to`.
@@ -135,7 +139,7 @@ def steps_of(
     savepoint = Savepoint(keyspace, (batch.log_time_ms, batch.lease_time_ms, batch.seed))
     try:
         expire_due(keyspace, keys_max)
-        steps = [Step(keyspace.revision, False, keyspace.find(key))]
+        steps = [BatchStep(keyspace.revision, False, keyspace.find(key))]
         for command in batch.commands:
             savepoint.end_command()
             flush_count = keyspace.local.flush_count
@@ -143,7 +147,7 @@ def steps_of(
                 execute(keyspace, handlers, command, lambda _command, _error: None)
             has_changed = keyspace.revision > steps[-1].revision
             has_flushed = has_changed and keyspace.local.flush_count > flush_count
-            steps.append(Step(keyspace.revision, has_flushed, keyspace.find(key)))
+            steps.append(BatchStep(keyspace.revision, has_flushed, keyspace.find(key)))
         return steps
     finally:
         savepoint.roll_back()

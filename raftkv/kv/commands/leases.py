@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import LEASE, Refusal, may_write_all
+from raftkv.kv.acl.checker import LEASE, AclRefusal, may_write_all
 from raftkv.kv.algorithms.prng import next_random
 from raftkv.kv.catalog.opcodes import Command, Opcode, ValueCondition
 from raftkv.kv.commands.strings import Handler, set_if, set_with
@@ -82,7 +82,7 @@ def revoke(keyspace: Keyspace, command: Command) -> object:
     if len(command) > 2:
         user = keyspace.system.users.by_name.get(command[2])
         if user is None or not may_write_all(user, keyspace.leases.keys_of(lease_id)):
-            keyspace.local.note_denied(command[2], Refusal(LEASE, b"%d" % lease_id))
+            keyspace.local.note_denied(command[2], AclRefusal(LEASE, b"%d" % lease_id))
             raise CommandError(MAY_NOT_REVOKE)
     keyspace.revoke(lease_id)
     return len(keyspace.leases.keys_of(lease_id))

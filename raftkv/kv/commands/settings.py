@@ -18,7 +18,7 @@ from raftkv.kv.state.settings import (
     KEYSPACE_EVENTS,
     MAXMEMORY,
     UNSET,
-    Setting,
+    SettingValues,
     checked_value,
     with_setting,
 )
@@ -26,7 +26,7 @@ from raftkv.kv.state.settings import (
 _SHOWN_BYTES_MAX: Final = 128
 
 
-class Source(enum.IntEnum):
+class SettingOrigin(enum.IntEnum):
     """Where a setting's value comes from, in `Opcode.CONFIGURE`; part of the log format."""
 
     FILE = 0
@@ -39,25 +39,28 @@ def configure(keyspace: Keyspace, command: Command) -> object:
 
     Operands: Source, then one or more of: name, value or nil to reset a run-time value.
     """
-    source, names = Source(command[1]), command[2::2]
-    if not names or (source is Source.FILE and names != (KEYSPACE_EVENTS,)):
+    source, names = SettingOrigin(command[1]), command[2::2]
+    if not names or (source is SettingOrigin.FILE and names != (KEYSPACE_EVENTS,)):
         raise TypeError("no setting, or one whose file value is logged by another command")
-    if source is Source.BASELINE and keyspace.cluster_version < cluster_version.SETTING_BASELINES:
+    if (
+        source is SettingOrigin.BASELINE
+        and keyspace.cluster_version < cluster_version.SETTING_BASELINES
+    ):
         raise TypeError("a baseline before cluster version 5")
     values = [checked_value(*pair) for pair in zip(names, command[3::2], strict=True)]
     for name, value in zip(names, values, strict=True):
         before = keyspace.system.settings.get(name, UNSET)
-        if source is Source.FILE:
+        if source is SettingOrigin.FILE:
             setting = before._replace(configured=value or b"")
-        elif source is Source.BASELINE:
+        elif source is SettingOrigin.BASELINE:
             # A reset may have overtaken this entry.
             setting = before if before.override is None else before._replace(baseline=value)
         elif name == MAXMEMORY:
             configured = before.configured or b"%d" % keyspace.dataset.maxmemory
             keyspace.dataset.set_limit(int(configured if value is None else value))
-            setting = UNSET if value is None else Setting(configured, value)
+            setting = UNSET if value is None else SettingValues(configured, value)
         else:
-            setting = Setting(before.configured, value)
+            setting = SettingValues(before.configured, value)
         keyspace.system.settings = with_setting(keyspace.system.settings, name, setting)
     return OK
 
@@ -117,7 +120,7 @@ def parse_raft_config(arguments: list[bytes], limits: Limits) -> Command:
         except ValueError as error:
             raise CommandError(f"ERR invalid value for '{name}': {error}") from None
     operands = (one for pair in values.items() for one in pair)
-    return (int(Opcode.CONFIGURE), int(Source.RUN_TIME), *operands)
+    return (int(Opcode.CONFIGURE), int(SettingOrigin.RUN_TIME), *operands)
 
 
 HANDLERS: Final[dict[Opcode, Handler]] = {

@@ -36,7 +36,7 @@ NOT_A_WEIGHT: Final = "ERR weight value is not a float"
 _AGGREGATES: Final = {one.name.encode(): int(one) for one in Aggregate}
 
 
-class Source(NamedTuple):
+class WeightedSet(NamedTuple):
     """An input set and its weight."""
 
     value: SortedSet | Set
@@ -65,7 +65,9 @@ class Source(NamedTuple):
         return 0.0 if isnan(product) else product
 
 
-def _sources(keyspace: Keyspace, keys: tuple[bytes, ...], weights: list[float]) -> list[Source]:
+def _sources(
+    keyspace: Keyspace, keys: tuple[bytes, ...], weights: list[float]
+) -> list[WeightedSet]:
     """Look up the input sets. Type errors take precedence over errors in the options."""
     sources = []
     for key, weight in zip(keys, weights, strict=True):
@@ -73,7 +75,7 @@ def _sources(keyspace: Keyspace, keys: tuple[bytes, ...], weights: list[float]) 
         value = SortedSet.empty() if entry is None else entry[VALUE]
         if type(value) is not SortedSet and type(value) is not Set:
             raise CommandError(WRONG_TYPE)
-        sources.append(Source(value, weight))
+        sources.append(WeightedSet(value, weight))
     return sources
 
 
@@ -84,7 +86,7 @@ def _aggregated(aggregate: int, first: float, second: float) -> float:
     return min(first, second) if aggregate == Aggregate.MIN else max(first, second)
 
 
-def _union(sources: list[Source], aggregate: int) -> dict[bytes, float]:
+def _union(sources: list[WeightedSet], aggregate: int) -> dict[bytes, float]:
     scores: dict[bytes, float] = {}
     for source in sorted(sources, key=lambda one: one.value.size):
         for member, score in source.scores():
@@ -93,7 +95,7 @@ def _union(sources: list[Source], aggregate: int) -> dict[bytes, float]:
     return scores
 
 
-def _intersection(sources: list[Source], aggregate: int, limit: int = 0) -> dict[bytes, float]:
+def _intersection(sources: list[WeightedSet], aggregate: int, limit: int = 0) -> dict[bytes, float]:
     smallest, *others = sorted(sources, key=lambda one: one.value.size)
     scores: dict[bytes, float] = {}
     for member, first in smallest.scores():
@@ -110,7 +112,7 @@ def _intersection(sources: list[Source], aggregate: int, limit: int = 0) -> dict
     return scores
 
 
-def _difference(sources: list[Source], _aggregate: int) -> dict[bytes, float]:
+def _difference(sources: list[WeightedSet], _aggregate: int) -> dict[bytes, float]:
     first, *others = sources
     others = list({other.value: other for other in others}.values())
     # Build the union of the other sets or probe each of them, whichever takes fewer steps.

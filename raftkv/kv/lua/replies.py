@@ -97,7 +97,7 @@ def _coupled(elements: list[Any], table_from: Callable[[Any], Any]) -> list[Any]
 # ------------------------------------------------------------ out of Lua
 
 
-class ReplyReader:
+class ReplyConverter:
     """Converts a script's return value into a reply.
 
     Attributes:

@@ -38,9 +38,9 @@ from raftkv.kv.state.history import (
     CHUNK_CHANGES,
     EXPIRE,
     PUT,
-    ChangeKind,
     Chunk,
     History,
+    KeyChangeKind,
     change_bytes,
     without_value,
 )
@@ -52,7 +52,7 @@ _COLLECTION: Final = msgspec.msgpack.Decoder(tuple[tuple[int, list[Any]], int, i
 _EDITS: Final = msgspec.msgpack.Decoder(list[list[msgspec.Raw]])
 _PART: Final = msgspec.msgpack.Decoder(list[Any])
 _REVISION_MAX: Final = 2**64
-_KINDS: Final = frozenset(map(int, ChangeKind))
+_KINDS: Final = frozenset(map(int, KeyChangeKind))
 
 
 class HistoryLoader:

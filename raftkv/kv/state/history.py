@@ -45,7 +45,7 @@ HARD_BOUND_FACTOR: Final = 4
 HARD_BOUND_REVISIONS: Final = 4096
 
 
-class ChangeKind(enum.IntEnum):
+class KeyChangeKind(enum.IntEnum):
     """What happened to a key; the numbers are part of the snapshot format."""
 
     PUT = 0
@@ -58,9 +58,9 @@ Change: TypeAlias = tuple[int, int, bytes, Entry | None, Entry | None]
 BEFORE: Final = 3
 Chunk: TypeAlias = list[Change]
 
-PUT: Final = int(ChangeKind.PUT)
-DELETE: Final = int(ChangeKind.DELETE)
-EXPIRE: Final = int(ChangeKind.EXPIRE)
+PUT: Final = int(KeyChangeKind.PUT)
+DELETE: Final = int(KeyChangeKind.DELETE)
+EXPIRE: Final = int(KeyChangeKind.EXPIRE)
 
 _WHOLE_OR_NAME: Final = (bytes, str)
 
@@ -74,7 +74,7 @@ class KeyEvent(NamedTuple):
         revision: Revision of the command, transaction or expiry slice that made the change.
         position: Position among the events of that revision, from 1.
         total: Number of events in that revision.
-        kind: A `ChangeKind`; a changed deadline is a PUT.
+        kind: A `KeyChangeKind`; a changed deadline is a PUT.
         key: The key, which has no other event in this revision.
         entry: The entry after the change, as the change holds it; None if the key was removed.
         previous: The entry before the change, in the same form; None if the key did not exist.
@@ -211,7 +211,7 @@ class History:
 
         Args:
             revision: Revision of the change.
-            kind: A `ChangeKind`.
+            kind: A `KeyChangeKind`.
             key: The key.
             before: The entry before, with its value or with `Edits`.
             after: The entry after, with its value.

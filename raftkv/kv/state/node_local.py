@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from raftkv.kv.acl.checker import Refusal
+from raftkv.kv.acl.checker import AclRefusal
 from raftkv.kv.state.event_queue import EventQueue
 
 # Limit: ACL denials queued for the server.
@@ -66,7 +66,7 @@ class NodeLocal:
         self.flush_count = 0
         self.estimate_present_ms: Callable[[], int] = lambda: 0
         self.present_ms = 0
-        self.denied: list[tuple[bytes, Refusal]] = []
+        self.denied: list[tuple[bytes, AclRefusal]] = []
         self.events: EventQueue | None = None
         self.forward_markers: list[bytes] = []
         self.at_checkpoint = False
@@ -77,11 +77,11 @@ class NodeLocal:
         self.misses += missing
         self.hits += len(values) - missing
 
-    def note_denied(self, user: bytes, refusal: Refusal) -> None:
+    def note_denied(self, user: bytes, refusal: AclRefusal) -> None:
         if len(self.denied) < DENIED_MAX:
             self.denied.append((user, refusal))
 
-    def take_denied(self) -> list[tuple[bytes, Refusal]]:
+    def take_denied(self) -> list[tuple[bytes, AclRefusal]]:
         denied = self.denied
         if denied:
             self.denied = []

@@ -23,7 +23,7 @@ _LIMITS: Final = (MAXMEMORY, HISTORY_REVISIONS, HISTORY_BYTES)
 _DIGITS_MAX: Final = 18
 
 
-class Setting(NamedTuple):
+class SettingValues(NamedTuple):
     """The values of one setting.
 
     Attributes:
@@ -38,10 +38,10 @@ class Setting(NamedTuple):
     baseline: bytes | None = None
 
 
-UNSET: Final = Setting()
+UNSET: Final = SettingValues()
 
 # By name; never modified.
-Settings: TypeAlias = Mapping[bytes, Setting]
+Settings: TypeAlias = Mapping[bytes, SettingValues]
 
 
 def checked_value(name: object, value: object) -> bytes | None:
@@ -63,12 +63,12 @@ def checked_value(name: object, value: object) -> bytes | None:
 
 def checked_setting(
     name: bytes, configured: bytes, override: bytes | None, baseline: bytes | None = None
-) -> Setting:
+) -> SettingValues:
     """Return a setting that was read from a snapshot; raises like `checked_value`."""
     if name in _LIMITS and override is None:
         raise ValueError("a limit is stored without a run-time value")
     is_kept = name in (KEYSPACE_EVENTS, MAXMEMORY)
-    return Setting(
+    return SettingValues(
         checked_value(name, configured if is_kept else None) or b"",
         checked_value(name, override),
         checked_value(name, baseline),
@@ -81,7 +81,7 @@ def limit_in_force(settings: Settings, name: bytes, configured: int) -> int:
     return configured if override is None else int(override)
 
 
-def with_setting(settings: Settings, name: bytes, setting: Setting) -> Settings:
+def with_setting(settings: Settings, name: bytes, setting: SettingValues) -> Settings:
     """Return the settings with one replaced."""
     others = {key: one for key, one in settings.items() if key != name}
     return others if setting == UNSET else {**others, name: setting}

@@ -22,7 +22,7 @@ from raftkv.errors import DiskFullError, RaftKvError
 from raftkv.kv.store import KvStore
 from raftkv.replica.offline.new_cluster import NewCluster, begin_cluster, new_token, write_node
 from raftkv.replica.offline.stored_log import StoredLog
-from raftkv.replica.offline.survey import Survey, apply_log
+from raftkv.replica.offline.survey import DirectorySurvey, apply_log
 from raftkv.replica.ports import RandomSource
 from raftkv.replica.snapshots.corruption_check import REPORT_NAME
 from raftkv.seams import Disk
@@ -41,8 +41,8 @@ class Plan(NamedTuple):
         lacks_committed: Whether a directory knows of committed entries that `log` lacks.
     """
 
-    surveys: Sequence[Survey]
-    best: Survey
+    surveys: Sequence[DirectorySurvey]
+    best: DirectorySurvey
     log: StoredLog
     committed_index: int
     lacks_committed: bool
@@ -67,7 +67,7 @@ class Rebuilt(NamedTuple):
     token: str
 
 
-def make_plan(surveys: Sequence[Survey]) -> Plan:
+def make_plan(surveys: Sequence[DirectorySurvey]) -> Plan:
     """Decide what to recover from these directories, in whatever order they are given.
 
     Raises:
@@ -85,7 +85,7 @@ def make_plan(surveys: Sequence[Survey]) -> Plan:
     return Plan(surveys, best, log, committed, any(one.commit_index > committed for one in logs))
 
 
-def choose_best(surveys: Sequence[Survey]) -> Survey:
+def choose_best(surveys: Sequence[DirectorySurvey]) -> DirectorySurvey:
     """Return the data directory with the most up-to-date log.
 
     A log is passed over if it lacks an entry that another data directory knows to be committed,
@@ -102,7 +102,7 @@ def choose_best(surveys: Sequence[Survey]) -> Survey:
         raise RaftKvError("none of the directories holds a member's keys: restore from a backup")
     logs = [one.log for one in usable]
 
-    def rank(one: Survey) -> tuple[int, tuple[int, int], int, bool]:
+    def rank(one: DirectorySurvey) -> tuple[int, tuple[int, int], int, bool]:
         is_voter = one.member is not None and one.member.voter
         return committed_index(one.log, logs), one.log.position, -len(one.damage), is_voter
 
@@ -129,7 +129,7 @@ def committed_index(log: StoredLog, others: Sequence[StoredLog]) -> int:
     return max((log.commit_index, *shown))
 
 
-def safe_time_ms(log_time_ms: int, surveys: Sequence[Survey]) -> int:
+def safe_time_ms(log_time_ms: int, surveys: Sequence[DirectorySurvey]) -> int:
     """Return a wall clock time that is not after the entry with this log time was proposed."""
     lead_ms = max(one.clock_lead_ms for one in surveys)
     return max(0, log_time_ms - lead_ms - CLOCK_ERROR_MS_MAX)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from raftkv.errors import DamagedDataError, RaftKvError
-from raftkv.replica.offline.survey import Survey, intact_snapshots, survey_from
+from raftkv.replica.offline.survey import DirectorySurvey, intact_snapshots, survey_from
 from raftkv.seams import Disk
 from raftkv.storage.damage import UnknownVersionError, damaged, is_too_new
 from raftkv.storage.identity import IDENTITY_NAME, Identity, read_identity
@@ -24,7 +24,7 @@ from raftkv.storage.wal_format import (
 )
 
 
-def salvage(disk: Disk) -> list[Survey]:
+def salvage(disk: Disk) -> list[DirectorySurvey]:
     """Return a survey from the log's first entry if it is there, and from each intact snapshot.
 
     They are oldest first, and each lists all damage. The caller holds the directory's lock.
@@ -79,7 +79,7 @@ def _identity(disk: Disk, damage: list[DamagedDataError]) -> Identity:
     return Identity(cluster_id=cluster_id, node_id="", disk_id=disk_id, wal_created=True)
 
 
-def _completed(found: Survey) -> Identity:
+def _completed(found: DirectorySurvey) -> Identity:
     """Add the node's id and role to an identity, from the member that has its disk."""
     identity = found.identity
     members = [member for one in found.configurations for member in one.members]

@@ -20,7 +20,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.replica.offline.data_dir_reader import locked, read_entry
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.storage.disk import RealDisk, RealFile
-from raftkv.storage.encryption_keys import DataKeys
+from raftkv.storage.encryption_keys import KeyRing
 from raftkv.storage.identity import IDENTITY_NAME, read_identity, save_identity
 from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
 
@@ -30,7 +30,7 @@ _NEVER_SKIPPED = {
 }
 
 
-def lost_commands(directory: str, keys: DataKeys, entry: EntryId) -> list[Command] | None:
+def lost_commands(directory: str, keys: KeyRing, entry: EntryId) -> list[Command] | None:
     """Return the commands of an entry, with transactions expanded in place.
 
     Returns:

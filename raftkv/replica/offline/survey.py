@@ -43,7 +43,7 @@ from raftkv.types import (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Survey:
+class DirectorySurvey:
     """What can be read from one data directory.
 
     Attributes:
@@ -109,7 +109,7 @@ class Survey:
         return load_store(scratch, SnapshotStore(scratch), self.snapshot)
 
 
-def survey(disk: Disk) -> Survey:
+def survey(disk: Disk) -> DirectorySurvey:
     """Read a data directory with `disk.keys`. The caller holds its lock.
 
     Raises:
@@ -126,7 +126,7 @@ def survey(disk: Disk) -> Survey:
 
 def survey_from(
     disk: Disk, identity: Identity, snapshot: SnapshotMeta | None, damage: list[DamagedDataError]
-) -> Survey:
+) -> DirectorySurvey:
     """Like `survey`, but from a given snapshot, and with the damage that is already known."""
     snapshot_index = snapshot.index if snapshot else 0
     wal = _readable_log(disk, identity, snapshot_index, damage)
@@ -140,7 +140,7 @@ def survey_from(
         if record[0] == KIND_CONFIGURATION
     )
     anchor = load_anchor(disk)
-    return Survey(
+    return DirectorySurvey(
         disk=disk,
         identity=identity,
         snapshot=snapshot,

@@ -14,7 +14,7 @@ from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
 from raftkv.config.schema import Config
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
-from raftkv.kv.commands.settings import Source
+from raftkv.kv.commands.settings import SettingOrigin
 from raftkv.kv.state.settings import KEYSPACE_EVENTS, UNSET, Settings
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.leader_proposals import LeaderProposal
@@ -36,7 +36,7 @@ class SettingsProposal(LeaderProposal):
             or store.cluster_version < cluster_version.SHARED_SETTINGS
         ):
             return None
-        return (int(Opcode.CONFIGURE), int(Source.FILE), KEYSPACE_EVENTS, self._value)
+        return (int(Opcode.CONFIGURE), int(SettingOrigin.FILE), KEYSPACE_EVENTS, self._value)
 
 
 class BaselineProposal(LeaderProposal):
@@ -59,7 +59,7 @@ class BaselineProposal(LeaderProposal):
                 operands += (name, value)
         if not operands or store.cluster_version < cluster_version.SETTING_BASELINES:
             return None
-        return (int(Opcode.CONFIGURE), int(Source.BASELINE), *operands)
+        return (int(Opcode.CONFIGURE), int(SettingOrigin.BASELINE), *operands)
 
 
 def settings_warning(settings: Settings, config: Config) -> str:

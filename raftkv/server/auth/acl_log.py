@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import AUTH, CHANNEL, COMMAND, KEY, LEASE, SESSION, Refusal
+from raftkv.kv.acl.checker import AUTH, CHANNEL, COMMAND, KEY, LEASE, SESSION, AclRefusal
 from raftkv.seams import Clock
 from raftkv.server.statistics import Statistics
 
@@ -36,7 +36,7 @@ class DeniedError(CommandError):
         refusal: The reason for the denial.
     """
 
-    def __init__(self, refusal: Refusal) -> None:
+    def __init__(self, refusal: AclRefusal) -> None:
         super().__init__(refusal.message)
         self.refusal = refusal
 
@@ -81,7 +81,7 @@ class AclLog:
 
     def add(
         self,
-        refusal: Refusal,
+        refusal: AclRefusal,
         *,
         user: bytes,
         context: str,
@@ -114,7 +114,7 @@ class AclLog:
         self.entries.insert(0, fresh)
         del self.entries[_ENTRIES_MAX:]
 
-    def add_from_store(self, refusal: Refusal, *, user: bytes, leads: bool) -> None:
+    def add_from_store(self, refusal: AclRefusal, *, user: bytes, leads: bool) -> None:
         """Record an ACL denial that occurred inside a script or while applying a log entry.
 
         Only the leader records denials from log entries, because every node applies each entry, and

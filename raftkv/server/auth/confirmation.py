@@ -14,11 +14,11 @@ from typing import Generic, Protocol, TypeVar
 
 from raftkv.errors import CommandError
 from raftkv.server.auth.accounts import Accounts
-from raftkv.server.auth.logins import WRONG_PASSWORD, Login, Logins
+from raftkv.server.auth.logins import WRONG_PASSWORD, LoginAttempt, Logins
 from raftkv.server.clients.session import ClientSession, UnconfirmedLogin
 
 
-class Connection(Protocol):
+class ConfirmedClient(Protocol):
     """What the confirmation needs from a client connection."""
 
     session: ClientSession
@@ -27,7 +27,7 @@ class Connection(Protocol):
     def client_address(self) -> str: ...
 
 
-C = TypeVar("C", bound=Connection)
+C = TypeVar("C", bound=ConfirmedClient)
 
 
 class LoginConfirmation(Generic[C]):
@@ -59,7 +59,7 @@ class LoginConfirmation(Generic[C]):
                 address = client.client_address.rpartition(":")[0]
                 answer = partial(self._checked, client, unconfirmed)
                 user, password = client.session.user, unconfirmed.password
-                self._logins.begin(Login(address, user, password, answer, needs_leader=True))
+                self._logins.begin(LoginAttempt(address, user, password, answer, needs_leader=True))
 
     def _checked(
         self, client: C, unconfirmed: UnconfirmedLogin, outcome: int | CommandError

@@ -73,7 +73,7 @@ def _ignore(_outcome: int | CommandError) -> None:
 
 
 @dataclass(slots=True)
-class Login:
+class LoginAttempt:
     """A login attempt.
 
     Attributes:
@@ -102,7 +102,7 @@ class _ReadBarrier:
 
     __slots__ = ("_login", "_logins")
 
-    def __init__(self, logins: Logins, login: Login) -> None:
+    def __init__(self, logins: Logins, login: LoginAttempt) -> None:
         self._logins = logins
         self._login = login
 
@@ -137,14 +137,14 @@ class Logins:
         self._clock = clock
         self._flush_queue = flush_queue
         self._leader_wait_ms = leader_wait_ms
-        self._held: list[Login] = []
+        self._held: list[LoginAttempt] = []
         self._leader_seen_ms = clock.now_ms()
         self._worker: Worker | None = None
         self._key = secrets.token_bytes(32)
         # Verified credentials: a keyed per-process hash of user and password -> stored hash.
         self._verified: OrderedDict[bytes, bytes] = OrderedDict()
         # Address -> name and password -> the logins that wait for their check to end.
-        self._waiting: OrderedDict[str, dict[_Credentials, list[Login]]] = OrderedDict()
+        self._waiting: OrderedDict[str, dict[_Credentials, list[LoginAttempt]]] = OrderedDict()
         self._is_checking = False
         # Address -> number of failures and time of the last one.
         self._failures: OrderedDict[str, tuple[int, int]] = OrderedDict()
@@ -159,7 +159,7 @@ class Logins:
                 self._worker = _InlineWorker()
         return self._worker
 
-    def begin(self, login: Login) -> None:
+    def begin(self, login: LoginAttempt) -> None:
         """Start authenticating a login attempt."""
         login.since_ms = login.since_ms or self._clock.now_ms()
         slot = _ReadBarrier(self, login)
@@ -199,7 +199,7 @@ class Logins:
             return not self._has_older_leader
         return staleness_ms > _CUT_OFF_MS
 
-    def caught_up(self, login: Login) -> None:
+    def caught_up(self, login: LoginAttempt) -> None:
         """Continue a login after this node has applied all that was committed when it began."""
         self._accounts.follow()
         if self._accounts.are_committed:
@@ -207,7 +207,7 @@ class Logins:
         else:
             self.hold(login)
 
-    def hold(self, login: Login) -> None:
+    def hold(self, login: LoginAttempt) -> None:
         """Queue a login until there is a leader."""
         if login.needs_leader:
             self._answer(login, CommandError(NO_LEADER))
@@ -230,7 +230,7 @@ class Logins:
                 login.is_provisional = self.is_cut_off
                 self._look_up(login)
 
-    def _look_up(self, login: Login) -> None:
+    def _look_up(self, login: LoginAttempt) -> None:
         """Accept a login that needs no hashing; queue any other for the worker."""
         self._accounts.follow()
         user = self._accounts.find(login.name)
@@ -307,7 +307,7 @@ class Logins:
         A client that missed a cached password has learned that from the delay, so it counts as
         denied.
         """
-        abandoned: list[Login] = []
+        abandoned: list[LoginAttempt] = []
         for address, queue in [*self._waiting.items()]:
             for credentials, logins in [*queue.items()]:
                 staying = queue[credentials] = []
@@ -338,7 +338,7 @@ class Logins:
         if not seconds or self._flush_queue.call_later(seconds, action) is None:
             action()
 
-    def _answer(self, login: Login, outcome: int | CommandError) -> None:
+    def _answer(self, login: LoginAttempt, outcome: int | CommandError) -> None:
         # The callback may refer to the login, and a cycle would keep the connection (ADR 22).
         answer, login.answer = login.answer, _ignore
         answer(outcome)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv.kv.acl.checker import AclChecker, Refusal
+from raftkv.kv.acl.checker import AclChecker, AclRefusal
 from raftkv.kv.acl.requests import WITHOUT_LOGIN
 from raftkv.kv.acl.users import User
 from raftkv.kv.catalog.key_specs import name_of
@@ -30,7 +30,7 @@ _TRANSACTION: Final = (b"MULTI", b"EXEC", b"DISCARD")
 ALLOWED: Final = WITHOUT_LOGIN.union(_STATUS, _HANDSHAKE, _TRANSACTION)
 
 
-class _Unconfirmed(Refusal):
+class _Unconfirmed(AclRefusal):
     """A refusal that ends when a leader confirms the login, so clients should retry."""
 
     __slots__ = ()
@@ -55,5 +55,5 @@ class ProvisionalChecker(AclChecker):
         super().__init__(User(0))
         self._own = own
 
-    def refusal(self, args: Sequence[bytes]) -> Refusal | None:
+    def refusal(self, args: Sequence[bytes]) -> AclRefusal | None:
         return self._own.refusal(args) if name_of(args) in ALLOWED else UNCONFIRMED

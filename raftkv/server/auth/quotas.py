@@ -22,7 +22,7 @@ from raftkv.config.limits import Limits, QuotaLimits, parse_user_overrides
 from raftkv.resp.parser import Request
 from raftkv.seams import Clock, Observer
 from raftkv.server.auth.accounts import UNAUTHENTICATED
-from raftkv.server.auth.rate_limiter import RATES, Limited, Meter, Quota
+from raftkv.server.auth.rate_limiter import RATES, LeakyBucket, Limited, Quota
 from raftkv.server.command_table import CommandTable, Kind, RefusedRequest
 from raftkv.server.statistics import Statistics
 
@@ -65,7 +65,7 @@ class _Debt(NamedTuple):
 
     ms: float
     quota: Quota
-    meter: Meter
+    meter: LeakyBucket
 
 
 class Quotas:

@@ -18,7 +18,7 @@ BURST_MS: Final = 1000
 RATES: Final = QuotaLimits._fields[2:]
 
 
-class Meter:
+class LeakyBucket:
     """The leaky bucket of one rate limit.
 
     Attributes:
@@ -78,7 +78,7 @@ class Quota:
         self.name = name
         self.caps = QuotaLimits()
         self.clients: set[Limited] = set()
-        self.meters: list[Meter] = []
+        self.meters: list[LeakyBucket] = []
         self.logged_ms: dict[str, int] = {}
 
     def limit(self, caps: QuotaLimits, now_ms: int) -> None:
@@ -90,7 +90,7 @@ class Quota:
         self.meters = []
         for kind, rate in enumerate(caps[-len(RATES) :]):
             if rate:
-                meter = before.get(kind) or Meter(kind, rate, now_ms)
+                meter = before.get(kind) or LeakyBucket(kind, rate, now_ms)
                 meter.behind_ms(now_ms)
                 meter.set_rate(rate)
                 self.meters.append(meter)

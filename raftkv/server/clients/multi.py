@@ -74,7 +74,7 @@ class Queued(NamedTuple):
     is_plain: bool
 
 
-class Transaction:
+class MultiState:
     """One client's MULTI queue and watched keys.
 
     Attributes:
@@ -282,7 +282,7 @@ class WatchRun(Run):
     """A pending WATCH command, which records the revisions of its keys and then replies OK."""
 
     def __init__(
-        self, asker: RunOwner, requests: list[list[bytes]], first: int, transaction: Transaction
+        self, asker: RunOwner, requests: list[list[bytes]], first: int, transaction: MultiState
     ) -> None:
         """Wait for the revisions of the keys in `requests[first]`."""
         super().__init__(asker, requests, first, first + 1)

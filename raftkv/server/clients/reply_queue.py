@@ -31,7 +31,7 @@ from raftkv.resp.encoder import (
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
 from raftkv.server.clients.multi import (
     AnsweredRequest,
-    Transaction,
+    MultiState,
     TransactionRequest,
     before_exec,
 )
@@ -123,7 +123,7 @@ class ReplyQueue:
         self.reads_pending = self.writes_pending = 0
         self.has_unknown = self.has_paused = self.exec_waits = False
         self.returned: tuple[Run, list[list[bytes]]] | None = None
-        self.transaction: Transaction | None = None
+        self.transaction: MultiState | None = None
         self._messages: list[bytes] = []  # push messages that wait for the current reply to end
         self.has_messages = False
 

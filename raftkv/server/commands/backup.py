@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from raftkv import __version__
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import KEY, Refusal
+from raftkv.kv.acl.checker import KEY, AclRefusal
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import SYNTAX_ERROR
 from raftkv.kv.commands.backup_times import NOT_UPGRADED, parse_backup_done
@@ -42,7 +42,7 @@ def _denial(context: CommandContext) -> CommandError | None:
     if refusal is None and acl_checker.may_read_all_keys:
         return None
     context.node.denials.add(
-        refusal or Refusal(KEY, b"*"),
+        refusal or AclRefusal(KEY, b"*"),
         user=client.session.user,
         context="toplevel",
         describe=lambda: client.describe().rstrip(),

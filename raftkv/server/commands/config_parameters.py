@@ -120,7 +120,7 @@ class ConfigParameters:
         return apply
 
 
-class Setting(NamedTuple):
+class ConfigParameter(NamedTuple):
     """One parameter.
 
     Attributes:
@@ -139,27 +139,27 @@ def _no_change() -> None:
 
 def _number(
     owner: Callable[[ParameterOwners], object], attribute: str, low: int, high: int
-) -> Setting:
+) -> ConfigParameter:
     """Return a mutable integer parameter that is stored in an attribute of its owner."""
 
     def prepare(owners: ParameterOwners, text: str) -> Change:
         number = parse_number(text, low, high)
         return lambda: setattr(owner(owners), attribute, number)
 
-    return Setting(lambda owners: str(getattr(owner(owners), attribute)), prepare)
+    return ConfigParameter(lambda owners: str(getattr(owner(owners), attribute)), prepare)
 
 
-def _ignored_number(value: int, low: int = 0, high: int = _LONG_MAX) -> Setting:
+def _ignored_number(value: int, low: int = 0, high: int = _LONG_MAX) -> ConfigParameter:
     """Return an integer parameter that is validated and then ignored."""
 
     def prepare(_: ParameterOwners, text: str) -> Change:
         parse_number(text, low, high)
         return _no_change
 
-    return Setting(lambda _: str(value), prepare)
+    return ConfigParameter(lambda _: str(value), prepare)
 
 
-def _ignored_switch(value: str) -> Setting:
+def _ignored_switch(value: str) -> ConfigParameter:
     """Return a yes/no parameter that is validated and then ignored."""
 
     def prepare(_: ParameterOwners, text: str) -> Change:
@@ -167,10 +167,10 @@ def _ignored_switch(value: str) -> Setting:
             raise ValueError("argument must be 'yes' or 'no'")
         return _no_change
 
-    return Setting(lambda _: value, prepare)
+    return ConfigParameter(lambda _: value, prepare)
 
 
-def _derived(value: Callable[[ParameterOwners], str], reason: str) -> Setting:
+def _derived(value: Callable[[ParameterOwners], str], reason: str) -> ConfigParameter:
     """Return a parameter that accepts only its current value, and otherwise fails with `reason`."""
 
     def prepare(owners: ParameterOwners, text: str) -> Change:
@@ -178,16 +178,16 @@ def _derived(value: Callable[[ParameterOwners], str], reason: str) -> Setting:
             raise ValueError(reason)
         return _no_change
 
-    return Setting(value, prepare)
+    return ConfigParameter(value, prepare)
 
 
-def _immutable(value: Callable[[ParameterOwners], str]) -> Setting:
+def _immutable(value: Callable[[ParameterOwners], str]) -> ConfigParameter:
     """Return a parameter that is immutable in Redis too."""
 
     def prepare(_owners: ParameterOwners, _text: str) -> Change:
         raise ValueError("can't set immutable config")
 
-    return Setting(value, prepare)
+    return ConfigParameter(value, prepare)
 
 
 def _listen_host(owners: ParameterOwners) -> str:
@@ -203,16 +203,16 @@ def _limit(
     name: str,
     value: Callable[[ParameterOwners], int],
     change: Callable[[ParameterOwners, int], None],
-) -> Setting:
+) -> ConfigParameter:
     """Return a mutable parameter whose range, unit and relations are those of its file setting."""
 
     def prepare(owners: ParameterOwners, text: str) -> Change:
         return partial(change, owners, parse_limit(name, text, owners.config.limits))
 
-    return Setting(lambda owners: str(value(owners)), prepare)
+    return ConfigParameter(lambda owners: str(value(owners)), prepare)
 
 
-def _client_limit(name: str, attribute: str) -> Setting:
+def _client_limit(name: str, attribute: str) -> ConfigParameter:
     """Return a limit that is stored in an attribute of the client registry."""
     return _limit(
         name,
@@ -221,7 +221,7 @@ def _client_limit(name: str, attribute: str) -> Setting:
     )
 
 
-def _snapshot_limit(name: str) -> Setting:
+def _snapshot_limit(name: str) -> ConfigParameter:
     """Return a limit that decides when this node takes a snapshot."""
     field = name.replace("-", "_")
 
@@ -232,7 +232,7 @@ def _snapshot_limit(name: str) -> Setting:
     return _limit(name, lambda owners: getattr(owners.replica.snapshots.limits, field), change)
 
 
-def _cluster_limit(name: str) -> Setting:
+def _cluster_limit(name: str) -> ConfigParameter:
     """Return a limit of the whole cluster, which only a log entry changes."""
 
     def value(owners: ParameterOwners) -> int:
@@ -337,7 +337,7 @@ def _change_exceptions(owners: ParameterOwners, text: str) -> Change:
     return lambda: owners.quotas.change_exceptions(text, owners.clients.all())
 
 
-def _cap(owner: str, name: str) -> Setting:
+def _cap(owner: str, name: str) -> ConfigParameter:
     """Return the CONFIG parameter for a per-user or per-address limit."""
     return _limit(
         f"{owner}_{name}".replace("_", "-"),
@@ -346,7 +346,7 @@ def _cap(owner: str, name: str) -> Setting:
     )
 
 
-SETTINGS: Final[dict[str, Setting]] = {
+SETTINGS: Final[dict[str, ConfigParameter]] = {
     "activedefrag": _derived(lambda _: "no", "active defragmentation is not supported"),
     "activerehashing": _ignored_switch("no"),
     "aof-rewrite-incremental-fsync": _ignored_switch("yes"),
@@ -358,7 +358,7 @@ SETTINGS: Final[dict[str, Setting]] = {
     "bind": _immutable(_listen_host),
     # No command can block the node indefinitely, so there is no BUSY state.
     "busy-reply-threshold": _ignored_number(0),
-    "client-output-buffer-limit": Setting(_buffer_limits, _change_buffer_limits),
+    "client-output-buffer-limit": ConfigParameter(_buffer_limits, _change_buffer_limits),
     "cluster-allow-reads-when-down": _immutable(lambda _: "no"),
     "cluster-enabled": _immutable(lambda _: "yes"),
     "cluster-node-timeout": _immutable(
@@ -392,9 +392,9 @@ SETTINGS: Final[dict[str, Setting]] = {
     "list-compress-depth": _ignored_number(0),
     "list-max-listpack-size": _ignored_number(LISTPACK_ENTRIES_MAX, -(2**31)),
     "list-max-ziplist-size": _ignored_number(LISTPACK_ENTRIES_MAX, -(2**31)),
-    "loglevel": Setting(lambda owners: owners.log_level.name, _change_log_level),
+    "loglevel": ConfigParameter(lambda owners: owners.log_level.name, _change_log_level),
     "lua-time-limit": _ignored_number(0),
-    "maxclients": Setting(lambda owners: str(owners.clients.places), _change_clients_max),
+    "maxclients": ConfigParameter(lambda owners: str(owners.clients.places), _change_clients_max),
     "maxmemory": _cluster_limit("maxmemory"),
     "maxmemory-clients": _client_limit("maxmemory-clients", "clients_memory_max"),
     "maxmemory-policy": _derived(
@@ -407,7 +407,7 @@ SETTINGS: Final[dict[str, Setting]] = {
         "a write is always acknowledged once a majority of the voters has it",
     ),
     "no-appendfsync-on-rewrite": _ignored_switch("no"),
-    "notify-keyspace-events": Setting(
+    "notify-keyspace-events": ConfigParameter(
         lambda owners: owners.keyspace_events.setting, _change_events
     ),
     "port": _immutable(lambda owners: str(owners.info.port)),
@@ -436,7 +436,9 @@ SETTINGS: Final[dict[str, Setting]] = {
     "zset-max-ziplist-entries": _ignored_number(LISTPACK_ENTRIES_MAX),
     "zset-max-ziplist-value": _ignored_number(LISTPACK_BYTES_MAX),
 }
-SETTINGS["user-exceptions"] = Setting(lambda owners: owners.quotas.exceptions, _change_exceptions)
+SETTINGS["user-exceptions"] = ConfigParameter(
+    lambda owners: owners.quotas.exceptions, _change_exceptions
+)
 SETTINGS.update(
     {
         f"{owner}_{name}".replace("_", "-"): _cap(owner, name)

@@ -85,7 +85,7 @@ class _Interval:
     is_sampled: bool = False
 
 
-class Report(NamedTuple):
+class ActivityReport(NamedTuple):
     """The activity of the last `span_ms`, which is 0 during the first interval.
 
     Each list has the busiest first.
@@ -162,13 +162,13 @@ class Activity:
         self._taps: dict[Measured, _Tap] = {}
         self._current = _Interval()
         self._intervals: deque[_Interval] = deque(maxlen=_INTERVALS)
-        self._report: Report | None = None
+        self._report: ActivityReport | None = None
         self._started_ms = self._asked_ms = 0
 
     def __bool__(self) -> bool:
         return self._sampler is not None
 
-    def report(self) -> Report:
+    def report(self) -> ActivityReport:
         """Return the recent activity, and keep measuring for another `IDLE_MS`."""
         self._asked_ms = self._clock.now_ms()
         if self._sampler is None:
@@ -266,12 +266,12 @@ def _sum(parts: Iterable[dict[K, Traffic]]) -> list[tuple[K, Traffic]]:
     return _busiest(totals)
 
 
-def _summary(intervals: Sequence[_Interval]) -> Report:
+def _summary(intervals: Sequence[_Interval]) -> ActivityReport:
     total = Traffic()
     for interval in intervals:
         total.add(interval.total)
     is_sampled = any(interval.is_sampled for interval in intervals)
-    return Report(
+    return ActivityReport(
         sum(interval.span_ms for interval in intervals),
         total,
         _sum(interval.clients for interval in intervals),

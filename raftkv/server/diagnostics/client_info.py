@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from raftkv.server.clients.multi import Transaction
+from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
@@ -33,7 +33,7 @@ class ListedConnection(Protocol):
     """The part of a connection that CLIENT LIST shows."""
 
     session: ClientSession
-    transaction: Transaction
+    transaction: MultiState
     stream: RequestPipeline
     mailbox: Mailbox
     number: int

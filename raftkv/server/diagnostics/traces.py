@@ -18,7 +18,7 @@ from raftkv.server.pipeline.request_pipeline import RequestPipeline
 STEPS_MAX: Final = 64
 
 
-class Step(NamedTuple):
+class TraceStep(NamedTuple):
     """One step of a request, `at_us` microseconds after its first byte was read."""
 
     name: str
@@ -31,12 +31,12 @@ class Trace:
 
     def __init__(self, stream: RequestPipeline) -> None:
         self._stream = stream
-        self._steps: list[Step] = []
+        self._steps: list[TraceStep] = []
         self._begun_ns: int | None = None
         self._is_over = False
 
     @property
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[TraceStep]:
         """The recorded steps; empty until the request has its reply."""
         return self._steps if self._is_over else []
 
@@ -76,4 +76,4 @@ class Trace:
     def _note(self, name: str, detail: str = "") -> None:
         if self._begun_ns is not None and len(self._steps) < STEPS_MAX:
             at_us = (time.perf_counter_ns() - self._begun_ns) // 1000
-            self._steps.append(Step(name, at_us, detail))
+            self._steps.append(TraceStep(name, at_us, detail))

@@ -21,7 +21,7 @@ from raftkv.kv.catalog.databases import MARK
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser, cut_position
 from raftkv.server.auth.rate_limiter import Quota
-from raftkv.server.clients.multi import Transaction
+from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookedParser, HookOrder, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import ClientSession
@@ -124,7 +124,7 @@ class ClientConnection(asyncio.Protocol):
         config = service.config
         limits = config.limits
         self.session = ClientSession(config)
-        self.transaction = Transaction(limits, service.memory_budget)
+        self.transaction = MultiState(limits, service.memory_budget)
         self.stream = service.open_pipeline(self, self.session, self.transaction)
         self.mailbox = Mailbox(service.push.senders, self.stream)
         self._parser: RequestParser | HookedParser = RequestParser(

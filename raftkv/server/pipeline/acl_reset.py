@@ -15,7 +15,7 @@ import secrets
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import AUTH, Refusal
+from raftkv.kv.acl.checker import AUTH, AclRefusal
 from raftkv.kv.acl.passwords import is_record
 from raftkv.kv.commands.acl import PreparedRequest
 from raftkv.server.auth.acl_log import AclLog
@@ -62,7 +62,7 @@ class PasswordResets:
         text = reset_message(self.challenge(number), name, record)
         if not self._links.verify_signature(text, proof):
             # Always the same name, so that failed attempts cannot flood ACL LOG.
-            self._denials.add(Refusal(AUTH, _NAME), user=_NAME, context="toplevel")
+            self._denials.add(AclRefusal(AUTH, _NAME), user=_NAME, context="toplevel")
             raise CommandError(_WRONG_PROOF)
 
     def begin(self, name: bytes, record: bytes, origin: str, run: Run) -> None:

@@ -39,7 +39,7 @@ from raftkv.server.clients.multi import (
     AnsweredRequest,
     AuditedRequest,
     LocalCommands,
-    Transaction,
+    MultiState,
     WatchRun,
     is_local,
     publishes,
@@ -554,7 +554,7 @@ class RequestDispatcher:
     def _handle_in_multi(
         self,
         pipeline: RequestPipeline,
-        transaction: Transaction,
+        transaction: MultiState,
         requests: list[list[bytes]],
         position: int,
     ) -> int:
@@ -592,7 +592,7 @@ class RequestDispatcher:
     def _enqueue_plain(
         self,
         pipeline: RequestPipeline,
-        transaction: Transaction,
+        transaction: MultiState,
         requests: list[list[bytes]],
         position: int,
     ) -> int:
@@ -624,7 +624,7 @@ class RequestDispatcher:
     def _enqueue(
         self,
         pipeline: RequestPipeline,
-        transaction: Transaction,
+        transaction: MultiState,
         spec: CommandSpec,
         arguments: list[bytes],
     ) -> None:
@@ -650,7 +650,7 @@ class RequestDispatcher:
     def _execute(
         self,
         pipeline: RequestPipeline,
-        transaction: Transaction,
+        transaction: MultiState,
         requests: list[list[bytes]],
         position: int,
     ) -> int:

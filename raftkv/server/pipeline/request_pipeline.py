@@ -35,7 +35,7 @@ from raftkv.server.clients.deferred_publishes import DeferredPublishes, may_publ
 from raftkv.server.clients.multi import (
     AuditedRequest,
     LocalCommands,
-    Transaction,
+    MultiState,
     TransactionRequest,
     commands_of,
 )
@@ -154,7 +154,7 @@ class RequestPipeline:
         dispatcher: Dispatcher,
         client: ReplySink,
         session: ClientSession,
-        transaction: Transaction | None = None,
+        transaction: MultiState | None = None,
     ) -> None:
         self.context = context
         self.client = client

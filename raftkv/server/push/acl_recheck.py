@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Protocol
 
-from raftkv.kv.acl.checker import Refusal
+from raftkv.kv.acl.checker import AclRefusal
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
@@ -24,7 +24,7 @@ class Listening(Protocol):
 
 def first_refusal(
     client: Listening, *, monitors: bool, tracked: TrackedClient | None
-) -> Refusal | None:
+) -> AclRefusal | None:
     """Return the first denial among a connection's subscriptions; None if all are allowed.
 
     Args:

@@ -31,7 +31,7 @@ from raftkv.server.clients.request_hooks import HookOrder
 from raftkv.server.command_table import CommandTable
 from raftkv.server.ports import Replica
 from raftkv.server.push.invalidations import Invalidation, QueuedInvalidation
-from raftkv.server.push.monitor import Line
+from raftkv.server.push.monitor import MonitorLine
 from raftkv.server.push.script_reads import ScriptReads
 from raftkv.server.push.tracked_client import Modes, TrackedClient, TrackedConnection, keys_read
 from raftkv.server.push.watch_index import Watch, WatchIndex
@@ -286,7 +286,7 @@ class Tracking:
             client.is_redirect_broken = True
             if client.connection.session.protocol == 3:
                 message = Push([b"tracking-redir-broken", number])
-                client.connection.mailbox.push(Line(encode(message, 3)))
+                client.connection.mailbox.push(MonitorLine(encode(message, 3)))
 
     def tick(self) -> None:
         """Invalidate the whole cache of clients that may have missed, or may miss, a change."""

@@ -60,7 +60,7 @@ class Monitored(Protocol):
         ...
 
 
-class Line:
+class MonitorLine:
     """A pre-encoded message, the same in RESP2 and RESP3."""
 
     __slots__ = ("_data",)
@@ -122,7 +122,7 @@ class Monitors:
             return
         seconds, milliseconds = divmod(self._clock.wall_ms(), 1000)
         fields = (seconds, milliseconds, database, origin, _quoted(args))
-        line = Line(b"+%d.%03d000 [%d %b] %b\r\n" % fields)
+        line = MonitorLine(b"+%d.%03d000 [%d %b] %b\r\n" % fields)
         for reader in list(self._readers):
             if may_see(reader.session.acl_checker, args):
                 reader.mailbox.push(line)

@@ -20,7 +20,7 @@ from raftkv.kv.scripts.eval import unpack_context
 CALLS_MAX: Final = 1024
 
 
-class Caller(Protocol):
+class TrackingClient(Protocol):
     """A client that has CLIENT TRACKING on and may call scripts."""
 
     has_ended: bool
@@ -36,7 +36,7 @@ class Caller(Protocol):
         ...
 
 
-C = TypeVar("C", bound=Caller)
+C = TypeVar("C", bound=TrackingClient)
 
 
 class ScriptReads(Generic[C]):

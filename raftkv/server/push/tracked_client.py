@@ -16,7 +16,7 @@ from raftkv.kv.catalog.request_keys import SCRIPTS_IN_DATABASE
 from raftkv.kv.scripts.eval import SCRIPT_COMMANDS
 from raftkv.resp.parser import Request
 from raftkv.server.clients.client_reply import MutedReplies
-from raftkv.server.clients.multi import Transaction
+from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.request_hooks import HookOrder, RequestHook
 from raftkv.server.clients.select_db import database_chosen_by
 from raftkv.server.clients.session import ClientSession
@@ -36,7 +36,7 @@ class TrackedConnection(Protocol):
     number: int
     session: ClientSession
     stream: RequestPipeline
-    transaction: Transaction
+    transaction: MultiState
     mailbox: Mailbox
 
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:

@@ -25,7 +25,7 @@ from raftkv.migrate.etcd_consul import DumpFile, Maker
 from raftkv.migrate.rdb_file import RdbFile
 from raftkv.migrate.redis_chunks import parts_of
 from raftkv.storage.encrypted_file import EncryptedFile
-from raftkv.storage.encryption_keys import DataKeys, make_key, parse_keys
+from raftkv.storage.encryption_keys import KeyRing, make_key, parse_keys
 from raftkv.storage.identity import IDENTITY_NAME, Identity, load_identity, save_identity
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshot_format import FOOTER_SIZE, KIND_FOOTER
@@ -179,7 +179,7 @@ def snapshot_seeds() -> list[bytes]:
 
 # ------------------------------------------------------------------ encryption
 
-_KEYS = DataKeys([make_key(b"k" * 32)])
+_KEYS = KeyRing([make_key(b"k" * 32)])
 
 
 def run_encrypted_snapshot(data: bytes) -> None:

@@ -19,7 +19,7 @@ from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.edits import Edits, type_name
-from raftkv.kv.state.history import ChangeKind, change_bytes
+from raftkv.kv.state.history import KeyChangeKind, change_bytes
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.memory_accounting import bytes_of
 from raftkv.kv.store import KvStore
@@ -148,7 +148,7 @@ def _check_history(keyspace: Keyspace) -> None:
         assert key not in same
         same.add(key)
         last_revision = revision
-        assert (kind == ChangeKind.PUT) == (after is not None)
+        assert (kind == KeyChangeKind.PUT) == (after is not None)
         assert after is None or after[3] == revision
     later: dict[bytes, Any] = {}
     for _, _, key, before, after in reversed(changes):

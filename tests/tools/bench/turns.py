@@ -36,7 +36,7 @@ from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
 from raftkv.seams import Failure
 from raftkv.storage.disk import RealDisk
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys
+from raftkv.storage.encryption_keys import NO_KEYS, KeyRing
 from raftkv.types import NodeId
 from tests.support.repo import ROOT
 
@@ -102,7 +102,7 @@ class Group:
     """Three replicas, each of which takes a turn when it is woken."""
 
     def __init__(
-        self, directory: Path, *, keys: DataKeys = NO_KEYS, overrides: Sequence[str] = ()
+        self, directory: Path, *, keys: KeyRing = NO_KEYS, overrides: Sequence[str] = ()
     ) -> None:
         self.replicas: dict[NodeId, Replica] = {}
         self._awake: dict[NodeId, None] = {}

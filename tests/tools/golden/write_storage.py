@@ -26,7 +26,7 @@ from raftkv.engine.ready import (
 )
 from raftkv.seams import Disk
 from raftkv.storage.disk import RealDisk
-from raftkv.storage.encryption_keys import DataKeys, make_key
+from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.storage.identity import Identity, save_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal
@@ -94,9 +94,9 @@ KEY = make_key(bytes(range(32)))
 PIECES = [b"first piece", b"", b"second piece " * 40]
 
 
-def golden_keys() -> DataKeys:
+def golden_keys() -> KeyRing:
     """Return keys whose salts and nonces are always the same."""
-    return DataKeys([KEY], random_bytes=random.Random(2).randbytes)
+    return KeyRing([KEY], random_bytes=random.Random(2).randbytes)
 
 
 class SilentObserver:

@@ -6,7 +6,14 @@ import msgspec
 
 from raftkv.admin.peer_reports import QUEUED_BYTES_MAX
 from raftkv.admin.sample_exchange import SampleResponse
-from raftkv.admin.samples import KEPT_S, SAMPLES_MAX, SERIES_MAX, Reading, Series, sample_between
+from raftkv.admin.samples import (
+    KEPT_S,
+    SAMPLES_MAX,
+    SERIES_MAX,
+    Reading,
+    SampleSeries,
+    sample_between,
+)
 from raftkv.types import NodeId
 from tests.support.observe.exchanges import Network
 
@@ -92,14 +99,16 @@ def test_the_number_of_series_is_bounded():
     sample = sample_between(Reading(), Reading(), 0, 1000)
     for started_ms in range(SERIES_MAX + 5):
         network.now_s += 1
-        body = msgspec.msgpack.encode(SampleResponse(Series(("n2", started_ms), 1000, [sample])))
+        body = msgspec.msgpack.encode(
+            SampleResponse(SampleSeries(("n2", started_ms), 1000, [sample]))
+        )
         network.nodes["n1"].samples.received(NodeId("n2"), body)
     assert sorted(commands_at(network, "n1")) == [("n2", ms) for ms in range(5, SERIES_MAX + 5)]
 
 
 def test_a_malformed_frame_is_logged_and_dropped():
     network = Network("n1", "n2")
-    for body in (b"\xc1", msgspec.msgpack.encode(SampleResponse(Series(("n2", 1), 0, [])))):
+    for body in (b"\xc1", msgspec.msgpack.encode(SampleResponse(SampleSeries(("n2", 1), 0, [])))):
         network.nodes["n1"].samples.received(NodeId("n2"), body)
     assert [name for name, _ in network.events] == ["peer_protocol_error"] * 2
     assert commands_at(network, "n1") == {}

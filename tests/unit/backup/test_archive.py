@@ -14,7 +14,7 @@ from raftkv.backup.records import BackupError
 from raftkv.backup.source import open_backups
 from raftkv.backup.verification import verify_history
 from raftkv.errors import DamagedDataError
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
+from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from tests.support.backups import KEY, sample, sample_keys
 from tests.support.repo import GOLDEN
 
@@ -99,10 +99,10 @@ def test_an_archive_is_not_continued_without_the_key_of_its_backup(tmp_path):
     logged, new = sample(), make_key(bytes(32))
     with contextlib.closing(ArchiveWriter(tmp_path, sample_keys())) as writer:
         logged.start_span(writer)
-    with contextlib.closing(ArchiveWriter(tmp_path, DataKeys([new, KEY]))) as writer:
+    with contextlib.closing(ArchiveWriter(tmp_path, KeyRing([new, KEY]))) as writer:
         writer.append(Block([], b""), until_ms=logged.time_ms + 1)
     with pytest.raises(BackupError, match=f"is encrypted with key {KEY.id.hex()}"):
-        ArchiveWriter(tmp_path, DataKeys([new]))
+        ArchiveWriter(tmp_path, KeyRing([new]))
 
 
 def test_a_file_that_appears_meanwhile_is_not_overwritten(tmp_path):

@@ -10,7 +10,7 @@ import pytest
 from raftkv.backup.backup_file import BackupReader, write_backup
 from raftkv.backup.records import BackupError
 from raftkv.errors import DamagedDataError
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
+from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from tests.support.backups import KEY, LoggedStore, sample, sample_keys
 from tests.support.fuzz.target import frame_ends, signed
 from tests.support.kv.driver import snapshot_bytes
@@ -52,7 +52,7 @@ def test_missing_repeated_swapped_and_extra_records_are_refused(keys):
             verify(b"".join([*start, *middle, *rest, *end]), keys)
 
 
-@pytest.mark.parametrize("keys", [NO_KEYS, DataKeys([make_key(bytes(32))])])
+@pytest.mark.parametrize("keys", [NO_KEYS, KeyRing([make_key(bytes(32))])])
 def test_a_missing_key_is_named(keys):
     data = sample().backup(sample_keys())
     assert b"0.3.0" not in data

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from raftkv.cli.terminal import echo_warning
-from raftkv.migrate.redis_source import Address, parse_address
+from raftkv.migrate.redis_source import RedisAddress, parse_address
 from tests.support.cli.runner import Run
 
 
 def test_valkey_and_a_database_in_the_query(capsys: pytest.CaptureFixture[str]) -> None:
-    assert parse_address("valkey://:p,w@a?db=20&protocol=3", echo_warning) == Address(
+    assert parse_address("valkey://:p,w@a?db=20&protocol=3", echo_warning) == RedisAddress(
         "a:6379", "", "p,w", 20
     )
     assert "'protocol' is ignored" in capsys.readouterr().err
@@ -19,7 +19,7 @@ def test_valkey_and_a_database_in_the_query(capsys: pytest.CaptureFixture[str]) 
 
 def test_the_password_of_a_user_may_be_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDISCLI_AUTH", "pw")
-    assert parse_address("redis://ann@a:1", echo_warning) == Address("a:1", "ann", "pw", None)
+    assert parse_address("redis://ann@a:1", echo_warning) == RedisAddress("a:1", "ann", "pw", None)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from raftkv.client import retry_policy
 from raftkv.client.read_levels import ReadOptions
 from raftkv.client.status import NodeStatus, shown_role, unqueried
 from raftkv.client.topology import Route
-from raftkv.gateway.routing import Report, choose_node
+from raftkv.gateway.routing import ProbeAnswer, choose_node
 
 
 def route_through_the_witness():
@@ -49,7 +49,7 @@ def test_the_gateway_passes_over_a_witness_that_leads():
     def report(name, role, member_role):
         fields = {"member_role": member_role}
         status = NodeStatus(address=name, role=role, leader_id="w", term=2, fields=fields)
-        return Report(address=name, endpoint=(name, 1), asked_s=0.0, status=status)
+        return ProbeAnswer(address=name, endpoint=(name, 1), asked_s=0.0, status=status)
 
     witness, voter = report("w", "leader", "witness"), report("b", "follower", "voter")
     assert shown_role(witness.status) == "witness"

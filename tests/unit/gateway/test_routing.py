@@ -3,13 +3,13 @@
 import pytest
 
 from raftkv.client.status import NodeStatus
-from raftkv.gateway.routing import Report, of_one_cluster
+from raftkv.gateway.routing import ProbeAnswer, of_one_cluster
 
 
 def report(cluster, *, is_led):
     fields = {"cluster_id": cluster, "revision": {"a": 10**15, "b": 5, "c": 9}[cluster]}
     status = NodeStatus(address=cluster, leader_id="n1" * is_led, fields=fields)
-    return Report(address=cluster, endpoint=(cluster, 1), asked_s=0, status=status)
+    return ProbeAnswer(address=cluster, endpoint=(cluster, 1), asked_s=0, status=status)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.lab.checker import (
     Increment,
-    Read,
+    RegisterRead,
     Write,
     WriteOutcome,
     counter_problems,
@@ -36,7 +36,7 @@ def operation(
     )  # fmt: skip
 
 
-def a_register(source: random.Random) -> tuple[list[Write], list[Read]]:
+def a_register(source: random.Random) -> tuple[list[Write], list[RegisterRead]]:
     """Return writes that may be, and reads that may not."""
     writes: list[Write] = []
     now_us = 0
@@ -50,7 +50,9 @@ def a_register(source: random.Random) -> tuple[list[Write], list[Read]]:
     reads = []
     for _ in range(source.randint(1, 3)):
         called_us = source.randint(0, 20)
-        reads.append(Read(source.randint(0, 3), called_us, called_us + source.randint(1, 6)))
+        reads.append(
+            RegisterRead(source.randint(0, 3), called_us, called_us + source.randint(1, 6))
+        )
     return writes, reads
 
 
@@ -89,7 +91,7 @@ def test_counters_are_judged_as_by_trying_every_order() -> None:
                     source.randint(1, 4), called_us, called_us + source.randint(1, 9), outcome
                 )
             )
-        final = Read(source.randint(0, 4), 100, 101)
+        final = RegisterRead(source.randint(0, 4), 100, 101)
         operations = [
             operation(f"c{place}", "incrby", one.called_us, one.returned_us, one.outcome,
                       argument=1, result=one.result if one.outcome is ACKNOWLEDGED else None)
@@ -107,25 +109,28 @@ def test_counters_are_judged_as_by_trying_every_order() -> None:
 @pytest.mark.parametrize(
     ("reads", "problem"),
     [
-        ([Read(0, 30, 40)], "a read returned 0 after 1 was acknowledged"),
-        ([Read(2, 1, 15)], "a read returned 2 before it was written"),
-        ([Read(3, 60, 70)], "a read returned 3, which was refused or never written"),
-        ([Read(2, 35, 36), Read(1, 37, 38)], "a read returned 1 after 2 had been read"),
+        ([RegisterRead(0, 30, 40)], "a read returned 0 after 1 was acknowledged"),
+        ([RegisterRead(2, 1, 15)], "a read returned 2 before it was written"),
+        ([RegisterRead(3, 60, 70)], "a read returned 3, which was refused or never written"),
+        (
+            [RegisterRead(2, 35, 36), RegisterRead(1, 37, 38)],
+            "a read returned 1 after 2 had been read",
+        ),
     ],
 )
-def test_what_is_wrong_with_a_register_is_said(reads: list[Read], problem: str) -> None:
+def test_what_is_wrong_with_a_register_is_said(reads: list[RegisterRead], problem: str) -> None:
     writes = [Write(1, 10, 20, ACKNOWLEDGED), Write(2, 30, 50, UNKNOWN)]
     assert register_problems(writes, reads) == [problem]
 
 
 def test_what_is_wrong_with_a_counter_is_said() -> None:
     one = Increment(1, 0, 10, ACKNOWLEDGED)
-    assert counter_problems([one], Read(0, 20, 21)) == [
+    assert counter_problems([one], RegisterRead(0, 20, 21)) == [
         "an increment returned 1, but the final counter is 0"
     ]
-    assert "counted twice" in counter_problems([one], Read(2, 20, 21))[0]
-    assert "two increments returned 1" in counter_problems([one, one], Read(2, 20, 21))
-    assert counter_problems([one, Increment(0, 5, 9, UNKNOWN)], Read(2, 20, 21)) == []
+    assert "counted twice" in counter_problems([one], RegisterRead(2, 20, 21))[0]
+    assert "two increments returned 1" in counter_problems([one, one], RegisterRead(2, 20, 21))
+    assert counter_problems([one, Increment(0, 5, 9, UNKNOWN)], RegisterRead(2, 20, 21)) == []
 
 
 def test_a_missing_key_and_a_refused_one_are_found() -> None:

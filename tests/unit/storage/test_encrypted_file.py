@@ -13,11 +13,11 @@ from raftkv.storage.encrypted_file import (
     open_file,
     read_label,
 )
-from raftkv.storage.encryption_keys import DataKeys, make_key
+from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.storage.snapshot_format import SnapshotFormatError
 from tests.support.storage.crashing_disk import CrashingDisk
 
-KEYS = DataKeys([make_key(b"k" * 32)])
+KEYS = KeyRing([make_key(b"k" * 32)])
 NAME = "snapshots/one"
 SMALL = 100
 

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.errors import ConfigError, DamagedDataError, DiskFullError
-from raftkv.storage.encryption_keys import NO_KEYS, NONCE_BYTES, DataKeys, make_key
+from raftkv.storage.encryption_keys import NO_KEYS, NONCE_BYTES, KeyRing, make_key
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal_format import (
@@ -38,7 +38,7 @@ from tests.support.storage.wal_steps import (
 
 OLD, NEW, OTHER = (make_key(letter * 32) for letter in (b"o", b"n", b"x"))
 OLD_ID, NEW_ID = OLD.id.hex(), NEW.id.hex()
-KEYS = DataKeys([OLD], path="/keys")
+KEYS = KeyRing([OLD], path="/keys")
 TEXT = b"a word that nobody may read "
 
 
@@ -46,7 +46,7 @@ def contents(disk: CrashingDisk) -> dict[str, bytes]:
     return {name: bytes(content.seen) for name, content in disk.seen.items()}
 
 
-def filled(keys: DataKeys = KEYS) -> CrashingDisk:
+def filled(keys: KeyRing = KEYS) -> CrashingDisk:
     """A snapshot and two segments behind it; the last frame is not synced."""
     disk = CrashingDisk(keys=keys)
     write(disk, 3, [TEXT * 20])
@@ -76,14 +76,14 @@ def test_no_key_and_no_value_can_be_read_on_the_disk() -> None:
     ("keys", "says"),
     [
         (NO_KEYS, f"must name the file with key {OLD_ID}, which /data/"),
-        (DataKeys([OTHER], path="/k"), f"/k has no key {OLD_ID}, which /data/"),
-        (DataKeys([NEW, OTHER], path="/k", writes_plain=True), f"/k has no key {OLD_ID}"),
+        (KeyRing([OTHER], path="/k"), f"/k has no key {OLD_ID}, which /data/"),
+        (KeyRing([NEW, OTHER], path="/k", writes_plain=True), f"/k has no key {OLD_ID}"),
     ],
     ids=["none", "another", "plain"],
 )
 @pytest.mark.parametrize("crash", [CrashingDisk.kill, CrashingDisk.crash])
 def test_without_its_key_nothing_is_cut_and_with_it_all_is_there(
-    keys: DataKeys, says: str, crash: Callable[[CrashingDisk], CrashingDisk]
+    keys: KeyRing, says: str, crash: Callable[[CrashingDisk], CrashingDisk]
 ) -> None:
     """A log that cannot be decrypted must not pass for one that a crash has torn."""
     disk = crash(filled())
@@ -98,7 +98,7 @@ def test_without_its_key_nothing_is_cut_and_with_it_all_is_there(
         assert problem.startswith("security.data_key_file: ")
         assert says in problem
         assert contents(disk) == before
-    disk.keys = DataKeys([NEW, OLD])
+    disk.keys = KeyRing([NEW, OLD])
     _, log = recover(disk)
     assert (log.entries, log.hard_state) == (expected.entries, expected.hard_state)
     assert read(disk, SnapshotStore(disk).names()[0]) == [TEXT * 20]
@@ -106,7 +106,7 @@ def test_without_its_key_nothing_is_cut_and_with_it_all_is_there(
 
 def test_a_key_of_which_only_the_last_segment_is_gone_is_missed_as_well() -> None:
     disk = filled()
-    disk.keys = DataKeys([NEW, OLD])
+    disk.keys = KeyRing([NEW, OLD])
     wal, _ = recover(disk)
     append(wal, entry(wal.last_index + 1))
     sync(wal)
@@ -213,11 +213,11 @@ def test_every_file_has_a_key_of_its_own() -> None:
 
 @pytest.mark.parametrize(
     ("before", "after"),
-    [(NO_KEYS, KEYS), (KEYS, DataKeys([NEW, OLD])), (KEYS, DataKeys([OLD], writes_plain=True))],
+    [(NO_KEYS, KEYS), (KEYS, KeyRing([NEW, OLD])), (KEYS, KeyRing([OLD], writes_plain=True))],
     ids=["on", "another key", "off"],
 )
 def test_from_a_start_on_all_is_written_as_the_file_of_keys_says(
-    before: DataKeys, after: DataKeys
+    before: KeyRing, after: KeyRing
 ) -> None:
     disk = filled(before)
     _, expected = recover(disk.kill())
@@ -288,9 +288,9 @@ def test_rests_of_plain_snapshots_go_when_encryption_begins() -> None:
 
 
 @pytest.mark.parametrize("mine", [NO_KEYS, KEYS], ids=["plain", "encrypted"])
-@pytest.mark.parametrize("theirs", [NO_KEYS, DataKeys([NEW])], ids=["plain", "encrypted"])
+@pytest.mark.parametrize("theirs", [NO_KEYS, KeyRing([NEW])], ids=["plain", "encrypted"])
 def test_a_snapshot_is_sent_plain_and_kept_as_its_receiver_keeps_things(
-    mine: DataKeys, theirs: DataKeys
+    mine: KeyRing, theirs: KeyRing
 ) -> None:
     """Also nodes of earlier versions understand what arrives."""
     source = CrashingDisk(keys=mine)

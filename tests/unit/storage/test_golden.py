@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from raftkv.engine.configuration import decode_configuration
 from raftkv.storage.disk import RealDisk
-from raftkv.storage.encryption_keys import DataKeys
+from raftkv.storage.encryption_keys import KeyRing
 from raftkv.storage.identity import load_identity
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal import Wal
@@ -33,7 +33,7 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> RealDisk:
     shutil.copytree(request.param, tmp_path / "data")
     disk = RealDisk(str(tmp_path / "data"))
     if request.param is VERSION_2:
-        disk.keys = DataKeys([golden.KEY])
+        disk.keys = KeyRing([golden.KEY])
     return disk
 
 

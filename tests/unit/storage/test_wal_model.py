@@ -30,7 +30,7 @@ from raftkv.engine.ready import (
     TruncateRecord,
     WalRecord,
 )
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
+from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import HardState, Index, NodeId, Term, WriteSequence
@@ -41,7 +41,7 @@ SEGMENT_BYTES = 4096
 DISK_ID = "d" * 32
 NO_VOTE = HardState(Term(0), None)
 _KEYS = [make_key(letter * 32) for letter in (b"a", b"b")]
-TURNING_KEYS = (DataKeys(_KEYS), DataKeys(_KEYS[::-1]), DataKeys(_KEYS, writes_plain=True))
+TURNING_KEYS = (KeyRing(_KEYS), KeyRing(_KEYS[::-1]), KeyRing(_KEYS, writes_plain=True))
 
 
 @dataclass
@@ -94,7 +94,7 @@ class WalMachine(RuleBasedStateMachine):
     """Drives one WAL through its life."""
 
     # What an operator may put into the file of keys.
-    keys: tuple[DataKeys, ...] = (NO_KEYS,)
+    keys: tuple[KeyRing, ...] = (NO_KEYS,)
 
     @initialize(seed=st.integers(0, 2**32))
     def start(self, seed: int) -> None:

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 from raftkv.storage.encryption_keys import (
     KEY_BYTES,
     NONCE_BYTES,
-    Cipher,
     DataKey,
-    DataKeys,
+    FileCipher,
+    KeyRing,
     make_key,
 )
 from raftkv.storage.key_report import UNKNOWN, keys_in_use
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 KINDS = ("key_added", "key_missed", "key_taken_away", "encryption_ended")
 
 
-class _WatchedCipher(Cipher):
+class _WatchedCipher(FileCipher):
     """A cipher that detects nonce reuse."""
 
     __slots__ = ("seen",)
@@ -47,12 +47,12 @@ class _WatchedCipher(Cipher):
         return sealed
 
 
-class _WatchedKeys(DataKeys):
+class _WatchedKeys(KeyRing):
     """Keys whose ciphers detect nonce reuse."""
 
     seen: set[tuple[bytes, bytes]]
 
-    def _cipher(self, key: DataKey, label: bytes) -> Cipher:
+    def _cipher(self, key: DataKey, label: bytes) -> FileCipher:
         cipher = super()._cipher(key, label)
         watched = _WatchedCipher(cipher._aead, cipher.label, cipher._random_bytes)
         watched.seen = self.seen

@@ -9,7 +9,7 @@ from typing import Any
 from raftkv.errors import ConfigError
 from raftkv.storage import snapshots, wal_recovery
 from raftkv.storage.encrypted_file import begin_file
-from raftkv.storage.encryption_keys import NONCE_BYTES, Cipher, DataKeys
+from raftkv.storage.encryption_keys import NONCE_BYTES, FileCipher, KeyRing
 from raftkv.storage.wal_recovery import Recovery
 
 
@@ -29,11 +29,11 @@ def _begin_plain_parts(disk: Any, name: str, **named: Any) -> Any:
 @contextlib.contextmanager
 def _blind(patched: Callable[..., Any]) -> Iterator[Any]:
     """Treat a segment whose key is missing as unreadable, including checksums and sync marks."""
-    cipher_of, read_header = DataKeys.cipher_of, Recovery._read_header
+    cipher_of, read_header = KeyRing.cipher_of, Recovery._read_header
     decode_frame = wal_recovery.decode_frame
     unread: set[bytes] = set()
 
-    def any_cipher(keys: DataKeys, label: bytes, path: str) -> Any:
+    def any_cipher(keys: KeyRing, label: bytes, path: str) -> Any:
         try:
             return cipher_of(keys, label, path)
         except ConfigError:
@@ -50,18 +50,18 @@ def _blind(patched: Callable[..., Any]) -> Iterator[Any]:
     def decode_if_read(data: bytes, position: int, end: int, tag: Any) -> Any:
         return None if tag in unread else decode_frame(data, position, end, tag)
 
-    with patched(DataKeys, cipher_of=any_cipher), patched(Recovery, _read_header=note_unread):
+    with patched(KeyRing, cipher_of=any_cipher), patched(Recovery, _read_header=note_unread):
         with patched(wal_recovery, decode_frame=decode_if_read) as core_class:
             yield core_class
 
 
-_WRONG_KEY = Cipher(None, bytes(24), bytes)  # type: ignore[arg-type]
+_WRONG_KEY = FileCipher(None, bytes(24), bytes)  # type: ignore[arg-type]
 
 
 def plant_all(mutant: Callable[..., Any], patched: Callable[..., Any]) -> None:
     """Register this module's bugs, using the helpers of `consensus`."""
     mutant("nonce by place", "nonces are random, because file offsets are rewritten")(
-        lambda: patched(Cipher, seal=_seal_by_place)
+        lambda: patched(FileCipher, seal=_seal_by_place)
     )
     mutant("received plain", "a received snapshot is encrypted")(
         lambda: patched(snapshots, begin_file=_begin_plain_parts)

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.admin.recovery_probes import response_to
 from raftkv.cli.diagnosis import causes, findings
-from raftkv.cli.diagnosis.causes import Cause, Failure
+from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
 from raftkv.cli.diagnosis.probe import Report, failed
 from raftkv.cli.diagnosis.survey import arrange
 from raftkv.cli.target import Target
@@ -18,7 +18,7 @@ from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import Failing, FakeCluster
 from tests.support.repo import ROOT
 
-REFUSED = Failure(Cause.REFUSED)
+REFUSED = ProbeFailure(Cause.REFUSED)
 
 
 @pytest.mark.parametrize(
@@ -34,7 +34,7 @@ def test_network_errors(error: OSError, cause: Cause) -> None:
 
 
 def test_the_admin_port_of_a_recovering_node_is_recognized() -> None:
-    assert causes.of_first_bytes(response_to(b"*2\r\n")) == Failure(Cause.RECOVERING)
+    assert causes.of_first_bytes(response_to(b"*2\r\n")) == ProbeFailure(Cause.RECOVERING)
 
 
 @pytest.mark.parametrize(
@@ -124,5 +124,5 @@ def test_a_lost_link_is_shown_unless_its_node_is_stopped(cause: Cause, is_shown:
     survivor = report("n1", "ab")
     del survivor.members[0]["connected"]
     survivor.status.fields["peer_warning"] = "cannot reach n2"
-    shown = notes([survivor, failed("b:1", Failure(cause))], "a:1")
+    shown = notes([survivor, failed("b:1", ProbeFailure(cause))], "a:1")
     assert ("n1: cannot reach n2 | " in shown) == is_shown

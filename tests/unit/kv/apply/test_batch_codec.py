@@ -12,7 +12,7 @@ from raftkv.errors import ProtocolError
 from raftkv.kv.apply.batch_codec import (
     HEADER_SIZE,
     MALFORMED,
-    Batch,
+    DecodedBatch,
     decode_batch,
     encode_batch,
     round_trips,
@@ -20,7 +20,7 @@ from raftkv.kv.apply.batch_codec import (
 from raftkv.kv.catalog.opcodes import Opcode, SetFlag
 from tests.support.repo import GOLDEN_KV
 
-GOLDEN_BATCH = Batch(
+GOLDEN_BATCH = DecodedBatch(
     1_700_000_000_123,
     456_789,
     0x0123456789ABCDEF,

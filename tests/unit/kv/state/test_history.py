@@ -16,9 +16,9 @@ from raftkv.kv.state.history import (
     HARD_BOUND_FACTOR,
     HARD_BOUND_REVISIONS,
     REVISIONS_KEPT,
-    ChangeKind,
     CompactedError,
     History,
+    KeyChangeKind,
     KeyEvent,
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
@@ -26,7 +26,7 @@ from tests.support.kv.driver import apply, check_invariants
 from tests.support.repo import GOLDEN_KV
 
 SET = int(Opcode.SET)
-PUT, DELETE, EXPIRE = map(int, ChangeKind)
+PUT, DELETE, EXPIRE = map(int, KeyChangeKind)
 
 
 def set_with(key: bytes, ttl_ms: int) -> Command:

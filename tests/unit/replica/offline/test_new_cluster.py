@@ -21,7 +21,7 @@ from raftkv.replica.offline.new_cluster import (
     write_node,
 )
 from raftkv.replica.recovery import recover
-from raftkv.storage.encryption_keys import NO_KEYS, DataKeys, make_key
+from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from raftkv.types import Member, MemberRole
 from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.kv.commands import command, grant, leased_set
@@ -165,7 +165,7 @@ def test_a_store_of_any_version_starts_a_node(name):
 
 
 def test_the_directory_is_encrypted_with_the_keys_of_the_disk():
-    disk = CrashingDisk(keys=DataKeys([make_key(bytes(32))]))
+    disk = CrashingDisk(keys=KeyRing([make_key(bytes(32))]))
     write_node(disk, begun(old_store()), "n1", limits=LIMITS)
     assert start(disk.crash()).store.execute(command("GET", "a")) == b"a secret"
     disk.keys = NO_KEYS

@@ -23,7 +23,7 @@ from raftkv.replica.snapshots.corruption_check import (
     decode,
 )
 from raftkv.seams import PEER_STATE
-from raftkv.storage.encryption_keys import DataKeys, make_key
+from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.types import Configuration, Member, MemberRole, NodeId
 from tests.support.fakes import FakeObserver
 from tests.support.replica.fakes import FakeNetwork
@@ -140,7 +140,7 @@ def test_two_data_voters_decide_without_the_witness(node, theirs, verdict):
 
 
 def test_beside_encrypted_data_the_report_has_no_digest_of_it(node: Node) -> None:
-    node.disk.keys = DataKeys([make_key(b"k" * 32)])
+    node.disk.keys = KeyRing([make_key(b"k" * 32)])
     node.corruption_check.note_applied(5, MINE)
     node.corruption_check.note_snapshot_hash(5, MINE)
     for peer in (B, C):

@@ -14,7 +14,7 @@ from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
 from raftkv.kv.state import views
 from raftkv.replica.snapshots import snapshotter
 from raftkv.replica.snapshots.snapshotter import PIECE_INTERVAL_MS, PRESSED_PIECES
-from raftkv.storage.encryption_keys import DataKeys, make_key
+from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index
@@ -63,7 +63,7 @@ def test_log_with_an_old_key_is_not_kept_for_those_who_are_late() -> None:
     node = cluster.nodes["n1"]
     for keys in ([old], [new, old]):
         node.crash(power_cut=False)
-        node.disk.keys = DataKeys(keys)
+        node.disk.keys = KeyRing(keys)
         node.start()
         cluster.run_until(cluster.converged)
         leader = cluster.leader()
