@@ -2,11 +2,12 @@
 
 import asyncio
 import contextlib
-import time
+from functools import partial
 
 import hiredis
 
 from raftkv.client.protocol import encode_request, split_address
+from tests.support import waiting
 
 WAIT_S = 60.0
 
@@ -145,8 +146,4 @@ class PlainClient:
         return await self.reply()
 
 
-async def until(condition):
-    end_s = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < end_s, "the condition never held"
-        await asyncio.sleep(0.005)
+until = partial(waiting.until, limit_s=WAIT_S)

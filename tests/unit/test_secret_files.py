@@ -16,7 +16,8 @@ from tests.support.cases import first_short
 from tests.support.cli.runner import run_command
 from tests.support.free_ports import free_port
 from tests.support.secret_files import COMMENT, write
-from tests.support.transport.wiring import HELLO, SECRET, Cluster, Node, run, until
+from tests.support.transport.wiring import HELLO, SECRET, Cluster, Node, run
+from tests.support.waiting import until
 
 FORMS = {
     "comment": lambda text: COMMENT + b"\n" + text + b"\n",

@@ -9,14 +9,15 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 import redis
 
 from raftkv import Client
+from tests.support import waiting
 from tests.support.cli.process import WAIT_S, raftkv
 from tests.support.free_ports import can_listen, free_base_port
 from tests.support.repo import ROOT
@@ -96,11 +97,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
     raftkv("down", "--dir", str(tmp_path / "cluster"))
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    end_s = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < end_s, "the condition did not come true in time"
-        time.sleep(0.05)
+wait_until = partial(waiting.wait_until, limit_s=WAIT_S, pause_s=0.05)
 
 
 def test_up_serves_every_command_on_every_node_and_stops_cleanly(start: Start) -> None:

@@ -10,7 +10,6 @@ import socket
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -22,6 +21,7 @@ from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
 from tests.support.free_ports import free_port
 from tests.support.lab.process import LIMIT_S, running_lab
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -146,11 +146,6 @@ def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPa
     """What a page could do, for as long as a visitor likes: each thing reaches the nodes."""
     monkeypatch.delenv("RAFTKV_NODES", raising=False)
 
-    async def until(condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(LIMIT_S):
-            while not condition():
-                await asyncio.sleep(0.05)
-
     async def told(node: LabNode, name: str) -> int:
         (status,) = [one for one in await cluster.fetch_statuses() if one.address == node.client]
         return int(status.fields.get(name) or 0)
@@ -159,7 +154,7 @@ def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPa
 
     async def body() -> None:
         async with cluster:
-            await until(lambda: cluster.is_healthy)
+            await until(lambda: cluster.is_healthy, limit_s=LIMIT_S)
             leader = cluster.leader
             assert leader is not None
             with faults.wrong_clocks({leader: 3_600_000}):
@@ -173,8 +168,8 @@ def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPa
                         with contextlib.suppress(RaftKvError):
                             await client.set("large", "x" * 1_000_000)
             with faults.cut(cluster.links, cluster.links.of(leader.id)):
-                await until(lambda: cluster.leader not in (None, leader))
-            await until(lambda: cluster.is_healthy)
+                await until(lambda: cluster.leader not in (None, leader), limit_s=LIMIT_S)
+            await until(lambda: cluster.is_healthy, limit_s=LIMIT_S)
             await client.close()
             async with AsyncClient(cluster.clients, deadline_s=LIMIT_S) as patient:
                 assert await patient.set("key", "value")

@@ -16,7 +16,6 @@ import socket
 import ssl
 import subprocess
 import sys
-import time
 from http.client import HTTPSConnection
 
 import pytest
@@ -26,6 +25,7 @@ from tests.support.cluster.fork_server import fork_server_of
 from tests.support.cluster.processes import LOG_TAIL_LINES, WAIT_S, node_environment
 from tests.support.deploy.systemd import UNITS
 from tests.support.free_ports import free_base_port
+from tests.support.waiting import wait_until
 
 NAMES = ("r1", "r2", "r3", "r4", "r5", "r6", "vault")
 
@@ -55,15 +55,12 @@ class Machines:
 
     def wait_until(self, condition, what):
         """Return the first true result of `condition`; connection errors count as false."""
-        end_s = time.monotonic() + WAIT_S
-        while time.monotonic() < end_s:
-            try:
-                if result := condition():
-                    return result
-            except (OSError, RaftKvError):
-                pass
-            time.sleep(0.05)
-        raise AssertionError(f"timed out waiting for {what}\n{self.log_tails()}")
+
+        def attempt():
+            with contextlib.suppress(OSError, RaftKvError):
+                return condition()
+
+        return wait_until(attempt, what, WAIT_S, details=self.log_tails, pause_s=0.05)
 
     def log_tails(self):
         return "\n".join(

@@ -13,7 +13,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
@@ -28,6 +27,7 @@ from tests.support.cluster.fork_server import fork_server_of, is_in_use
 from tests.support.cluster.wire import Wire, access_of, call, url_of
 from tests.support.free_ports import can_listen
 from tests.support.repo import ROOT
+from tests.support.waiting import wait_until
 
 # Generous, because the machine may be busy; only failures wait this long.
 WAIT_S = 60.0
@@ -307,12 +307,7 @@ class Cluster:
         Raises:
             AssertionError: It timed out; the message has the last lines of every log.
         """
-        end_s = time.monotonic() + limit_s
-        while not (result := condition()):
-            if time.monotonic() > end_s:
-                raise AssertionError(f"not within {limit_s} s: {what}\n{self.log_tails()}")
-            time.sleep(0.02)
-        return result
+        return wait_until(condition, what, limit_s, details=self.log_tails, pause_s=0.02)
 
     def leader(self) -> ClusterNode | None:
         """Return the node that claims leadership and that a majority of all nodes follows."""

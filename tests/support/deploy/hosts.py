@@ -19,12 +19,12 @@ import shlex
 import site
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 from tests.support.chaos.network import node_address, why_impossible
 from tests.support.programs import report_absence, require_tool
 from tests.support.repo import PACKAGE, ROOT
+from tests.support.waiting import wait_until
 
 WAIT_S = 120
 ADMIN = "admin"
@@ -203,10 +203,7 @@ class Hosts:
                 host.file(f"/run/hosts/{other.name}").symlink_to(other.file(""))
 
     def wait_until(self, condition, what):
-        end_s = time.monotonic() + WAIT_S
-        while not condition():
-            assert time.monotonic() < end_s, f"timed out waiting for {what}{self.log_tails()}"
-            time.sleep(0.1)
+        wait_until(condition, what, WAIT_S, details=self.log_tails, pause_s=0.1)
 
     def log_tails(self):
         return "".join(

@@ -13,10 +13,11 @@ import shlex
 import signal
 import subprocess
 import sys
-import time
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
+from tests.support import waiting
 from tests.support.cluster.fork_server import die_with_parent
 from tests.support.repo import PACKAGE
 
@@ -143,10 +144,4 @@ class Container:
                 os.kill(int(child), number)
 
 
-def wait_until(condition, what):
-    """Return the first true result of `condition`."""
-    end_s = time.monotonic() + WAIT_S
-    while not (result := condition()):
-        assert time.monotonic() < end_s, f"timed out waiting until {what}"
-        time.sleep(0.1)
-    return result
+wait_until = partial(waiting.wait_until, limit_s=WAIT_S, pause_s=0.1)

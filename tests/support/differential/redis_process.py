@@ -7,12 +7,12 @@ import shutil
 import socket
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 from tests.support.differential.replies import Failed, Simple, read_reply
+from tests.support.waiting import wait_until
 
 __all__ = ["Failed", "RedisConnection", "Simple", "running_redis"]
 
@@ -72,7 +72,7 @@ def running_redis(program: str, *settings: str) -> Iterator[RedisConnection]:
         stderr=subprocess.DEVNULL,
     )
     try:
-        connection = _connect(path, process)
+        connection = wait_until(lambda: _connect(path, process), "redis-server", START_SECONDS_MAX)
         try:
             yield connection
         finally:
@@ -83,11 +83,7 @@ def running_redis(program: str, *settings: str) -> Iterator[RedisConnection]:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def _connect(path: str, process: subprocess.Popen[bytes]) -> RedisConnection:
-    end = time.monotonic() + START_SECONDS_MAX
-    while True:
-        with contextlib.suppress(OSError):
-            return RedisConnection(path)
-        assert process.poll() is None, "redis-server ended at its start"
-        assert time.monotonic() < end, "redis-server does not answer"
-        time.sleep(0.01)
+def _connect(path: str, process: subprocess.Popen[bytes]) -> RedisConnection | None:
+    assert process.poll() is None, "redis-server ended at its start"
+    with contextlib.suppress(OSError):
+        return RedisConnection(path)

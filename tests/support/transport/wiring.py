@@ -8,7 +8,6 @@ import random
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
-import pytest
 import uvloop
 
 from raftkv.config.schema import Limits
@@ -27,6 +26,7 @@ from raftkv.transport.mesh_options import MeshTiming, TlsContexts
 from raftkv.types import Member, NodeId
 from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
+from tests.support.waiting import until
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 HELLO = LocalHello(
@@ -66,16 +66,6 @@ def run(
 
     with asyncio.Runner(loop_factory=loop_factory) as runner:
         runner.run(main())
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Wait for a condition, with a deadline."""
-    loop = asyncio.get_running_loop()
-    end = loop.time() + DEADLINE_S
-    while not condition():
-        if loop.time() > end:
-            pytest.fail("the condition did not come about in time")
-        await asyncio.sleep(0.002)
 
 
 class Node:

@@ -17,6 +17,7 @@ from raftkv.admin.socket_transport import FRAME_BYTES_MAX, SocketTransport
 from raftkv.server.net import websocket_connection
 from tests.support.free_ports import free_port
 from tests.support.observe.statuses import LEADER
+from tests.support.waiting import until
 
 ELSEWHERE = {"X-Forwarded-For": "10.0.0.9"}
 
@@ -122,12 +123,6 @@ def run(scenario: Callable[[Served], Awaitable[None]]) -> None:
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(main())
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not holds():
-            await asyncio.sleep(0.002)
 
 
 async def read(socket: aiohttp.ClientWebSocketResponse, count: int) -> bytes:

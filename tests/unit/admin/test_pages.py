@@ -23,6 +23,7 @@ from tests.support.free_ports import free_port
 from tests.support.observe.exchanges import Network
 from tests.support.observe.statuses import LEADER
 from tests.support.server.admin_port import raw_reply
+from tests.support.waiting import until
 
 HTML = {"Accept": "text/html,*/*"}
 
@@ -68,11 +69,6 @@ class Served:
         while True:
             self.network.deliver(after_s=0.001)
             await asyncio.sleep(0.001)
-
-    async def until(self, holds: Callable[[], bool]) -> None:
-        async with asyncio.timeout(10):
-            while not holds():
-                await asyncio.sleep(0.002)
 
 
 def run(scenario: Callable[[Served], Awaitable[None]]) -> None:
@@ -165,7 +161,7 @@ def test_a_page_of_a_dead_node_goes_on_here() -> None:
         with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
             await served.connect(**origin)
         served.network.nodes["n2"].exchange.ask([NodeId("n1")], ["127.0.0.1:7202"])
-        await served.until(lambda: "127.0.0.1:7202" in served.exchange.origins)
+        await until(lambda: "127.0.0.1:7202" in served.exchange.origins)
         async with served.connect(**origin) as socket:
             assert (await hear(socket))["kind"] == "snapshot"
 
@@ -181,7 +177,7 @@ def test_a_snapshot_then_changes_for_all_pages() -> None:
             while not heard["nodes"].get("n1"):
                 heard = await hear(first)
             assert (heard["kind"], heard["nodes"]["n1"]) == ("change", {"keys": 77})
-        await served.until(lambda: served.pages.count == 0)
+        await until(lambda: served.pages.count == 0)
         reports = served.network.nodes["n1"].reports
         await asyncio.sleep(0.6)
         assert served.network.nodes["n1"].reports == reports
@@ -198,7 +194,7 @@ def test_a_page_that_talks_is_closed() -> None:
                 async for _ in socket:
                     pass
                 assert socket.close_code in (1008, 1009)
-        await served.until(lambda: served.pages.count == 0)
+        await until(lambda: served.pages.count == 0)
 
     run(scenario)
 
@@ -272,12 +268,12 @@ def test_a_sleeping_reader_costs_one_message_and_is_closed(monkeypatch: pytest.M
 def test_a_flood_of_sockets_keeps_no_health_check_out() -> None:
     async def scenario(served: Served) -> None:
         opened = [await open_raw(served) for _ in range(CONNECTIONS_MAX + 50)]
-        await served.until(lambda: served.pages.count <= CONNECTIONS_MAX)
+        await until(lambda: served.pages.count <= CONNECTIONS_MAX)
         async with served.session.get(served.url("/livez")) as reply:
             assert reply.status == 200
         for _, writer in opened:
             await hang_up(writer)
-        await served.until(lambda: served.pages.count == 0)
+        await until(lambda: served.pages.count == 0)
 
     run(scenario)
 
@@ -324,12 +320,12 @@ def test_no_end_waits_for_a_sleeping_reader(end: str, monkeypatch: pytest.Monkey
         _, writer = await open_raw(served)
         try:
             below = server.connections[0].transport
-            await served.until(lambda: below.get_write_buffer_size() > 0 or below.is_closing())
+            await until(lambda: below.get_write_buffer_size() > 0 or below.is_closing())
             if end == "word":
                 writer.write(b"\x81\x81\0\0\0\0x")
             elif end == "stop":
                 await asyncio.wait_for(served.server.stop(), 10)
-            await served.until(lambda: below.is_closing() and not below.get_write_buffer_size())
+            await until(lambda: below.is_closing() and not below.get_write_buffer_size())
         finally:
             await hang_up(writer)
 

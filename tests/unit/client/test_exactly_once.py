@@ -28,6 +28,7 @@ from raftkv.errors import (
 from raftkv.server.command_table import Kind
 from raftkv.server.commands.registry import standard_commands
 from tests.support.client.fake_cluster import FakeCluster
+from tests.support.waiting import until, wait_until
 
 Connect = Callable[..., Any]
 
@@ -35,13 +36,6 @@ Connect = Callable[..., Any]
 @pytest.fixture
 def client(cluster: FakeCluster, connect: Connect) -> Any:
     return connect(cluster.addresses, exactly_once=True, deadline_s=5)
-
-
-def until(condition: Callable[[], object]) -> None:
-    end_s = time.monotonic() + 10
-    while not condition():
-        assert time.monotonic() < end_s
-        time.sleep(0.005)
 
 
 def threads_of_sessions() -> list[threading.Thread]:
@@ -52,7 +46,7 @@ def threads_of_sessions() -> list[threading.Thread]:
         found[:] = [one for one in threading.enumerate() if one.name == "raftkv-session"]
         return bool(found)
 
-    until(look)
+    wait_until(look)
     return found
 
 
@@ -163,7 +157,7 @@ def test_closing_ends_the_session(cluster: FakeCluster, connect: Connect) -> Non
     client.incr("n")
     assert cluster.sessions.open
     client.close()
-    until(lambda: not cluster.sessions.open)
+    wait_until(lambda: not cluster.sessions.open)
 
 
 def test_without_a_number_a_lost_write_is_raised(cluster: FakeCluster, connect: Connect) -> None:
@@ -409,13 +403,13 @@ class TestThreads:
         client._pool.close()
         del client
         gc.collect()
-        until(lambda: not any(one.is_alive() for one in keeper))
+        wait_until(lambda: not any(one.is_alive() for one in keeper))
 
     def test_closing_ends_the_thread(self, cluster: FakeCluster) -> None:
         with Client(cluster.addresses) as client:
             client.incr("n")
             keeper = [one for one in threading.enumerate() if one.name == "raftkv-session"]
-        until(lambda: not any(one.is_alive() for one in keeper))
+        wait_until(lambda: not any(one.is_alive() for one in keeper))
 
     def test_a_process_that_is_forked_off_has_a_session_of_its_own(
         self, cluster: FakeCluster
@@ -452,7 +446,7 @@ class TestKeeper:
             client.within(5).get("n")
         assert client.within(5).incr("n") == 2
         assert client.within(5).outcome(caught.value) == Outcome(applied=False)
-        until(lambda: client.within(5).incr("n") and list(cluster.sessions.open[1][0]) > [2])
+        wait_until(lambda: client.within(5).incr("n") and list(cluster.sessions.open[1][0]) > [2])
 
     def test_a_session_is_kept_alive_and_replaced(
         self, cluster: FakeCluster, connect: Connect
@@ -465,7 +459,7 @@ class TestKeeper:
             client.get("n")  # lets the loop of the asynchronous client run
             return any(words[2] == b"KEEPALIVE" for words in cluster.sessions.asked)
 
-        until(kept)
+        wait_until(kept)
         cluster.sessions.open.clear()
         assert client.incr("n") == 2
 
@@ -480,10 +474,7 @@ async def test_a_cancelled_write_leaves_the_window(cluster: FakeCluster) -> None
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        end_s = time.monotonic() + 10
-        while not any(words[1] == b"OUTCOME" for words in cluster.sessions.asked):
-            assert time.monotonic() < end_s
-            await asyncio.sleep(0.01)
+        await until(lambda: any(words[1] == b"OUTCOME" for words in cluster.sessions.asked))
         assert await client.incr("n") == 2
 
 

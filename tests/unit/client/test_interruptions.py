@@ -9,7 +9,6 @@ from __future__ import annotations
 import gc
 import itertools
 import sys
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -22,6 +21,7 @@ from raftkv import Client, Watch
 from tests.support.client.interrupted import Interrupted
 from tests.support.client.watch_messages import accepted, events, progress, watching
 from tests.support.server.serving import serving
+from tests.support.waiting import wait_until
 
 CLIENT = str(Path(raftkv.client.__file__).parent)
 REVISIONS = [2, 3, 5]
@@ -120,7 +120,4 @@ def test_a_write_is_settled_though_waking_the_keeper_was_interrupted(
             with pytest.raises(Interrupted):
                 client.incr("n")
         assert client.incr("n") == 101
-        end_s = time.monotonic() + WAIT_S
-        while client._sessions.current._unfinished:
-            assert time.monotonic() < end_s
-            time.sleep(0.01)
+        wait_until(lambda: not client._sessions.current._unfinished, limit_s=WAIT_S)

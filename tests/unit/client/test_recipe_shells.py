@@ -22,17 +22,10 @@ from raftkv import AsyncClient, Client, ConnectionLostError, LeaseLostError, Loc
 from raftkv.client.calls import Call
 from tests.support.client.timing import TTL_S, WAIT_S
 from tests.support.server.serving import serving
+from tests.support.waiting import wait_until
 
 # It is believed for so long only after two renewals.
 KEPT_S = 2.3
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    """Wait for something that has to come true."""
-    end_s = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < end_s
-        time.sleep(0.01)
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +50,7 @@ def test_a_lease_is_kept_and_ends_with_its_keys(client: Client[bytes]) -> None:
         assert facts is not None
         assert facts["keys"] == [b"a", b"b"]
         began_s = time.monotonic()
-        wait_until(lambda: time.monotonic() - began_s > KEPT_S)
+        wait_until(lambda: time.monotonic() - began_s > KEPT_S, limit_s=WAIT_S)
         assert client.exists("a", "b") == 2
         assert 0 < lease.remaining() <= 0.9 * TTL_S
     assert client.exists("a", "b") == 0
@@ -73,7 +66,7 @@ def test_a_lease_is_kept_also_when_calls_take_all_connections(
         waiting = threading.Thread(target=narrow.blpop, args=("nothing",), kwargs={"timeout_s": 9})
         waiting.start()
         end_s = time.monotonic() + KEPT_S
-        wait_until(lambda: lease.lost.is_set() or time.monotonic() > end_s)
+        wait_until(lambda: lease.lost.is_set() or time.monotonic() > end_s, limit_s=WAIT_S)
         assert lease.remaining() > 0
         client.rpush("nothing", "something")
         waiting.join(WAIT_S)
@@ -103,7 +96,7 @@ def test_a_lease_without_its_owner_ends_in_time(client: Client[bytes]) -> None:
     lease_id = client.lease_grant(1000)
     client.set("a", "1", lease=lease_id)
     # Without a leader that moves time by itself only what goes through the log does.
-    wait_until(lambda: client.lease_ttl(lease_id) is None)
+    wait_until(lambda: client.lease_ttl(lease_id) is None, limit_s=WAIT_S)
     assert client.exists("a") == 0
     assert time.monotonic() - began_s > 0.9
 
@@ -462,7 +455,7 @@ def test_the_loss_of_a_shared_lease_is_told_to_whoever_holds_something(
     released.release()
     client.lease_revoke(lease.id)
     assert lease.lost.wait(WAIT_S)
-    wait_until(lambda: told)
+    wait_until(lambda: told, limit_s=WAIT_S)
     assert told == ["held"]
 
 

@@ -14,6 +14,7 @@ from raftkv.client import resolver
 from raftkv.client.resolver import HostCache
 from raftkv.errors import ConnectFailedError
 from tests.support.client.fake_cluster import FakeCluster
+from tests.support.waiting import wait_until
 
 WAIT_S = 20.0
 Found = list[tuple[Any, ...]]
@@ -99,10 +100,7 @@ def test_where_nobody_answers_any_more_is_looked_up_beside_its_use(server: Serve
     assert settle(known, "n:1") == ["127.0.0.1"]
     server.answers["n"] = "127.0.0.2"
     known.invalidate("n:1")
-    end_s = time.monotonic() + WAIT_S
-    while settle(known, "n:1") != ["127.0.0.2"]:
-        assert time.monotonic() < end_s
-        time.sleep(0.001)
+    wait_until(lambda: settle(known, "n:1") == ["127.0.0.2"], limit_s=WAIT_S)
     assert len(server.asked) == 2
 
 

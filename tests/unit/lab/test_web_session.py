@@ -17,6 +17,7 @@ from raftkv.lab.narration import Narration
 from raftkv.lab.run import LabFailedError
 from raftkv.lab.scenarios import SCENARIOS
 from raftkv.lab.web_session import InteractiveRun, Mode, WebSession
+from tests.support.waiting import until
 
 CHOSEN = [SCENARIOS["kill-leader"], SCENARIOS["partition"]]
 
@@ -76,13 +77,8 @@ class Visit:
         self.manual_faults: Any = FakeHands()
         self.session = WebSession(self.run, self.manual_faults, Narration(JsonView()), CHOSEN)
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(20):
-            while not condition():
-                await asyncio.sleep(0.001)
-
     async def until_mode(self, mode: Mode) -> None:
-        await self.until(lambda: self.session.mode is mode)
+        await until(lambda: self.session.mode is mode, limit_s=20)
 
 
 def visit(body: Callable[[Visit], Awaitable[None]]) -> Visit:
@@ -131,7 +127,7 @@ def test_a_verdict_in_between_lets_the_clients_go_on() -> None:
         visit.session.run_checks()
         with pytest.raises(RefusedError):
             visit.session.run_checks()
-        await visit.until(lambda: "load" in visit.run.done)
+        await until(lambda: "load" in visit.run.done, limit_s=20)
         assert visit.session.checks
         await visit.until_mode(Mode.FREE)
 
@@ -142,9 +138,9 @@ def test_what_hands_broke_is_mended_before_a_scenario_and_its_end_is_told() -> N
     async def body(visit: Visit) -> None:
         await visit.until_mode(Mode.FREE)
         visit.session.require_manual_faults().held.append(("kill", "n1"))
-        await visit.until(lambda: "watch" in visit.run.done)
+        await until(lambda: "watch" in visit.run.done, limit_s=20)
         visit.manual_faults.held.clear()
-        await visit.until(lambda: "whole" in visit.run.done)
+        await until(lambda: "whole" in visit.run.done, limit_s=20)
         visit.session.require_manual_faults().held.append(("kill", "n2"))
         visit.session.advance()
         await visit.until_mode(Mode.HELD)

@@ -10,6 +10,7 @@ import pytest
 from raftkv.observe.systemd import Notifier
 from tests.support.deploy.systemd import WAIT_S, NotifySocket
 from tests.support.fakes import FakeObserver
+from tests.support.waiting import until, wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="systemd is for Linux")
 
@@ -41,9 +42,7 @@ async def test_start_and_stop_are_reported(manager, watchdog_us):
 async def test_the_start_is_reported_only_after_the_replay(manager):
     notifier, replaying = notifier_for(manager.name), [False, True, True]
     notifier.serving(lambda: "behind", replaying.pop)
-    async with asyncio.timeout(10):
-        while replaying:
-            await asyncio.sleep(0.001)
+    await until(lambda: not replaying)
     notifier.stopping()
     sent = [("EXTEND_TIMEOUT_USEC" in one, "READY" in one) for one in manager.take()]
     assert sent[:3] == [(True, False), (True, False), (False, True)]
@@ -87,10 +86,7 @@ def test_only_progress_extends_the_start_timeout(manager):
         assert manager.wait_for("STATUS") == {"STATUS": "recovering"}
         for _ in range(2):
             assert manager.wait_for("EXTEND_TIMEOUT_USEC") == {"EXTEND_TIMEOUT_USEC": "300000000"}
-        end_s = time.monotonic() + WAIT_S
-        while len(polls) < 10:
-            assert time.monotonic() < end_s
-            time.sleep(0.001)
+        wait_until(lambda: len(polls) >= 10, limit_s=WAIT_S)
     assert manager.take() == []
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 import weakref
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -13,6 +12,7 @@ from typing import Any
 import pytest
 
 from raftkv.replica.event_loop import SyncWorker, SystemClock, ThreadWorker, TurnScheduler, run_jobs
+from tests.support.waiting import until
 
 
 class FakeReplica:
@@ -226,9 +226,7 @@ async def test_a_worker_holds_nothing_of_a_job_that_is_done() -> None:
     await asyncio.wait_for(done.wait(), 5)
     # One more pass of the loop releases the callback.
     await asyncio.sleep(0)
-    deadline = time.monotonic() + 5
-    while outcomes[0]() is not None and time.monotonic() < deadline:
-        await asyncio.sleep(0.001)
+    await until(lambda: outcomes[0]() is None, limit_s=5)
     assert outcomes[0]() is None
     worker.stop()
 

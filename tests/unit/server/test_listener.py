@@ -12,7 +12,6 @@ import select
 import socket
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -40,6 +39,7 @@ from tests.support.server.fake_replica import (
     members,
 )
 from tests.support.server.harness import encode
+from tests.support.waiting import wait_until
 
 WAIT_S = 10.0
 
@@ -171,13 +171,6 @@ class Raw:
 
     def __exit__(self, *_: object) -> None:
         self.socket.close()
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.002)
 
 
 class TestThirdPartyClients:
@@ -376,11 +369,11 @@ class TestBadInput:
 
     def test_truncated_requests_leave_nothing_behind(self, cluster: LiveCluster) -> None:
         service = cluster.listeners["n1"].service
-        until(lambda: not service.clients.by_number)
+        wait_until(lambda: not service.clients.by_number)
         for end in range(1, 30):
             with Raw(cluster.ports[0]) as client:
                 client.send(encode("SET", "truncated", "value")[:end])
-        until(lambda: not service.clients.by_number)
+        wait_until(lambda: not service.clients.by_number)
         with Raw(cluster.ports[0]) as client:
             assert client.ask("EXISTS", "truncated") == 0
 
@@ -449,7 +442,7 @@ class TestBadInput:
             with contextlib.suppress(OSError):
                 client.send(encode("GET", "k") * 200)
             statistics = cluster.listeners["n1"].statistics
-            until(lambda: statistics.connections_closed_slow == 1)
+            wait_until(lambda: statistics.connections_closed_slow == 1)
             with Raw(cluster.ports[0]) as other:
                 assert other.ask("PING") == b"PONG"
 
@@ -466,7 +459,7 @@ class TestLifecycle:
                 assert late.read() is EOFError
             for client in clients:
                 client.socket.close()
-            until(lambda: listener.connection_count == 0)
+            wait_until(lambda: listener.connection_count == 0)
             assert listener.statistics.connections_refused == 1
 
     @pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="has other names here")
@@ -502,7 +495,7 @@ class TestLifecycle:
                 assert idle.ask("PING") == b"PONG"
                 replica.automatic = False
                 busy.send(encode("SET", "a", "1"))
-                until(lambda: bool(replica.proposed))
+                wait_until(lambda: bool(replica.proposed))
                 drainer = threading.Thread(target=cluster.drain, args=["n1"])
                 drainer.start()
                 assert idle.read() is EOFError
@@ -520,9 +513,9 @@ class TestLifecycle:
             with Raw(cluster.ports[1]) as held, Raw(cluster.ports[1]) as stuck:
                 held.send(encode("GET", "a"))
                 service = cluster.listeners["n2"].service
-                until(lambda: len(service.context.holding.streams) == 1)
+                wait_until(lambda: len(service.context.holding.streams) == 1)
                 stuck.send(encode("RAFT", "SNAPSHOT"))
-                until(lambda: bool(cluster.replicas["n2"].snapshots))
+                wait_until(lambda: bool(cluster.replicas["n2"].snapshots))
                 cluster.drain("n2", 0.2)
                 assert held.read() == "NOTAPPLIED shutting down"
                 assert held.read() is EOFError
@@ -542,9 +535,9 @@ class TestLifecycle:
             service = cluster.listeners["n2"].service
             client = Raw(cluster.ports[1])
             client.send(encode("SET", "gone", "1"))
-            until(lambda: len(service.context.holding.streams) == 1)
+            wait_until(lambda: len(service.context.holding.streams) == 1)
             client.socket.close()
-            until(lambda: not service.context.holding.streams)
+            wait_until(lambda: not service.context.holding.streams)
             cluster.lead("n2")
             with Raw(cluster.ports[1]) as other:
                 assert other.ask("EXISTS", "gone") == 0

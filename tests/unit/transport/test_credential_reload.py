@@ -15,7 +15,8 @@ from raftkv.transport.peer_secret import PeerSecrets
 from raftkv.types import Member, NodeId
 from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import SECRET, Cluster, Node, make_nodes, run, until
+from tests.support.transport.wiring import SECRET, Cluster, Node, make_nodes, run
+from tests.support.waiting import until
 
 NOW = datetime.now(UTC)
 NEW = b"fedcba9876543210fedcba9876543210"

@@ -16,15 +16,8 @@ from raftkv.transport.handshake import Refusal, RefusalReason
 from raftkv.transport.resolver import CachedResolver
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import (
-    TIMING,
-    Cluster,
-    Node,
-    RawPeer,
-    member,
-    run,
-    until,
-)
+from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, member, run
+from tests.support.waiting import until
 
 
 def delays(count: int, *, refused: bool, seed: int = 1) -> list[float]:

@@ -12,16 +12,8 @@ import pytest
 from raftkv.transport.handshake import Handshake, HandshakeState, RefusalReason
 from raftkv.transport.link import KIND_PING, KIND_PONG
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import (
-    TIMING,
-    Cluster,
-    Node,
-    RawPeer,
-    make_nodes,
-    member,
-    run,
-    until,
-)
+from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, make_nodes, member, run
+from tests.support.waiting import until
 
 QUICK = replace(TIMING, tick_s=0.01, dead_ticks=1000, knock_ticks=1)
 

@@ -14,7 +14,8 @@ from raftkv.transport.handshake import RefusalReason
 from raftkv.transport.mesh_options import TlsContexts
 from tests.support.cluster.tls import make_certificates
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import TIMING, Cluster, Node, member, run, until
+from tests.support.transport.wiring import TIMING, Cluster, Node, member, run
+from tests.support.waiting import until
 
 HASTY = replace(TIMING, tick_s=0.01, dial_ticks=5, knock_ticks=2)
 

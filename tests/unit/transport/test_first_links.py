@@ -8,7 +8,8 @@ import pytest
 
 from raftkv.transport.first_links import FirstLinks
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import TIMING, Cluster, make_nodes, member, run, until
+from tests.support.transport.wiring import TIMING, Cluster, make_nodes, member, run
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(

@@ -32,16 +32,8 @@ from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.mesh_options import MeshTiming, TlsContexts
 from tests.support.free_ports import free_port
 from tests.support.programs import require_tool
-from tests.support.transport.wiring import (
-    TIMING,
-    Cluster,
-    Node,
-    RawPeer,
-    make_nodes,
-    member,
-    run,
-    until,
-)
+from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, make_nodes, member, run
+from tests.support.waiting import until
 
 QUICK_HANDSHAKE = dataclasses.replace(TIMING, tick_s=0.02, accept_ticks=5, dial_ticks=5)
 

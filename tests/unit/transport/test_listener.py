@@ -17,7 +17,8 @@ from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import HANDSHAKES_MAX, SocketListener
 from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import RawPeer, run, until
+from tests.support.transport.wiring import RawPeer, run
+from tests.support.waiting import until
 
 
 class Greeter(asyncio.Protocol):

@@ -22,8 +22,8 @@ from tests.support.transport.wiring import (
     member,
     numbers,
     run,
-    until,
 )
+from tests.support.waiting import until
 
 
 def test_three_nodes_link_once_each_and_learn_each_others_hello() -> None:

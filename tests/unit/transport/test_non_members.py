@@ -7,7 +7,8 @@ import dataclasses
 from raftkv.engine.ready import PeerHello
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Member
-from tests.support.transport.wiring import TIMING, Cluster, Node, make_nodes, run, until
+from tests.support.transport.wiring import TIMING, Cluster, Node, make_nodes, run
+from tests.support.waiting import until
 
 KNOCKING = dataclasses.replace(TIMING, tick_s=0.02, knock_ticks=5)
 

@@ -26,8 +26,8 @@ from tests.support.transport.wiring import (
     make_nodes,
     member,
     run,
-    until,
 )
+from tests.support.waiting import until
 
 BUSY = (PEER_BUSY, b"busy")
 

@@ -7,16 +7,8 @@ from dataclasses import replace
 from raftkv.encoding.framing import encode_frame
 from raftkv.transport.link import KIND_PING, REPORT_BYTES
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import (
-    TIMING,
-    Cluster,
-    Node,
-    RawPeer,
-    make_nodes,
-    member,
-    run,
-    until,
-)
+from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, make_nodes, member, run
+from tests.support.waiting import until
 
 NO_TICKS = replace(TIMING, tick_s=60)
 LONG = encode_frame(1, bytes(1000))

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from raftkv.transport.statistics import PEER_METRICS
-from tests.support.transport.wiring import Cluster, make_nodes, run, until
+from tests.support.transport.wiring import Cluster, make_nodes, run
+from tests.support.waiting import until
 
 
 def test_counters_have_the_documented_names_and_survive_their_links() -> None:

@@ -15,6 +15,7 @@ from raftkv.config.schema import TimingConfig
 from raftkv.server.net import disk_watchdog
 from raftkv.storage import disk
 from tests.support.server.harness import Node, encode
+from tests.support.waiting import until
 
 WAIT_S = 30.0
 HASTY = TimingConfig(heartbeat_ms=5, election_timeout_ms=(20, 30))
@@ -45,12 +46,6 @@ def events(node: Node) -> list[str]:
     return [name for name, _ in node.observer.events]
 
 
-async def until(condition) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():
-            await asyncio.sleep(0.002)
-
-
 def test_clients_and_peers_are_sent_away_until_the_disk_returns(monkeypatch) -> None:
     returns = threading.Event()
     monkeypatch.setattr(disk, "sync_data", lambda _: returns.wait(WAIT_S))
@@ -69,13 +64,13 @@ def test_clients_and_peers_are_sent_away_until_the_disk_returns(monkeypatch) -> 
         node.network.descriptors = lambda: [link.fileno()]
         address = node.listener.addresses[0]
         with socket.create_connection(address, WAIT_S) as client, ThreadPoolExecutor(1) as thread:
-            await until(lambda: node.listener.connection_count)
+            await until(lambda: node.listener.connection_count, limit_s=WAIT_S)
             client.sendall(encode("SET", "late", "1"))
             seen = thread.submit(meanwhile, client, address)
             disk.RealFile(-1, "wal").sync()
             assert seen.result() == [b"", b"", disk_watchdog.DISK_STALLED_REPLY]
-        await until(lambda: "disk_resumed" in events(node))
-        await until(lambda: not node.listener.connection_count)
+        await until(lambda: "disk_resumed" in events(node), limit_s=WAIT_S)
+        await until(lambda: not node.listener.connection_count, limit_s=WAIT_S)
         assert events(node).count("disk_stalled") == 1
         assert node.client().ask("GET late") is None
         reader, writer = await asyncio.open_connection(*address)
