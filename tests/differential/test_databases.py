@@ -1,12 +1,11 @@
 """Random requests in several databases get the replies of Redis, through a whole connection."""
 
 import random
-import socket
 
-import hiredis
 import pytest
 
-from tests.support.server.harness import Node, encode
+from tests.support.cluster.wire import Wire, encode
+from tests.support.server.harness import Node
 
 # Each `k` becomes a key, and each `d` a database.
 FORMS = (
@@ -26,18 +25,12 @@ CHOICES = {"k": ("a", "b", "c", "e"), "d": ("0", "1", "15")}
 @pytest.mark.parametrize("seed", range(3))
 def test_random_requests(redis_connection, seed):
     redis_connection.call(b"FLUSHALL")
-    chance, client, reader = random.Random(seed), Node().client(), hiredis.Reader(replyError=str)
-    with socket.socket(socket.AF_UNIX) as redis:
-        redis.settimeout(30)
-        redis.connect(redis_connection.path)
+    chance, client = random.Random(seed), Node().client()
+    with Wire(redis_connection.address, error=str) as redis:
         for number in range(2000):
             form = chance.choice(FORMS).split()
             words = [chance.choice(CHOICES.get(word, (word,))) for word in form]
-            redis.sendall(encode(*words))
-            while (theirs := reader.gets()) is False:
-                data = redis.recv(65536)
-                assert data, "Redis has closed the connection"
-                reader.feed(data)
+            theirs = redis.call(*words)
             ours = client.ask(encode(*words))
             if words[0] == "KEYS":
                 ours, theirs = sorted(ours), sorted(theirs)

@@ -65,7 +65,7 @@ def test_a_value_moves_there_and_back(pair: Pair, kind: str, number: int) -> Non
             pair.redis.call(b"CONFIG", b"SET", name, setting)
         for _ in range(4 if kind == "stream" else 12):
             pair.redis.call(b"DEL", b"k")
-            pair.redis.call_all(
+            pair.redis.pipeline(
                 stream_requests(source) if kind == "stream" else value_requests(source, kind)
             )
             _move(pair)

@@ -61,7 +61,7 @@ class Sides(SideBySide):
 @contextlib.contextmanager
 def listening(program):
     with running_redis(program, "--notify-keyspace-events", "EAn") as redis:
-        subscriber = RedisConnection(redis.path)
+        subscriber = RedisConnection(redis.address)
         with contextlib.closing(subscriber):
             subscriber.call(b"PSUBSCRIBE", b"__keyevent@*")
             yield Sides(redis, subscriber)
@@ -120,7 +120,7 @@ def test_random_requests_alone_and_in_transactions(redis_server):
                 sides.their(*requests[0])
                 sides.ours.call(*requests[0])
             else:
-                sides.redis[2].call_all([[b"MULTI"], *requests, [b"EXEC"]])
+                sides.redis[2].pipeline([[b"MULTI"], *requests, [b"EXEC"]])
                 sides.ours.call_multi(requests)
             sides.check_events(requests)
         assert len(sides.seen) > 40

@@ -48,7 +48,7 @@ def check(request, server):
     ours = StoreUnderTest()
     ours.protocol = request.param
     apply(ours.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
-    server.call_all([(b"FLUSHALL",), (b"HELLO", b"%d" % ours.protocol)])
+    server.pipeline([(b"FLUSHALL",), (b"HELLO", b"%d" % ours.protocol)])
 
     def check(*args):
         theirs = comparable(args, server.call(*args))

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster.wire import encode
 from tests.support.differential.pair import words
 from tests.support.differential.redis_process import RedisConnection
 from tests.support.differential.replies import read_reply
-from tests.support.server.harness import Client, Node, encode
+from tests.support.server.harness import Client, Node
 
 # One test a line: what connections 1, 2, ... send, in order. Without a number it is 1.
 SCRIPTS = r"""
@@ -92,7 +93,7 @@ def test_connections_see_what_they_see_in_redis(
             assert found is not None
             name, request = found[1] or "1", words(found[2])
             if name not in theirs:
-                theirs[name] = RedisConnection(redis_connection.path)
+                theirs[name] = RedisConnection(redis_connection.address)
                 if protocol == 3:
                     theirs[name].call(b"HELLO", b"3")
             expected = theirs[name].call(*request)

@@ -6,8 +6,9 @@ from functools import partial
 
 import hiredis
 
-from raftkv.client.protocol import encode_request, split_address
+from raftkv.client.protocol import split_address
 from tests.support import waiting
+from tests.support.cluster.wire import AsyncWire
 
 WAIT_S = 60.0
 
@@ -119,31 +120,8 @@ class FakeCluster:
             streams = await asyncio.open_unix_connection(address)
         else:
             streams = await asyncio.open_connection(*split_address(address), **options)
-        self._clients.append(PlainClient(*streams))
+        self._clients.append(AsyncWire(*streams, WAIT_S))
         return self._clients[-1]
-
-
-class PlainClient:
-    def __init__(self, reader, writer):
-        self.reader, self.writer = reader, writer
-        self._parser = hiredis.Reader()
-
-    def send(self, *request):
-        self.writer.write(encode_request(request))
-
-    async def reply(self):
-        """Return the next reply, or None if the connection has closed."""
-        with contextlib.suppress(ConnectionError):
-            async with asyncio.timeout(WAIT_S):
-                while (reply := self._parser.gets()) is False:
-                    if not (data := await self.reader.read(65536)):
-                        return None
-                    self._parser.feed(data)
-                return reply
-
-    async def call(self, *request):
-        self.send(*request)
-        return await self.reply()
 
 
 until = partial(waiting.until, limit_s=WAIT_S)

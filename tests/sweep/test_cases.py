@@ -25,7 +25,7 @@ def test_the_examples_of_commands_on_keys_succeed():
     apply(store.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
     for row in ON_KEYS:
         for case in cases_of(row, varied=False):
-            *_, reply = store.call_all([(b"FLUSHALL",), *case.fixtures(), case.words])
+            *_, reply = store.pipeline([(b"FLUSHALL",), *case.fixtures(), case.words])
             if isinstance(reply, Failed):
                 failed[case.words] = reply.text
     # Access frequencies are not tracked.

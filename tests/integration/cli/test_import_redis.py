@@ -68,11 +68,11 @@ def filled(redis: RedisConnection) -> RedisConnection:
         kind = KINDS[number % len(KINDS)]
         requests = stream_requests(source) if number % 9 == 8 else value_requests(source, kind)
         key = b"key %d" % number
-        redis.call_all([[key if word == b"k" else word for word in one] for one in requests])
+        redis.pipeline([[key if word == b"k" else word for word in one] for one in requests])
         if number % 3 == 0:
             redis.call(b"PEXPIRE", key, b"90000000")
-    redis.call_all([[b"SET", b"small %d" % number, b"v"] for number in range(1500)])
-    redis.call_all([[b"SELECT", b"5"], [b"SET", b"other", b"x"], [b"SELECT", b"0"]])
+    redis.pipeline([[b"SET", b"small %d" % number, b"v"] for number in range(1500)])
+    redis.pipeline([[b"SELECT", b"5"], [b"SET", b"other", b"x"], [b"SELECT", b"0"]])
     return redis
 
 
@@ -233,7 +233,7 @@ def test_an_append_only_directory_gives_what_redis_has(redis_server, address, ou
             requests = stream_requests(source) if number % 6 == 5 else value_requests(source, kind)
             key = b"key %d" % number
             named = [[key if word == b"k" else word for word in one] for one in requests]
-            redis.call_all(
+            redis.pipeline(
                 [[b"MULTI"], *named, [b"PEXPIRE", key, b"1"], [b"PERSIST", key], [b"EXEC"]]
             )
         for _ in range(2):

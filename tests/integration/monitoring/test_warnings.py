@@ -12,13 +12,8 @@ import pytest
 
 from tests.support.cluster.processes import WAIT_S, Cluster, run_raftkv
 from tests.support.cluster.stalls import STEADY, set_all, wait_for_log
-from tests.support.cluster.tls import (
-    EncryptedWire,
-    address_of,
-    client_context,
-    encrypt,
-    make_certificates,
-)
+from tests.support.cluster.tls import address_of, client_context, encrypt, make_certificates
+from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
 
@@ -119,7 +114,7 @@ def test_the_ages_of_backups_are_told_and_outlast_the_leader_and_its_disk(tmp_pa
         now_ms = cluster.wait_until_converged()["log_time_ms"]
 
         def report(kind, hours_ago):
-            with EncryptedWire(address_of(follower), client_context(certificates)) as wire:
+            with Wire(address_of(follower), client_context(certificates)) as wire:
                 assert wire.call("AUTH", "job", "secret") == b"OK"
                 time_ms = now_ms - int(hours_ago * 3_600_000)
                 assert wire.call("RAFT", "BACKUP", "DONE", kind, time_ms) == b"OK"

@@ -13,7 +13,7 @@ import pytest
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.tls import certificate_settings, client_context, make_certificates
-from tests.support.server.harness import encode
+from tests.support.cluster.wire import encode
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page as BrowserPage

@@ -151,19 +151,19 @@ def test_every_role_answers_over_tls_and_a_certificate_is_provisional_without_a_
         cluster.wait_until_converged()
 
         def all_report_to(node):
-            with tls.EncryptedWire(tls.address_of(node), context) as wire:
+            with Wire(tls.address_of(node), context) as wire:
                 reply = wire.call("RAFT", "ON", "*", "RAFT", "TOP")
             return isinstance(reply, list) and [*map(type, reply[1::2])] == [list] * 4
 
         cluster.wait_until(lambda: all_report_to(observer) and all_report_to(witness), "reports")
         for node, role in ((observer, b"observer"), (witness, b"witness")):
-            with tls.EncryptedWire(tls.address_of(node), context) as wire:
+            with Wire(tls.address_of(node), context) as wire:
                 fields = wire.call("RAFT", "TOP")
             assert fields[fields.index(b"role") + 1] == role
         for node in cluster.nodes:
             node.kill()
         observer.start()
-        with tls.EncryptedWire(tls.address_of(observer), context) as wire:
+        with Wire(tls.address_of(observer), context) as wire:
             assert wire.call("ACL", "WHOAMI") == tls.CLIENT.encode()
             assert wire.call("RAFT", "READS", "STALE") == b"OK"
             assert str(wire.call("GET", "key")).startswith("CLUSTERDOWN no leader has confirmed")

@@ -13,13 +13,13 @@ import pytest
 from raftkv.deploy.ca import write_certificates
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.tls import (
-    EncryptedWire,
     address_of,
     certificate_settings,
     client_context,
     encrypt,
     make_certificates,
 )
+from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
 
@@ -82,7 +82,7 @@ def test_a_cluster_gets_tls_node_by_node(tmp_path: Path) -> None:
 
 def served_by(node: ClusterNode, context: ssl.SSLContext) -> int:
     """Return the serial number of the certificate that clients are shown."""
-    with EncryptedWire(address_of(node), context) as wire:
+    with Wire(address_of(node), context) as wire:
         certificate = wire.socket.getpeercert()  # type: ignore[attr-defined]
         return int(certificate["serialNumber"], 16)
 

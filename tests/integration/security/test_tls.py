@@ -17,14 +17,7 @@ import uvloop
 from raftkv import AsyncClient, Client, ConnectFailedError
 from tests.support.cluster.processes import PATIENT, Cluster, run_raftkv
 from tests.support.cluster.stalls import STEADY
-from tests.support.cluster.tls import (
-    CLIENT,
-    EncryptedWire,
-    address_of,
-    client_context,
-    encrypt,
-    make_certificates,
-)
+from tests.support.cluster.tls import CLIENT, address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode, split_address
 from tests.support.programs import require_tool
 
@@ -48,7 +41,7 @@ def test_the_same_keys_are_there_on_both_ports(cluster: Cluster, certificates: P
     context = client_context(certificates)
     value = bytes(range(256)) * 4096
     for node in cluster.nodes:
-        with EncryptedWire(address_of(node), context) as wire:
+        with Wire(address_of(node), context) as wire:
             assert wire.call("RAFT", "ROUTING", "proxy") == b"OK"
             assert wire.call("SET", f"from {node.id}", value) == b"OK"
             assert wire.call("GET", f"from {node.id}") == value
@@ -152,7 +145,7 @@ def test_each_client_is_told_the_ports_that_it_can_use(
     leader = cluster.wait_for_leader()
     follower = cluster.others(leader)[0]
     context = client_context(certificates)
-    with Wire(follower.client) as plain, EncryptedWire(address_of(follower), context) as encrypted:
+    with Wire(follower.client) as plain, Wire(address_of(follower), context) as encrypted:
         for wire, address in ((plain, lambda node: node.client), (encrypted, address_of)):
             of_leader = address(leader)
             (slots,) = wire.call("CLUSTER", "SLOTS")
@@ -184,7 +177,7 @@ def test_a_node_passes_on_what_the_leader_has_no_port_for(
         node.start()
         cluster.wait_until_caught_up(node)
         context = client_context(certificates)
-        with EncryptedWire(address_of(node), context) as wire:
+        with Wire(address_of(node), context) as wire:
             assert wire.call("SET", "a", "1") == b"OK"
             assert wire.call("GET", "a") == b"1"
             (slots,) = wire.call("CLUSTER", "SLOTS")
@@ -228,7 +221,7 @@ def test_a_cluster_without_any_port_for_others(tmp_path: Path, certificates: Pat
 
 def test_a_client_that_reads_nothing_is_cut_off(cluster: Cluster, certificates: Path) -> None:
     leader = cluster.wait_for_leader()
-    with EncryptedWire(address_of(leader), client_context(certificates)) as wire:
+    with Wire(address_of(leader), client_context(certificates)) as wire:
         assert wire.call("SET", "large", bytes(2_000_000)) == b"OK"
         wire.socket.sendall(encode("GET", "large") * 200)
         cluster.wait_until(lambda: "client_too_slow" in leader.log_text(), "it is cut off")
@@ -254,12 +247,12 @@ def test_a_client_may_show_a_certificate_but_no_other_one(
     cluster: Cluster, certificates: Path, tmp_path: Path
 ) -> None:
     address = address_of(cluster.nodes[0])
-    with EncryptedWire(address, client_context(certificates, name=CLIENT)) as wire:
+    with Wire(address, client_context(certificates, name=CLIENT)) as wire:
         assert wire.call("PING") == b"PONG"
     stranger = client_context(certificates)
     others = make_certificates(tmp_path)
     stranger.load_cert_chain(others / f"{CLIENT}.pem", others / f"{CLIENT}-key.pem")
-    with pytest.raises(OSError), EncryptedWire(address, stranger) as wire:
+    with pytest.raises(OSError), Wire(address, stranger) as wire:
         wire.call("PING")
 
 
@@ -276,12 +269,12 @@ def test_who_is_no_longer_trusted_is_disconnected_and_the_others_stay(tmp_path: 
         trusted, withdrawn = client_context(ours, name=CLIENT), client_context(theirs, name=CLIENT)
         withdrawn.load_verify_locations(authorities)
         plain = Wire(cluster.wait_for_leader().client)
-        with EncryptedWire(address, trusted) as kept, EncryptedWire(address, withdrawn) as ended:
+        with Wire(address, trusted) as kept, Wire(address, withdrawn) as ended:
             assert kept.call("SET", "a", "1") == ended.call("SET", "a", "1") == b"OK"
             authorities.write_text(server)
             assert ended.read_to_end(60) == b""
             assert kept.call("GET", "a") == plain.call("GET", "a") == b"1"
-            with pytest.raises(OSError), EncryptedWire(address, withdrawn) as refused:
+            with pytest.raises(OSError), Wire(address, withdrawn) as refused:
                 refused.call("PING")
         plain.close()
 
@@ -292,7 +285,7 @@ def test_who_speaks_the_wrong_language_is_named_once(cluster: Cluster, certifica
         with Wire(address_of(node)) as wire, pytest.raises(OSError):
             wire.call("PING")
         with pytest.raises(ssl.SSLError):
-            EncryptedWire(node.client, client_context(certificates))
+            Wire(node.client, client_context(certificates))
     cluster.wait_until(lambda: "tls_on_plain_port" in node.log_text(), "a line in the log")
     log = node.log_text()
     assert log.count("this port requires TLS") == 1
@@ -306,7 +299,7 @@ def test_half_open_connections_take_nobodys_place(cluster: Cluster, certificates
     try:
         for one in silent[::2]:
             one.sendall(b"\x16\x03\x01")
-        with EncryptedWire(address_of(node), client_context(certificates)) as wire:
+        with Wire(address_of(node), client_context(certificates)) as wire:
             assert wire.call("PING") == b"PONG"
     finally:
         for one in silent:

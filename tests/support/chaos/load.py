@@ -30,7 +30,7 @@ from typing import Any
 import hiredis
 import uvloop
 
-from tests.support.cluster.wire import Endpoint, access_of
+from tests.support.cluster.wire import AsyncWire, Endpoint, access_of
 from tests.support.linearizability.history import Operation, Outcome, Value, value_of
 from tests.support.linearizability.retirement import KeyRetirement
 
@@ -126,47 +126,9 @@ def judge(reply: Any) -> Outcome | None:
     return Outcome.UNKNOWN if word == "UNKNOWN" else None
 
 
-class Connection:
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader = reader
-        self._writer = writer
-        self._replies = hiredis.Reader()
-
-    @classmethod
-    async def open(cls, address: str) -> Connection:
-        host, _, port = address.rpartition(":")
-        access = access_of(address)
-        async with asyncio.timeout(LOGIN_TIMEOUT_S if access else CONNECT_TIMEOUT_S):
-            context = access and access.context
-            connection = cls(*await asyncio.open_connection(host, int(port), ssl=context))
-            if access:
-                try:
-                    connection.send(access.login)
-                    access.check_login(await connection.read())
-                except BaseException:
-                    connection.close()
-                    raise
-            return connection
-
-    def send(self, data: bytes) -> None:
-        self._writer.write(data)
-
-    async def read(self) -> Any:
-        """Return the next reply.
-
-        Raises:
-            OSError: The connection ended.
-        """
-        while (reply := self._replies.gets()) is False:
-            data = await self._reader.read(65536)
-            if not data:
-                raise ConnectionError("closed")
-            self._replies.feed(data)
-        return reply
-
-    def close(self) -> None:
-        # Closing TLS in order would wait for a node that may be frozen.
-        self._writer.transport.abort()
+async def _connect(address: str) -> AsyncWire:
+    async with asyncio.timeout(LOGIN_TIMEOUT_S if access_of(address) else CONNECT_TIMEOUT_S):
+        return await AsyncWire.open(address)
 
 
 class Recorder:
@@ -222,7 +184,7 @@ class Client:
             self._settings.append(("RAFT", "READS", "lease"))
         self._patience_s = patience_s
         self._address = dice.choice(load.addresses)
-        self._connection: Connection | None = None
+        self._connection: AsyncWire | None = None
         self._numbers = itertools.count(1)
 
     async def run(self) -> None:
@@ -255,11 +217,11 @@ class Client:
             return (self._dice.randint(1, 9),)
         return (f"{self.name}.{next(self._numbers)};",) if kind == "append" else ()
 
-    async def _connected(self) -> Connection | None:
+    async def _connected(self) -> AsyncWire | None:
         if self._connection is None:
             connection = None
             try:
-                connection = await Connection.open(self._address)
+                connection = await _connect(self._address)
                 for words in self._settings:
                     connection.send(hiredis.pack_command(words))
                     async with asyncio.timeout(CONNECT_TIMEOUT_S):
@@ -280,7 +242,7 @@ class Client:
         self._address = address or self._dice.choice(self._load.addresses)
 
     async def perform(
-        self, connection: Connection, kind: str, key: str, arguments: tuple[Value, ...]
+        self, connection: AsyncWire, kind: str, key: str, arguments: tuple[Value, ...]
     ) -> Outcome:
         """Send one operation, record it, and return its outcome."""
         recorder = self._load.recorder
@@ -481,7 +443,7 @@ class Load:
         return older[0]
 
     async def lie_about(
-        self, kind: str, connection: Connection, key: str, arguments: tuple[Value, ...]
+        self, kind: str, connection: AsyncWire, key: str, arguments: tuple[Value, ...]
     ) -> Value:
         """Return the result that an unsent write would have had, or None if unknown."""
         if kind == "set":
@@ -508,7 +470,7 @@ class Probe:
         self._load = load
         self._name = name
         self._address = address
-        self._connection: Connection | None = None
+        self._connection: AsyncWire | None = None
 
     def connect(self) -> bool:
         """Connect and send one request; return whether it succeeded."""
@@ -516,7 +478,7 @@ class Probe:
 
     async def _connect(self) -> bool:
         try:
-            self._connection = await Connection.open(self._address)
+            self._connection = await _connect(self._address)
             return (await self._read_all(1.0))["ok"] > 0
         except (OSError, TimeoutError):
             return False
@@ -561,5 +523,5 @@ class Probe:
             self._load.submit(_close(connection)).result()
 
 
-async def _close(connection: Connection) -> None:
+async def _close(connection: AsyncWire) -> None:
     connection.close()

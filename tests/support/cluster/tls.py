@@ -8,7 +8,6 @@ from pathlib import Path
 
 from raftkv.deploy.ca import write_certificates
 from tests.support.cluster.processes import Cluster, ClusterNode
-from tests.support.cluster.wire import Wire
 
 # TLS ports lie below the ports of clusters and above those of labs.
 _TLS_STEP = -2600
@@ -56,12 +55,3 @@ def client_context(certificates: Path, *, name: str = "") -> ssl.SSLContext:
     if name:
         context.load_cert_chain(certificates / f"{name}.pem", certificates / f"{name}-key.pem")
     return context
-
-
-class EncryptedWire(Wire):
-    """The same as `Wire`, over TLS."""
-
-    def __init__(self, address: str, context: ssl.SSLContext) -> None:
-        super().__init__(address)
-        host = address.rpartition(":")[0]
-        self.socket = context.wrap_socket(self.socket, server_hostname=host)

@@ -6,6 +6,8 @@ parsed by hiredis; errors are returned as `hiredis.ReplyError`, not raised.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import select
 import socket
 import ssl
@@ -13,7 +15,6 @@ import time
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 from urllib.parse import quote
 
@@ -81,8 +82,26 @@ def url_of(address: str) -> str:
     return f"rediss://{login}@{address}?ssl_ca_certs={quote(str(access.cacert))}"
 
 
+def take_replies(reader: hiredis.Reader, data: bytes | bytearray) -> list[Any]:
+    """Feed bytes to a parser, and return the replies that are now complete."""
+    reader.feed(bytes(data))
+    replies = []
+    while (reply := reader.gets()) is not False:
+        replies.append(reply)
+    return replies
+
+
+class ClosedError(ConnectionError):
+    """The server closed the connection in order, without a reset."""
+
+
 class Wire:
-    """One connection to one node; for an `Endpoint`, over TLS and logged in.
+    """One connection to one server; for an `Endpoint`, over TLS and logged in.
+
+    Args:
+        address: `host:port`, or the path of a Unix socket.
+        tls: The TLS context for an address that is no `Endpoint`.
+        error: The type of error replies.
 
     Raises:
         OSError: The connection failed.
@@ -91,31 +110,38 @@ class Wire:
     def __init__(
         self,
         address: str,
+        tls: ssl.SSLContext | None = None,
         *,
         timeout_s: float = REPLY_TIMEOUT_S,
         connect_timeout_s: float = CONNECT_TIMEOUT_S,
+        error: type = ReplyError,
     ) -> None:
         self.address = address
-        self.socket = socket.create_connection(split_address(address), connect_timeout_s)
-        self.socket.settimeout(timeout_s)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._reader = hiredis.Reader()
-        if access := access_of(address):
-            try:
+        self._reader = hiredis.Reader(replyError=error)
+        access = access_of(address)
+        if is_path := address.startswith("/"):
+            self.socket = socket.socket(socket.AF_UNIX)
+        else:
+            self.socket = socket.create_connection(split_address(address), connect_timeout_s)
+            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        try:
+            self.socket.settimeout(timeout_s)
+            if is_path:
+                self.socket.connect(address)
+            if tls := access.context if access else tls:
                 host, _ = split_address(address)
-                self.socket = access.context.wrap_socket(self.socket, server_hostname=host)
+                self.socket = tls.wrap_socket(self.socket, server_hostname=host)
+            if access:
                 self.send(access.login)
                 access.check_login(self.read())
-            except BaseException:
-                self.close()
-                raise
+        except BaseException:
+            self.socket.close()
+            raise
 
     def __enter__(self) -> Wire:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:
@@ -134,7 +160,7 @@ class Wire:
         while (reply := self._reader.gets()) is False:
             data = self.socket.recv(65536)
             if not data:
-                raise ConnectionError(f"{self.address} closed the connection")
+                raise ClosedError(f"{self.address} closed the connection")
             self._reader.feed(data)
         return reply
 
@@ -147,6 +173,14 @@ class Wire:
         """Send all requests at once and return their replies."""
         self.send(b"".join(encode(*request) for request in requests))
         return [self.read() for _ in requests]
+
+    def last_replies(self) -> list[Any]:
+        """Return the replies up to the orderly end of the connection."""
+        replies = []
+        with contextlib.suppress(ClosedError):
+            while True:
+                replies.append(self.read())
+        return replies
 
     def read_to_end(self, limit_s: float = REPLY_TIMEOUT_S) -> bytes:
         """Return every byte up to the end of the connection.
@@ -173,3 +207,43 @@ def call(address: str, *arguments: str | bytes | int, timeout_s: float = REPLY_T
     """Send one request over a new connection."""
     with Wire(address, timeout_s=timeout_s) as wire:
         return wire.call(*arguments)
+
+
+class AsyncWire:
+    """`Wire` for asyncio. Without `timeout_s`, the caller bounds each wait."""
+
+    def __init__(self, reader, writer, timeout_s: float | None = None) -> None:
+        self._stream, self.writer, self._timeout_s = reader, writer, timeout_s
+        self._reader = hiredis.Reader()
+
+    @classmethod
+    async def open(cls, address: str) -> AsyncWire:
+        access = access_of(address)
+        tls = access and access.context
+        wire = cls(*await asyncio.open_connection(*split_address(address), ssl=tls))
+        if access:
+            try:
+                wire.send(access.login)
+                access.check_login(await wire.read())
+            except BaseException:
+                wire.close()
+                raise
+        return wire
+
+    def close(self) -> None:
+        # Closing TLS in order would wait for a node that may be frozen.
+        self.writer.transport.abort()
+
+    def send(self, data: bytes) -> None:
+        self.writer.write(data)
+
+    async def read(self) -> Any:
+        while (reply := self._reader.gets()) is False:
+            if not (data := await asyncio.wait_for(self._stream.read(65536), self._timeout_s)):
+                raise ClosedError("closed")
+            self._reader.feed(data)
+        return reply
+
+    async def call(self, *arguments: str | bytes | int) -> Any:
+        self.send(encode(*arguments))
+        return await self.read()

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-import socket
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from tests.support.cluster.wire import Wire
 from tests.support.differential.replies import Failed, Simple, read_reply
 from tests.support.waiting import wait_until
 
@@ -19,40 +19,19 @@ __all__ = ["Failed", "RedisConnection", "Simple", "running_redis"]
 START_SECONDS_MAX = 20.0
 
 
-class RedisConnection:
-    """One connection, in RESP2 until it says HELLO 3."""
+class RedisConnection(Wire):
+    """A `Wire` whose replies keep their RESP types, which hiredis does not tell apart."""
 
-    def __init__(self, path: str) -> None:
-        self.path = path
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._socket.settimeout(30)
-        try:
-            self._socket.connect(path)
-        except OSError:
-            self._socket.close()
-            raise
-        self._reader = self._socket.makefile("rb")
+    def __init__(self, address: str, timeout_s: float = 30) -> None:
+        super().__init__(address, timeout_s=timeout_s, connect_timeout_s=timeout_s)
+        self._file = self.socket.makefile("rb")
 
     def close(self) -> None:
-        self._reader.close()
-        self._socket.close()
-
-    def call(self, *arguments: bytes) -> Any:
-        """Send one request and return its reply."""
-        return self.call_all([arguments])[0]
+        self._file.close()
+        super().close()
 
     def read(self) -> Any:
-        """Return the next message."""
-        return read_reply(self._reader)
-
-    def call_all(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
-        """Send requests as a pipeline and return their replies."""
-        parts = []
-        for arguments in requests:
-            parts.append(b"*%d\r\n" % len(arguments))
-            parts += [b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments]
-        self._socket.sendall(b"".join(parts))
-        return [read_reply(self._reader) for _ in requests]
+        return read_reply(self._file)
 
 
 @contextlib.contextmanager
@@ -72,11 +51,10 @@ def running_redis(program: str, *settings: str) -> Iterator[RedisConnection]:
         stderr=subprocess.DEVNULL,
     )
     try:
-        connection = wait_until(lambda: _connect(path, process), "redis-server", START_SECONDS_MAX)
-        try:
+        with wait_until(
+            lambda: _connect(path, process), "redis-server", START_SECONDS_MAX
+        ) as connection:
             yield connection
-        finally:
-            connection.close()
     finally:
         process.terminate()
         process.wait(timeout=30)

@@ -181,7 +181,7 @@ def both_protocols(program: str) -> Iterator[SideBySide]:
 @contextlib.contextmanager
 def running_connection(first: RedisConnection) -> Iterator[RedisConnection]:
     """Open a second connection to the same server, in RESP3."""
-    second = RedisConnection(first.path)
+    second = RedisConnection(first.address)
     try:
         second.call(b"HELLO", b"3")
         yield second

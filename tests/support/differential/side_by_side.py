@@ -101,8 +101,8 @@ class SideBySide:
         if len(requests) == 1 and requests[0][0].decode().lower() in ALONE:
             self.check_alone(requests[0])
             return
-        expected = self.redis[self.protocol].call_all(requests)
-        actual = self.ours.call_all(requests)
+        expected = self.redis[self.protocol].pipeline(requests)
+        actual = self.ours.pipeline(requests)
         for request, theirs, our in zip(requests, expected, actual, strict=True):
             self._expect(request, theirs, our)
 
@@ -114,7 +114,7 @@ class SideBySide:
 
     def check_multi(self, requests: Sequence[Words]) -> None:
         """Send requests to both between MULTI and EXEC and compare the replies."""
-        expected = self.redis[self.protocol].call_all([[b"MULTI"], *requests, [b"EXEC"]])[1:]
+        expected = self.redis[self.protocol].pipeline([[b"MULTI"], *requests, [b"EXEC"]])[1:]
         actual = self.ours.call_multi(requests)
         for request, theirs, our in zip([*requests, [b"EXEC"]], expected, actual, strict=True):
             if not isinstance(theirs, list) or not isinstance(our, list):

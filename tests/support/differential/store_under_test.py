@@ -41,15 +41,15 @@ class StoreUnderTest:
         """Execute one request at the current wall time and return its reply."""
         return self.call_at(time.time_ns() // 1_000_000, *arguments)
 
-    def call_all(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+    def pipeline(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
         """Execute requests in one batch at the current wall time."""
-        return self.call_all_at(time.time_ns() // 1_000_000, requests)
+        return self.pipeline_at(time.time_ns() // 1_000_000, requests)
 
     def call_at(self, log_time_ms: int, *arguments: bytes) -> Any:
         """Execute one request at a chosen log time and return its reply."""
-        return self.call_all_at(log_time_ms, [arguments])[0]
+        return self.pipeline_at(log_time_ms, [arguments])[0]
 
-    def call_all_at(self, log_time_ms: int, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+    def pipeline_at(self, log_time_ms: int, requests: Sequence[Sequence[bytes]]) -> list[Any]:
         """Execute requests in one batch; a parse error becomes that request's reply."""
         seed = self.seeds.getrandbits(63)
         stored = [self._stored(list(arguments)) for arguments in requests]
@@ -87,7 +87,7 @@ class StoreUnderTest:
         """Execute a write in KV ONCE twice, and return the reply to the second copy."""
         session = b"%d" % self.call(b"KV", b"SESSION", b"OPEN")
         once = [b"KV", b"ONCE", session, b"1", b"1", *arguments]
-        return self.call_all([once, once, [b"KV", b"SESSION", b"CLOSE", session]])[1]
+        return self.pipeline([once, once, [b"KV", b"SESSION", b"CLOSE", session]])[1]
 
     def _waits(self, arguments: Sequence[bytes]) -> bool:
         """Whether the request would block, and return a null array on timeout."""

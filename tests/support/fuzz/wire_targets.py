@@ -39,9 +39,10 @@ from raftkv.transport.handshake import (
     Side,
 )
 from raftkv.types import NodeId
+from tests.support.cluster.wire import encode
 from tests.support.fuzz.target import Script, Target, chunks, signed, some
 from tests.support.observe.exchanges import Network
-from tests.support.server.harness import Cluster, encode
+from tests.support.server.harness import Cluster
 
 # ------------------------------------------------------------------------ RESP
 

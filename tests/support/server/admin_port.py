@@ -19,10 +19,11 @@ from raftkv.admin.pages import LivePages
 from raftkv.admin.server import AdminServer
 from raftkv.server.admin_auth import AdminLogins
 from raftkv.server.net.websocket_connection import WebSocketAcceptor
+from tests.support.cluster.wire import encode
 from tests.support.free_ports import free_port
 from tests.support.observe.exchanges import Network
 from tests.support.observe.statuses import LEADER
-from tests.support.server.harness import Node, encode
+from tests.support.server.harness import Node
 
 # The header that a local proxy adds when it forwards a remote browser's request.
 ELSEWHERE = {"X-Forwarded-For": "10.0.0.9"}

@@ -6,7 +6,8 @@ import shlex
 
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, prefix_of
-from tests.support.server.harness import Cluster, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster
 
 P1, P3 = prefix_of(1), prefix_of(3)
 

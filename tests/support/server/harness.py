@@ -25,6 +25,7 @@ from raftkv.config.schema import (
 from raftkv.server.listener import ClientListener
 from raftkv.server.net.connection import ClientConnection
 from raftkv.types import Configuration, MemberRole, NodeId
+from tests.support.cluster.wire import encode, take_replies
 from tests.support.fakes import FakeObserver
 from tests.support.server.fake_replica import (
     FakeNetwork,
@@ -33,12 +34,6 @@ from tests.support.server.fake_replica import (
     config_for,
     members,
 )
-
-
-def encode(*words: bytes | str) -> bytes:
-    """One request as an array of bulk strings."""
-    raw = [word.encode() if isinstance(word, str) else word for word in words]
-    return b"*%d\r\n" % len(raw) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in raw)
 
 
 def pipeline(*lines: str) -> bytes:
@@ -130,11 +125,8 @@ class Client:
 
     def replies(self) -> list[Any]:
         """Whole replies written since the last call; errors are strings."""
-        self._reader.feed(bytes(self.transport.written))
+        replies = take_replies(self._reader, self.transport.written)
         self.transport.written.clear()
-        replies = []
-        while (reply := self._reader.gets()) is not False:
-            replies.append(reply)
         return replies
 
     def ask(self, line: bytes | str) -> Any:

@@ -6,15 +6,15 @@ that changes its connection may get any number of replies, so RESET and a marker
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import Any, NamedTuple
 
 import hiredis
 
-from tests.support.cluster.wire import REPLY_TIMEOUT_S, split_address
-from tests.support.differential.replies import Failed, read_reply
+from tests.support.cluster.wire import REPLY_TIMEOUT_S
+from tests.support.differential.redis_process import RedisConnection
+from tests.support.differential.replies import Failed
 from tests.support.sweep.cases import PREFIXED, Case, Words
 from tests.support.sweep.contexts import Context
 from tests.support.sweep.examples import LIBRARY, SCRIPT
@@ -87,36 +87,28 @@ class Server:
             outcomes += self._pipeline(context, cases[len(outcomes) :])
         return outcomes
 
-    def _connect(self) -> socket.socket:
-        if not self._is_redis:
-            return socket.create_connection(split_address(self._address), REPLY_TIMEOUT_S)
-        connection = socket.socket(socket.AF_UNIX)
-        connection.settimeout(REPLY_TIMEOUT_S)
-        connection.connect(self._address)
-        return connection
-
     def _login(self, context: Context) -> list[Words]:
         return [*context.login(), *([] if self._is_redis else [(b"RAFT", b"ROUTING", b"proxy")])]
 
     def _pipeline(self, context: Context, cases: Sequence[Case]) -> Iterator[Outcome]:
-        with self._connect() as connection, connection.makefile("rb") as reader:
+        with RedisConnection(self._address, REPLY_TIMEOUT_S) as connection:
             start = [*self._login(context), *self._empty(), (b"SCRIPT", b"LOAD", SCRIPT)]
             start += _FUNCTIONS
             if not self._is_redis:
                 start += [(b"KV", b"SESSION", b"OPEN", b"TTL", b"60000")] * 2
-            connection.sendall(_encode([*start, _END]))
-            prepared = _until_marker(reader, [])
+            connection.send(_encode([*start, _END]))
+            prepared = _until_marker(connection, [])
             assert not any(isinstance(reply, Failed) for reply in prepared), prepared
             sessions = [b""] * 2 if self._is_redis else [b"%d" % one for one in prepared[-2:]]
             steps = [self._step(context, cases, place, sessions) for place in range(len(cases))]
             requests = [one for step in steps for part in step for one in part]
-            connection.sendall(_encode([*requests, *self._empty(), _END]))
+            connection.send(_encode([*requests, *self._empty(), _END]))
             for step in steps:
-                outcome = _receive(reader, step)
+                outcome = _receive(connection, step)
                 yield outcome
                 if outcome.failure:
                     return
-            last = _until_marker(reader, [])
+            last = _until_marker(connection, [])
             assert len(last) == len(self._empty()), f"surplus replies: {last}"
 
     def _empty(self) -> list[Words]:
@@ -161,12 +153,12 @@ class Server:
         return _Step(fixtures, before, request, after, _reads(case) if row.logged else [], last)
 
 
-def _receive(reader: Any, step: _Step) -> Outcome:
+def _receive(connection: RedisConnection, step: _Step) -> Outcome:
     def read(requests: list[Words], replies: list[Any]) -> list[Any]:
         if requests[-1:] == [_END]:
-            return _until_marker(reader, replies)
+            return _until_marker(connection, replies)
         for _ in requests:
-            replies.append(read_reply(reader))
+            replies.append(connection.read())
         return replies
 
     replies: list[Any] = []
@@ -220,7 +212,7 @@ def _encode(requests: Sequence[Words]) -> bytes:
     return b"".join(map(hiredis.pack_command, requests))
 
 
-def _until_marker(reader: Any, replies: list[Any]) -> list[Any]:
-    while (reply := read_reply(reader)) != _MARKER:
+def _until_marker(connection: RedisConnection, replies: list[Any]) -> list[Any]:
+    while (reply := connection.read()) != _MARKER:
         replies.append(reply)
     return replies

@@ -173,7 +173,7 @@ def running_sweep(directory: Path, redis_server: str) -> Iterator[Sweep]:
         user = (b"ACL", b"SETUSER", USER, *USER_RULES)
         assert cluster.wait_for_leader().call(*user) == b"OK"
         redis.call(*user)
-        yield Sweep(cluster, Server(redis.path, is_redis=True))
+        yield Sweep(cluster, Server(redis.address, is_redis=True))
 
 
 def main() -> int:

@@ -18,7 +18,8 @@ from collections import defaultdict
 
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.store import KvStore
-from tests.support.server.harness import Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Node
 
 CLIENTS = 50
 DEPTH = 16

@@ -27,13 +27,7 @@ from raftkv.cli.benchmark.load import Load, Requests, run_load
 from raftkv.client.protocol import Login
 from raftkv.client.tls import Tls
 from tests.support.cluster.processes import Cluster
-from tests.support.cluster.tls import (
-    EncryptedWire,
-    address_of,
-    client_context,
-    encrypt,
-    make_certificates,
-)
+from tests.support.cluster.tls import address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import Wire
 
 # Avoids elections on a busy machine.
@@ -118,7 +112,7 @@ class Bench:
             if variant == "without":
                 wire = Wire(leader.client)
             else:
-                wire = EncryptedWire(address_of(leader), context)
+                wire = Wire(address_of(leader), context)
             with wire:
                 assert wire.call("PING") == b"PONG"
         seconds = time.perf_counter() - start_s

@@ -227,7 +227,7 @@ def replies(asked=None):
     told = []
     for number, words in enumerate(requests(kinds) if asked is None else asked):
         store.protocol = 2 + number % 2
-        (reply,) = store.call_all_at(START_MS + number, [words])
+        (reply,) = store.pipeline_at(START_MS + number, [words])
         told.append((store.protocol, list(words), reply))
     return told
 

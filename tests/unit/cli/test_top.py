@@ -8,7 +8,8 @@ from rich.cells import cell_len
 from raftkv.cli.top.figures import Answer, figures_of, sample_of
 from raftkv.cli.top.layout import lines_of
 from raftkv.errors import ProtocolError
-from tests.support.server.harness import Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Node
 from tests.support.server.requests import settle
 
 

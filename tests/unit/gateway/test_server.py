@@ -10,6 +10,7 @@ import uvloop
 from raftkv.client.protocol import Login
 from raftkv.gateway import discovery, routing
 from raftkv.gateway.server import Gateway
+from tests.support.cluster.wire import encode
 from tests.support.gateway_nodes import FakeCluster, until
 
 
@@ -54,11 +55,12 @@ async def test_one_follower_is_enough_to_find_the_leader_and_its_successor(runne
 async def test_a_connection_closes_with_its_node_and_no_request_is_repeated(runner, cluster):
     async with Gateway(cluster.addresses) as gateway:
         client = await cluster.connect(gateway.address)
-        client.send(b"HANG")
+        client.send(encode(b"HANG"))
         await until(lambda: cluster.nodes[1].requests)
         cluster.leader = "n3"
         await cluster.nodes[1].kill()
-        assert await client.reply() is None
+        with pytest.raises(ConnectionError):
+            await client.read()
         assert await who(cluster, gateway) == b"n3"
     assert [node.requests for node in cluster.nodes] == [[], [[b"HANG"]], [[b"WHO"]]]
 
@@ -83,12 +85,12 @@ async def test_a_new_connection_is_held_through_an_election(runner, cluster, fau
         else:
             cluster.nodes[1].running.clear()
         client = await cluster.connect(gateway.address)
-        client.send(b"WHO")
-        client.send(b"ECHO", b"\xff\r\n" * 100_000)
+        client.send(encode(b"WHO"))
+        client.send(encode(b"ECHO", b"\xff\r\n" * 100_000))
         await asyncio.sleep(0.02)
         cluster.leader = "n1"
-        assert await client.reply() == b"n1"
-        assert await client.reply() == b"\xff\r\n" * 100_000
+        assert await client.read() == b"n1"
+        assert await client.read() == b"\xff\r\n" * 100_000
 
 
 @on_the_loop
@@ -113,7 +115,8 @@ async def test_clients_of_a_stranded_node_are_disconnected(runner, cluster, faul
             cluster.nodes[1].running.clear()
         else:
             cluster.nodes[1].is_cut_off = True
-        assert await client.reply() is None
+        with pytest.raises(ConnectionError):
+            await client.read()
 
 
 @on_the_loop
@@ -152,7 +155,7 @@ async def test_without_any_node_the_client_is_told_why(runner, cluster, caplog):
     await cluster.nodes[0].kill()
     async with Gateway(cluster.addresses[:1], hold_s=0.02) as gateway:
         await until(lambda: "cannot reach" in caplog.text)
-        error = str(await (await cluster.connect(gateway.address)).reply())
+        error = str(await (await cluster.connect(gateway.address)).read())
     assert error.startswith("CLUSTERDOWN the gateway found no node")
     assert f"{cluster.addresses[0]}: Connection refused" in error
 
@@ -214,9 +217,11 @@ async def test_it_warns_if_it_exposes_an_open_cluster(runner, cluster, caplog, p
 async def test_replies_arrive_after_the_client_has_stopped_sending(runner, cluster):
     async with Gateway(cluster.addresses) as gateway:
         client = await cluster.connect(gateway.address)
-        client.send(b"WHO")
+        client.send(encode(b"WHO"))
         client.writer.write_eof()
-        assert [await client.reply(), await client.reply()] == [b"n2", None]
+        assert await client.read() == b"n2"
+        with pytest.raises(ConnectionError):
+            await client.read()
 
 
 @on_the_loop
@@ -226,14 +231,14 @@ async def test_a_client_that_does_not_read_is_not_read_either(runner, cluster):
         client = await cluster.connect(gateway.address)
         assert await client.call(b"WHO") == b"n2"
         for count in range(1, 200):  # noqa: B007
-            client.send(b"ECHO", value)
+            client.send(encode(b"ECHO", value))
             try:
                 await asyncio.wait_for(client.writer.drain(), 0.05)
             except TimeoutError:
                 break
         assert count < 100, "the gateway buffers without bound"
         for _ in range(count):
-            assert await client.reply() == value
+            assert await client.read() == value
 
 
 @on_the_loop
@@ -241,7 +246,7 @@ async def test_connections_beyond_the_limit_are_refused(runner, cluster):
     async with Gateway(cluster.addresses, clients_max=1) as gateway:
         assert await who(cluster, gateway) == b"n2"
         client = await cluster.connect(gateway.address)
-        assert str(await client.reply()) == "ERR max number of clients reached"
+        assert str(await client.read()) == "ERR max number of clients reached"
 
 
 @on_the_loop

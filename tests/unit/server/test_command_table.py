@@ -13,9 +13,10 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import is_sliced, is_write
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.commands.registry import HANDLERS, PARSERS, standard_commands
+from tests.support.cluster.wire import encode
 from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
 from tests.support.server.command_table import ALL, PARSED, SINCE_7_2, TABLE, request_for
-from tests.support.server.harness import Node, encode
+from tests.support.server.harness import Node
 from tests.tools.absent_commands import is_newer, names
 
 

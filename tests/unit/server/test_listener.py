@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import hiredis
 import pytest
 import redis
 import redis.asyncio
@@ -29,6 +28,7 @@ from raftkv.config.schema import Limits, TimingConfig, WritesConfig
 from raftkv.server.diagnostics.process_memory import resident_bytes
 from raftkv.server.listener import ClientListener
 from raftkv.types import Configuration, NodeId
+from tests.support.cluster.wire import Wire, encode
 from tests.support.fakes import FakeObserver, RunningClock
 from tests.support.free_ports import free_port
 from tests.support.server.fake_replica import (
@@ -38,7 +38,6 @@ from tests.support.server.fake_replica import (
     config_for,
     members,
 )
-from tests.support.server.harness import encode
 from tests.support.waiting import wait_until
 
 WAIT_S = 10.0
@@ -143,34 +142,8 @@ def proxied() -> Iterator[LiveCluster]:
         yield cluster
 
 
-class Raw:
-    """A bare socket and the replies read from it."""
-
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=WAIT_S)
-        self._reader = hiredis.Reader(replyError=str)
-
-    def send(self, data: bytes) -> None:
-        self.socket.sendall(data)
-
-    def read(self) -> Any:
-        """Next reply, or EOF."""
-        while (reply := self._reader.gets()) is False:
-            data = self.socket.recv(1 << 16)
-            if not data:
-                return EOFError
-            self._reader.feed(data)
-        return reply
-
-    def ask(self, *words: bytes | str) -> Any:
-        self.send(encode(*words))
-        return self.read()
-
-    def __enter__(self) -> Raw:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.socket.close()
+def connect(port: int) -> Wire:
+    return Wire(f"127.0.0.1:{port}", timeout_s=WAIT_S, connect_timeout_s=WAIT_S, error=str)
 
 
 class TestThirdPartyClients:
@@ -294,17 +267,10 @@ class TestThirdPartyClients:
             assert finished.stdout.count("requests per second") >= 2
 
     def test_inline_and_half_close(self, cluster: LiveCluster) -> None:
-        with Raw(cluster.ports[0]) as client:
+        with connect(cluster.ports[0]) as client:
             client.send(b"PING\r\nSET inline 'a b'\r\nGET inline\nset inline 1\nINCR inline\r\n")
             client.socket.shutdown(socket.SHUT_WR)
-            assert [client.read() for _ in range(6)] == [
-                b"PONG",
-                b"OK",
-                b"a b",
-                b"OK",
-                2,
-                EOFError,
-            ]
+            assert client.last_replies() == [b"PONG", b"OK", b"a b", b"OK", 2]
 
 
 BAD_INPUT = {
@@ -338,48 +304,48 @@ class TestBadInput:
         self, name: str, cluster: LiveCluster
     ) -> None:
         data, text, closes = BAD_INPUT[name]
-        with Raw(cluster.ports[0]) as other, Raw(cluster.ports[0]) as client:
+        with connect(cluster.ports[0]) as other, connect(cluster.ports[0]) as client:
             client.send(data)
             assert client.read().startswith(text)
             if closes:
-                assert client.read() is EOFError
+                assert client.last_replies() == []
             else:
-                assert client.ask("PING") == b"PONG"
-            assert other.ask("PING") == b"PONG"
+                assert client.call("PING") == b"PONG"
+            assert other.call("PING") == b"PONG"
 
     @pytest.mark.parametrize("node", [0, 1], ids=["leader", "follower"])
     @pytest.mark.parametrize("first", ["POST / HTTP/1.1", "PUT / HTTP/1.1\r\nHost: 127.0.0.1:7001"])
     def test_no_line_of_an_http_request_is_a_command(
         self, proxied: LiveCluster, first: str, node: int
     ) -> None:
-        with Raw(proxied.ports[node]) as client:
+        with connect(proxied.ports[node]) as client:
             client.send(f"{first}\r\nContent-Length: 20\r\n\r\nSET of-a-page 1\r\n".encode())
-            replies = [str(reply) for reply in iter(client.read, EOFError)]
+            replies = [str(reply) for reply in client.last_replies()]
             assert replies.pop() == "ERR this port expects the Redis protocol, not HTTP"
             assert all(reply.startswith("ERR unknown command 'PUT'") for reply in replies)
-        with Raw(proxied.ports[0]) as client:
+        with connect(proxied.ports[0]) as client:
             client.send(encode("EXISTS", "of-a-page"))
             assert client.read() == 0
 
     def test_http_inside_of_a_transaction(self, cluster: LiveCluster) -> None:
-        with Raw(cluster.ports[0]) as client:
+        with connect(cluster.ports[0]) as client:
             client.send(b"MULTI\r\nPOST / HTTP/1.1\r\nEXEC\r\nSET of-a-page 1\r\n")
-            replies = [str(reply) for reply in iter(client.read, EOFError)]
+            replies = [str(reply) for reply in client.last_replies()]
             assert replies[1:] == ["ERR this port expects the Redis protocol, not HTTP"]
 
     def test_truncated_requests_leave_nothing_behind(self, cluster: LiveCluster) -> None:
         service = cluster.listeners["n1"].service
         wait_until(lambda: not service.clients.by_number)
         for end in range(1, 30):
-            with Raw(cluster.ports[0]) as client:
+            with connect(cluster.ports[0]) as client:
                 client.send(encode("SET", "truncated", "value")[:end])
         wait_until(lambda: not service.clients.by_number)
-        with Raw(cluster.ports[0]) as client:
-            assert client.ask("EXISTS", "truncated") == 0
+        with connect(cluster.ports[0]) as client:
+            assert client.call("EXISTS", "truncated") == 0
 
     def test_ten_thousand_tiny_requests_in_one_write(self, cluster: LiveCluster) -> None:
-        with Raw(cluster.ports[0]) as client:
-            client.ask("DEL", "tiny")
+        with connect(cluster.ports[0]) as client:
+            client.call("DEL", "tiny")
             sender = threading.Thread(
                 target=client.send, args=(encode("INCR", "tiny") * 5000 + b"PING\r\n" * 5000,)
             )
@@ -391,19 +357,19 @@ class TestBadInput:
     def test_large_values_in_small_pieces(self, cluster: LiveCluster) -> None:
         value = bytes(range(256)) * 4000
         data = encode("SET", "large", value)
-        with Raw(cluster.ports[0]) as client:
+        with connect(cluster.ports[0]) as client:
             for position in range(0, len(data), 10_000):
                 client.send(data[position : position + 10_000])
             assert client.read() == b"OK"
-            assert client.ask("GET", "large") == value
+            assert client.call("GET", "large") == value
 
     def test_declared_but_unsent_bytes_take_no_memory(self, cluster: LiveCluster) -> None:
         before = resident_bytes()
-        clients = [Raw(cluster.ports[0]) for _ in range(50)]
+        clients = [connect(cluster.ports[0]) for _ in range(50)]
         for client in clients:
             client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\nx")
-        with Raw(cluster.ports[0]) as other:
-            assert other.ask("PING") == b"PONG"
+        with connect(cluster.ports[0]) as other:
+            assert other.call("PING") == b"PONG"
         after = resident_bytes()
         for client in clients:
             client.socket.close()
@@ -423,40 +389,40 @@ class TestBadInput:
                     clients.enter_context(socket.create_connection(address, timeout=WAIT_S / 2))
         finally:
             release.set()
-        with Raw(cluster.ports[0]) as other:
-            assert other.ask("PING") == b"PONG"
+        with connect(cluster.ports[0]) as other:
+            assert other.call("PING") == b"PONG"
 
     def test_a_client_that_reads_gets_more_than_the_limit(self) -> None:
         with live(limits=Limits(output_buffer_bytes_max=8_000_000)) as cluster:
-            with Raw(cluster.ports[0]) as client:
+            with connect(cluster.ports[0]) as client:
                 value = b"x" * 1_000_000
-                assert client.ask("SET", "k", value) == b"OK"
+                assert client.call("SET", "k", value) == b"OK"
                 client.send(encode("GET", "k") * 100)
                 assert [client.read() for _ in range(100)] == [value] * 100
-                assert client.ask("PING") == b"PONG"
+                assert client.call("PING") == b"PONG"
 
     def test_a_client_that_does_not_read_is_cut_off(self) -> None:
         limits = Limits(output_buffer_bytes_max=8_000_000)
-        with live(limits=limits) as cluster, Raw(cluster.ports[0]) as client:
-            assert client.ask("SET", "k", b"x" * 1_000_000) == b"OK"
+        with live(limits=limits) as cluster, connect(cluster.ports[0]) as client:
+            assert client.call("SET", "k", b"x" * 1_000_000) == b"OK"
             with contextlib.suppress(OSError):
                 client.send(encode("GET", "k") * 200)
             statistics = cluster.listeners["n1"].statistics
             wait_until(lambda: statistics.connections_closed_slow == 1)
-            with Raw(cluster.ports[0]) as other:
-                assert other.ask("PING") == b"PONG"
+            with connect(cluster.ports[0]) as other:
+                assert other.call("PING") == b"PONG"
 
 
 class TestLifecycle:
     def test_counts_and_limit_of_clients(self) -> None:
         with live(limits=Limits(clients_max=3)) as cluster:
             listener = cluster.listeners["n1"]
-            clients = [Raw(cluster.ports[0]) for _ in range(3)]
-            assert [client.ask("PING") for client in clients] == [b"PONG"] * 3
+            clients = [connect(cluster.ports[0]) for _ in range(3)]
+            assert [client.call("PING") for client in clients] == [b"PONG"] * 3
             assert listener.connection_count == 3
-            with Raw(cluster.ports[0]) as late:
+            with connect(cluster.ports[0]) as late:
                 assert late.read() == "ERR max number of clients reached"
-                assert late.read() is EOFError
+                assert late.last_replies() == []
             for client in clients:
                 client.socket.close()
             wait_until(lambda: listener.connection_count == 0)
@@ -491,26 +457,26 @@ class TestLifecycle:
     def test_drain_answers_what_is_in_flight_and_closes(self) -> None:
         with live() as cluster:
             replica = cluster.replicas["n1"]
-            with Raw(cluster.ports[0]) as idle, Raw(cluster.ports[0]) as busy:
-                assert idle.ask("PING") == b"PONG"
+            with connect(cluster.ports[0]) as idle, connect(cluster.ports[0]) as busy:
+                assert idle.call("PING") == b"PONG"
                 replica.automatic = False
                 busy.send(encode("SET", "a", "1"))
                 wait_until(lambda: bool(replica.proposed))
                 drainer = threading.Thread(target=cluster.drain, args=["n1"])
                 drainer.start()
-                assert idle.read() is EOFError
+                assert idle.last_replies() == []
                 cluster.on_loop(replica.turn)
                 assert busy.read() == b"OK"
-                assert busy.read() is EOFError
+                assert busy.last_replies() == []
                 drainer.join(WAIT_S)
                 with pytest.raises(OSError, match="refused"):
-                    Raw(cluster.ports[0])
+                    connect(cluster.ports[0])
 
     def test_drain_refuses_held_requests_and_cuts_off_at_its_deadline(self) -> None:
         with live() as cluster:
             cluster.lead(None)
             cluster.replicas["n2"].automatic = False
-            with Raw(cluster.ports[1]) as held, Raw(cluster.ports[1]) as stuck:
+            with connect(cluster.ports[1]) as held, connect(cluster.ports[1]) as stuck:
                 held.send(encode("GET", "a"))
                 service = cluster.listeners["n2"].service
                 wait_until(lambda: len(service.context.holding.streams) == 1)
@@ -518,35 +484,35 @@ class TestLifecycle:
                 wait_until(lambda: bool(cluster.replicas["n2"].snapshots))
                 cluster.drain("n2", 0.2)
                 assert held.read() == "NOTAPPLIED shutting down"
-                assert held.read() is EOFError
+                assert held.last_replies() == []
                 with contextlib.suppress(ConnectionResetError):
-                    assert stuck.read() is EOFError
+                    assert stuck.last_replies() == []
 
     def test_held_requests_time_out_by_the_listeners_own_timer(self) -> None:
         timing = TimingConfig(leader_wait_ms=100)
         with live(timing=timing) as cluster:
             cluster.lead(None)
-            with Raw(cluster.ports[0]) as client:
-                assert client.ask("GET", "a") == "CLUSTERDOWN no leader elected"
+            with connect(cluster.ports[0]) as client:
+                assert client.call("GET", "a") == "CLUSTERDOWN no leader elected"
 
     def test_a_held_client_that_goes_away_is_forgotten(self) -> None:
         with live() as cluster:
             cluster.lead(None)
             service = cluster.listeners["n2"].service
-            client = Raw(cluster.ports[1])
+            client = connect(cluster.ports[1])
             client.send(encode("SET", "gone", "1"))
             wait_until(lambda: len(service.context.holding.streams) == 1)
             client.socket.close()
             wait_until(lambda: not service.context.holding.streams)
             cluster.lead("n2")
-            with Raw(cluster.ports[1]) as other:
-                assert other.ask("EXISTS", "gone") == 0
+            with connect(cluster.ports[1]) as other:
+                assert other.call("EXISTS", "gone") == 0
 
     def test_step_down_closes_sockets(self) -> None:
-        with live() as cluster, Raw(cluster.ports[0]) as client:
-            assert client.ask("SET", "a", "1") == b"OK"
+        with live() as cluster, connect(cluster.ports[0]) as client:
+            assert client.call("SET", "a", "1") == b"OK"
             cluster.lead("n2")
-            assert client.read() is EOFError
+            assert client.last_replies() == []
 
     def test_a_port_in_use_is_reported(self) -> None:
         with live() as cluster:

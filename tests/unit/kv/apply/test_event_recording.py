@@ -21,7 +21,7 @@ def listening(flags="KEA", *, has_subscribers=True):
 
 
 def run(ours, *lines, at_ms=1):
-    ours.call_all_at(at_ms, [words(line) for line in lines])
+    ours.pipeline_at(at_ms, [words(line) for line in lines])
     return taken(ours)
 
 

@@ -13,11 +13,12 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.store import KvStore
+from tests.support.cluster.wire import encode
 from tests.support.differential.redis_process import running_redis
 from tests.support.kv.driver import apply, words
 from tests.support.repo import GOLDEN
 from tests.support.server.command_table import PARSED, request_for
-from tests.support.server.harness import Node, encode
+from tests.support.server.harness import Node
 from tests.tools.absent_commands import is_newer
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")

@@ -6,8 +6,9 @@ import pytest
 
 from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.transport.peer_secret import reset_message, sign
+from tests.support.cluster.wire import encode
 from tests.support.server.fake_replica import PEER_SECRET
-from tests.support.server.harness import Client, Cluster, encode
+from tests.support.server.harness import Client, Cluster
 
 NOAUTH = "NOAUTH Authentication required."
 

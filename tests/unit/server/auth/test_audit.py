@@ -6,7 +6,8 @@ import pytest
 
 from raftkv.seams import NOT_LEADER
 from raftkv.server.commands.registry import standard_commands
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 from tests.support.server.requests import audit_lines
 
 

@@ -13,9 +13,10 @@ from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.initial_password import InitialPassword
 from raftkv.server.auth.provisional import ALLOWED, UNCONFIRMED
 from raftkv.server.clients.session import ClientSession
+from tests.support.cluster.wire import encode
 from tests.support.server.command_table import TABLE, request_for
 from tests.support.server.fake_replica import SharedStore
-from tests.support.server.harness import Node, encode
+from tests.support.server.harness import Node
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.sim.faults.scenarios import around
 

@@ -14,9 +14,10 @@ from raftkv.kv.acl.key_flags import key_uses
 from raftkv.kv.acl.requests import CHANNELS, WITHOUT_LOGIN, read_ranges
 from raftkv.kv.catalog.key_specs import name_of
 from raftkv.server.command_table import CommandSpec, Kind
+from tests.support.cluster.wire import encode
 from tests.support.server.admin_port import ELSEWHERE, AdminPort, run
 from tests.support.server.command_table import TABLE, request_for
-from tests.support.server.harness import Cluster, Node, encode
+from tests.support.server.harness import Cluster, Node
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

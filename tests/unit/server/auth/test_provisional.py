@@ -12,9 +12,10 @@ from raftkv.replica.writes.logged_users import LoggedUsers
 from raftkv.server.auth.logins import NO_LEADER, UNKNOWN_PASSWORD
 from raftkv.server.auth.provisional import ALLOWED, UNCONFIRMED
 from raftkv.server.net.connection import ClientConnection
+from tests.support.cluster.wire import encode
 from tests.support.server.command_table import TABLE, request_for
 from tests.support.server.fake_replica import SharedStore
-from tests.support.server.harness import Node, encode, pipeline
+from tests.support.server.harness import Node, pipeline
 from tests.support.server.requests import logged_in, settle
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")

@@ -9,7 +9,8 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.server.net.websocket_connection import WebSocketConnection
-from tests.support.server.harness import Client, Cluster, FakeTransport, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, FakeTransport, Node, pipeline
 
 GREEDY = "10.0.0.9"
 

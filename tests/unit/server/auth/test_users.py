@@ -17,9 +17,10 @@ from raftkv.server.auth import logins as logins_module
 from raftkv.server.auth.logins import WRONG_PASSWORD
 from raftkv.server.net.connection import ClientConnection
 from raftkv.types import NodeId
+from tests.support.cluster.wire import encode
 from tests.support.server.databases import Session, cluster_at
 from tests.support.server.fake_replica import SharedStore
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 from tests.support.server.requests import logged_in
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")

@@ -8,7 +8,8 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.seams import LEADERSHIP_LOST, OVERLOADED, TIMEOUT
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 from tests.support.server.requests import ask, settle, wait
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"

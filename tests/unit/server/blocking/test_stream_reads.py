@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.server.harness import Cluster, Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, Node
 from tests.support.server.requests import ask, settle, wait
 
 NEW = [[b"s", [[b"2-0", [b"f", b"new"]]]]]

@@ -6,7 +6,8 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.server.clients import client_eviction
-from tests.support.server.harness import Client, Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Node
 
 BOUND = 1_000_000
 

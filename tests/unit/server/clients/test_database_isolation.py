@@ -8,8 +8,9 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import MARK, RESERVED_NAME, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import SLICE_ELEMENTS
+from tests.support.cluster.wire import encode
 from tests.support.server.databases import P1, P3, Session, cluster_at, request
-from tests.support.server.harness import Node, encode
+from tests.support.server.harness import Node
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
 

@@ -10,9 +10,10 @@ from raftkv.kv.catalog.databases import MARK, prefix_of
 from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.server.command_table import CommandSpec
+from tests.support.cluster.wire import encode
 from tests.support.kv.driver import check_invariants, reload
 from tests.support.server.command_table import PARSED, request_for
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 
 def ask_all(client: Client, *lines: str) -> list[Any]:

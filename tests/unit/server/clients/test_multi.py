@@ -13,7 +13,8 @@ from raftkv.server.clients.multi import ABORTED
 from raftkv.server.command_table import Kind
 from raftkv.server.commands.kv import _ANSWERS
 from raftkv.server.commands.registry import standard_commands
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 NOT_INSIDE = "ERR Command not allowed inside a transaction"
 QUEUED = b"QUEUED"

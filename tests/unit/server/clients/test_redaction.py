@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.server.harness import Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Node, pipeline
 from tests.support.server.requests import ask_slowly, audit_lines, logged_in
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")

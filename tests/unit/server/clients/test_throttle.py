@@ -13,7 +13,8 @@ from raftkv.server.clients.throttle import (
     SCRIPT_UNITS,
     UNIT_BYTES,
 )
-from tests.support.server.harness import Client, Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Node
 
 BURST = 1000
 

@@ -6,7 +6,8 @@ import pytest
 
 from raftkv.config.loader import SETTINGS as FILE_SETTINGS
 from raftkv.config.run_time import CHANGEABLE
-from tests.support.server.harness import Cluster, Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, Node
 
 
 def rows(client, pattern=""):

@@ -12,8 +12,9 @@ from valkey.lock import Lock as ValkeyLock
 
 from raftkv.config.schema import Limits
 from raftkv.kv.scripts.eval import NO_SCRIPT
+from tests.support.cluster.wire import encode
 from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 ID_RANGE = "ERR lease id must be from 1 to 9007199254740991, got '{}'"
 TTL_RANGE = "ERR a lease lives for 100 to 31536000000 milliseconds"

@@ -14,8 +14,9 @@ from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
 from raftkv.server.command_table import Kind
 from raftkv.server.commands.registry import standard_commands
 from tests.support.cases import first_short
+from tests.support.cluster.wire import encode
 from tests.support.kv.driver import reload
-from tests.support.server.harness import Cluster, Node, encode, pipeline
+from tests.support.server.harness import Cluster, Node, pipeline
 
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 NOT_ONCE = "ERR KV ONCE must wrap a write to keys or leases, got '{}'"

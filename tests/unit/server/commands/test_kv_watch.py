@@ -9,7 +9,8 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.server.push.key_watches import WatchHub
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 
 def resp3(node: Node) -> Client:

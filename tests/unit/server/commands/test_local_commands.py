@@ -8,7 +8,8 @@ import pytest
 
 from raftkv.server.cluster.topology import cluster_node_id, split_host_port
 from raftkv.types import Index, SnapshotStats
-from tests.support.server.harness import Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, Node, pipeline
 
 
 def lines(text: bytes) -> dict[str, str]:

@@ -6,7 +6,8 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.server.clients.request_hooks import HookedParser
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 
 def monitored(monitor: Client) -> list[str]:

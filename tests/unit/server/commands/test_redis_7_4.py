@@ -7,7 +7,8 @@ import re
 import pytest
 
 from raftkv.config.schema import DurabilityConfig
-from tests.support.server.harness import Cluster, Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, Node
 from tests.support.server.requests import ask, wait
 
 ENTRY = [b"2-0", [b"f", b"b"]]

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster.wire import encode
 from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
 from tests.support.differential.replies import read_reply
-from tests.support.server.harness import Client, Node, encode
+from tests.support.server.harness import Client, Node
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,8 @@ from raftkv.resp.parser import RequestParser
 from raftkv.server.diagnostics import activity, hot_keys
 from raftkv.server.diagnostics.activity import IDLE_MS, INTERVAL_MS
 from raftkv.server.diagnostics.hot_keys import KEY_BYTES_MAX, SAMPLES, KeySampler, hottest
-from tests.support.server.harness import Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, Node, pipeline
 from tests.support.server.requests import as_map, logged_in, settle
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftkv.seams import LEADERSHIP_LOST
-from tests.support.server.harness import Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, Node, pipeline
 from tests.support.server.requests import ask_slowly
 
 

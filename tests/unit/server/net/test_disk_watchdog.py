@@ -14,7 +14,8 @@ import uvloop
 from raftkv.config.schema import TimingConfig
 from raftkv.server.net import disk_watchdog
 from raftkv.storage import disk
-from tests.support.server.harness import Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Node
 from tests.support.waiting import until
 
 WAIT_S = 30.0

@@ -6,7 +6,8 @@ import asyncio
 from typing import Any, cast
 
 from raftkv.server.net.tls_connection import TlsConnection
-from tests.support.server.harness import Cluster, FakeTransport, Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, FakeTransport, Node
 
 
 class EncryptedTransport(FakeTransport):

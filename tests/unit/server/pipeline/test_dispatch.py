@@ -6,7 +6,8 @@ import pytest
 
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER
-from tests.support.server.harness import Client, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Node, pipeline
 
 CLUSTERDOWN = "CLUSTERDOWN no leader elected"
 

@@ -13,7 +13,8 @@ from raftkv.seams import PEER_FORWARD_REPLY
 from raftkv.server.pipeline.forward_frames import ANSWERED, encode_reply
 from raftkv.server.pipeline.forward_groups import ForwardGroup
 from raftkv.types import NodeId
-from tests.support.server.harness import Client, Cluster, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, pipeline
 
 N1 = NodeId("n1")
 MULTI = ("MULTI", "INCR n", "EXEC")

@@ -21,7 +21,8 @@ from raftkv.seams import (
     TIMEOUT,
 )
 from raftkv.types import NodeId
-from tests.support.server.harness import Cluster, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, pipeline
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 

@@ -8,9 +8,10 @@ from raftkv.config.schema import Limits, TimingConfig
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.lua.effects import ScriptClock, Scripting
+from tests.support.cluster.wire import encode
 from tests.support.kv.commands import command, multi
 from tests.support.kv.leader import Leader
-from tests.support.server.harness import Cluster, Node, encode
+from tests.support.server.harness import Cluster, Node
 
 
 @pytest.mark.parametrize("count", [4097, pytest.param(100_000, marks=pytest.mark.slow)])

@@ -8,6 +8,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftkv.config.schema import Limits
+from tests.support.cluster.wire import take_replies
 from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 LINES = st.sampled_from(
@@ -81,12 +82,7 @@ def feed(client: Client, lines: list[str], cuts: list[tuple[int, str]], leader: 
 
 
 def read_all(client: Client) -> list[object]:
-    reader = hiredis.Reader(replyError=str)
-    reader.feed(bytes(client.transport.written))
-    replies = []
-    while (reply := reader.gets()) is not False:
-        replies.append(reply)
-    return replies
+    return take_replies(hiredis.Reader(replyError=str), client.transport.written)
 
 
 def sorted_keys(replies: list[object]) -> list[object]:

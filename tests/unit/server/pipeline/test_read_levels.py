@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftkv.seams import NOT_LEADER, Completion, Failure
-from tests.support.server.harness import Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, Node, pipeline
 
 
 class TestLevels:

@@ -22,8 +22,9 @@ from raftkv.server.pipeline import relay
 from raftkv.server.pipeline.forward_frames import ANONYMOUS, decode_replies
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.types import NodeId
+from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
-from tests.support.server.harness import Cluster, encode, pipeline
+from tests.support.server.harness import Cluster, pipeline
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 pack = msgspec.msgpack.encode

@@ -17,9 +17,10 @@ from raftkv.server.pipeline import remote_calls, remote_execution
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.remote_calls import SNAPSHOT_TIMEOUT_MS, TIMEOUT_MS
 from raftkv.server.pipeline.remote_frames import RemoteCommand, decode_remote, encode_remote
+from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
 from tests.support.server.command_table import TABLE
-from tests.support.server.harness import Cluster, encode, pipeline
+from tests.support.server.harness import Cluster, pipeline
 from tests.support.server.requests import as_map, audit_lines, settle
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")

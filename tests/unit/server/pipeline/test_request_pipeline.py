@@ -28,7 +28,8 @@ from raftkv.server.net.connection import STALLED_MS, ClientConnection
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.statistics import MEANINGS
-from tests.support.server.harness import Client, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Node, pipeline
 
 
 def wait(node: Node, duration_ms: int) -> None:

@@ -9,8 +9,9 @@ import pytest
 
 from raftkv.kv.catalog.cluster_version import VERSION_4
 from raftkv.seams import NOT_LEADER, OVERLOADED, TIMEOUT
+from tests.support.cluster.wire import encode
 from tests.support.replica.fakes import TestSlot
-from tests.support.server.harness import Cluster, Node, encode, pipeline
+from tests.support.server.harness import Cluster, Node, pipeline
 from tests.support.server.simulated import ServedCluster
 
 VIAS = ("leader", "follower")

@@ -6,7 +6,8 @@ from raftkv.kv.catalog.table import ROWS
 from raftkv.server.command_table import Kind
 from raftkv.types import MemberRole, NodeId, Term
 from tests.support.cases import first_short
-from tests.support.server.harness import Cluster, Node, encode
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Cluster, Node
 from tests.support.sweep.cases import cases_of
 
 WITNESS = {"n3": MemberRole.WITNESS}

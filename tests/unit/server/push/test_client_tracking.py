@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from typing import Any
 
-import hiredis
 import pytest
 
 from raftkv.config.schema import Limits
@@ -13,7 +12,8 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import NOT_LEADER
 from raftkv.server.push.client_tracking import _KEY_BYTES, _READER_BYTES, Tracking
 from tests.support.cases import first_short
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 
 def tracked(node: Node, options: str = "") -> Client:
@@ -283,7 +283,6 @@ class Keeper:
         self.client = tracked(node)
         self.kept: dict[bytes, Any] = {}
         self._asked: list[list[bytes] | None] = []
-        self._reader = hiredis.Reader(replyError=str)
 
     def get(self, keys: list[bytes]) -> None:
         """Ask for keys in one piece, some of them after a write."""
@@ -297,10 +296,7 @@ class Keeper:
 
     def take(self) -> None:
         """Read what has come, in order."""
-        written = self.client.transport.written
-        self._reader.feed(bytes(written))
-        written.clear()
-        while (reply := self._reader.gets()) is not False:
+        for reply in self.client.replies():
             if isinstance(reply, list) and reply[:1] == [b"invalidate"]:
                 for key in self.kept.copy() if reply[1] is None else reply[1]:
                     self.kept.pop(key, None)

@@ -23,6 +23,7 @@ from raftkv.server.push.key_watches import (
     WatchHub,
 )
 from raftkv.server.push.watch_index import Watch
+from tests.support.cluster.wire import take_replies
 
 
 def entry(value: bytes, revision: int) -> tuple[bytes, int, int, int, int]:
@@ -48,9 +49,7 @@ class Recorder:
         data = b"".join(parts)
         self.room -= 1
         self.is_writable = self.room > 0
-        self._reader.feed(data)
-        while (message := self._reader.gets()) is not False:
-            self.messages.append(message)
+        self.messages += take_replies(self._reader, data)
         return len(data)
 
     def watch_ended(self, number: int) -> None:

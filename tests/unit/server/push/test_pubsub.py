@@ -10,7 +10,8 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.seams import NOT_LEADER, PEER_PUBLISH, TIMEOUT
 from raftkv.types import NodeId
-from tests.support.server.harness import Client, Cluster, Node, encode, pipeline
+from tests.support.cluster.wire import encode
+from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

@@ -9,8 +9,9 @@ from raftkv.config.schema import Limits
 from raftkv.encoding.framing import encode_frame
 from raftkv.seams import PEER_CLIENTS, PEER_SUBSCRIPTIONS
 from raftkv.server.diagnostics.remote_clients import TIMEOUT_MS, RemoteClients
+from tests.support.cluster.wire import encode
 from tests.support.repo import GOLDEN
-from tests.support.server.harness import Cluster, encode
+from tests.support.server.harness import Cluster
 
 
 def client_of(node, *lines):
