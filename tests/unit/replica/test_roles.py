@@ -158,7 +158,7 @@ def test_a_full_witness_stops_writes_until_the_data_voter_is_back():
     cluster = founded()
     leader, other, witness = parts(cluster)
     other.crash(power_cut=True)
-    witness.disk.space = witness.disk.used_bytes + 300 * 1024
+    witness.disk.capacity_bytes = witness.disk.used_bytes + 300 * 1024
     writes = ([(int(Opcode.SET), b"%d" % number, VALUE)] for number in range(120))
     answers = (call(cluster, leader.replica.writes.propose, one) for one in writes)
     acknowledged = next(count for count, answer in enumerate(answers) if answer != ["OK"])

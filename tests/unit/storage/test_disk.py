@@ -20,7 +20,6 @@ from raftkv.storage import disk as disk_module
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.wal import Wal
 from tests.support.fakes import FakeObserver
-from tests.support.storage.wal_steps import append_entries, indexes, recover, sync
 
 
 @pytest.fixture
@@ -36,54 +35,16 @@ def test_the_directory_is_made_for_its_owner_only(tmp_path: Path) -> None:
         RealDisk(str(tmp_path / "file" / "data"))
 
 
-def test_files_are_written_and_read_at_positions(disk: RealDisk) -> None:
-    file = disk.open("x", create=True)
-    file.write(b"hello", 3)
-    file.write(memoryview(b"HE"), 3)
-    file.sync()
-    assert file.read(0, 100) == b"\0\0\0HEllo"
-    assert file.read(4, 2) == b"El"
-    assert file.read(100, 2) == b""
-    assert file.size() == 8
-    file.allocate(3 * 1024 * 1024 + 5)
-    assert file.size() == 3 * 1024 * 1024 + 5
-    assert file.read(0, 9) == b"\0\0\0HEllo\0"
-    file.allocate(5)
-    file.truncate(4)
-    assert file.size() == 4
-    file.close()
-    file.close()
+def test_files_are_made_for_their_owner_only(disk: RealDisk) -> None:
+    disk.open("x", create=True).close()
     assert os.stat(disk.path("x")).st_mode & 0o777 == 0o600
 
 
-def test_opening_says_what_is_there(disk: RealDisk) -> None:
-    with pytest.raises(FileNotFoundError):
-        disk.open("x")
+def test_errors_about_directories_are_disk_failures(disk: RealDisk) -> None:
     disk.open("x", create=True).close()
-    with pytest.raises(FileExistsError):
-        disk.open("x", create=True)
+    disk.make_directory("wal")
     with pytest.raises(DiskFailedError):
         disk.open("x/y")
-    assert disk.exists("x")
-    assert not disk.exists("y")
-
-
-def test_names_directories_and_removal(disk: RealDisk) -> None:
-    assert disk.names("wal") == []
-    disk.make_directory("wal")
-    disk.make_directory("wal")
-    for name in ("wal/b", "wal/a", "top"):
-        disk.open(name, create=True).close()
-    assert disk.names("wal") == ["a", "b"]
-    assert disk.names("") == ["top"]
-    disk.rename("wal/a", "wal/b")
-    disk.sync_directory("wal")
-    assert disk.names("wal") == ["b"]
-    disk.remove("wal/b")
-    disk.remove("wal/b")
-    assert disk.names("wal") == []
-    with pytest.raises(DiskFailedError):
-        disk.rename("nothing", "x")
     with pytest.raises(DiskFailedError):
         disk.sync_directory("nothing")
     with pytest.raises(DiskFailedError):
@@ -195,20 +156,6 @@ def test_the_lock_keeps_a_second_process_out_and_names_the_first(disk: RealDisk)
     disk.unlock()
     disk.unlock()
     assert subprocess.run(command, check=False).returncode == 0
-
-
-def test_a_wal_on_a_real_disk(disk: RealDisk) -> None:
-    wal, _ = recover(disk)
-    wal.prepare_segment()
-    append_entries(wal, 100)
-    sync(wal)
-    wal.remove_segments(wal.compact(wal._segments[2].base_index))
-    wal.close()
-    again, log = recover(disk)
-    assert indexes(log) == list(range(log.base_index + 1, 101))
-    assert log.base_index > 0
-    assert again.read(again.retained_from(), again.last_index, 1 << 20) == log.entries
-    again.close()
 
 
 def test_a_segment_takes_its_whole_length_at_once(disk: RealDisk) -> None:

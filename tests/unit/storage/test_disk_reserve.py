@@ -21,7 +21,7 @@ def finished(meta: SnapshotMeta) -> SnapshotMeta:
 
 
 def fill(disk: CrashingDisk) -> None:
-    disk.capacity_bytes = disk.used_bytes()
+    disk.capacity_bytes = disk.used_bytes
 
 
 def test_it_becomes_what_is_wanted_and_less_again() -> None:
@@ -44,7 +44,7 @@ def test_it_never_fills_a_small_disk() -> None:
     assert reserve.size() == 8 * MIB // FREE_SHARE
     disk = CrashingDisk(capacity_bytes=2 * MIB)
     DiskReserve(disk).adjust(100 * MIB, 2 * MIB)
-    assert disk.used_bytes() == 0
+    assert disk.used_bytes == 0
 
 
 def test_what_others_take_later_does_not_make_it_smaller() -> None:
@@ -114,7 +114,7 @@ def test_a_snapshot_that_a_full_follower_is_sent_takes_its_space() -> None:
     fill(disk)
     receiver = store.receiver(raw.content_id, raw.size)
     # The log has taken what the reserve was larger by.
-    disk.capacity_bytes = disk.used_bytes()
+    disk.capacity_bytes = disk.used_bytes
     receiver.write(0, raw.read(0, raw.size))
     assert receiver.finish() == meta
 

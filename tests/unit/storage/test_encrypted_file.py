@@ -87,7 +87,7 @@ def test_every_byte_is_covered_by_a_checksum_that_needs_no_key() -> None:
     size = len(disk.seen[NAME].seen)
     for position in range(size):
         copy = disk.kill()
-        copy.flip(NAME, position, position % 8)
+        copy.flip_bit(NAME, position, position % 8)
         opened = open_file(copy, NAME)
         if isinstance(opened, EncryptedFile):
             with pytest.raises(SnapshotFormatError, match=r"invalid block header|is damaged"):

@@ -127,7 +127,7 @@ def test_damage_is_found_and_named_as_in_a_plain_log() -> None:
     size = len(disk.seen[name].seen)
     for position in random.Random(3).sample(range(size), 150):
         copy = disk.kill()
-        copy.flip(name, position, position % 8)
+        copy.flip_bit(name, position, position % 8)
         before = contents(copy)
         with pytest.raises(DamagedDataError) as caught:
             recover(copy)
@@ -251,7 +251,7 @@ def test_a_full_disk_keeps_nobody_from_encrypting() -> None:
     """A node that went on in the old segment would write what must not be read."""
     disk = filled(NO_KEYS)
     _, expected = recover(disk.kill())
-    disk.capacity_bytes = disk.used_bytes() + SEGMENT_BYTES - 1
+    disk.capacity_bytes = disk.used_bytes + SEGMENT_BYTES - 1
     disk.keys = KEYS
     with pytest.raises(DiskFullError):
         recover(disk)

@@ -64,7 +64,7 @@ def test_every_flipped_bit_is_damage() -> None:
     for position in range(size):
         for bit in range(8):
             copy = disk.crash()
-            copy.flip("identity", position, bit)
+            copy.flip_bit("identity", position, bit)
             with pytest.raises(DamagedDataError) as caught:
                 load_identity(copy, node_id="n1")
             assert caught.value.file == "/data/identity"
@@ -111,7 +111,7 @@ def test_a_later_version_is_named() -> None:
 def test_a_full_disk_leaves_the_old_one() -> None:
     disk = CrashingDisk()
     save_identity(disk, IDENTITY)
-    disk.capacity_bytes = disk.used_bytes() + 10
+    disk.capacity_bytes = disk.used_bytes + 10
     with pytest.raises(DiskFullError):
         save_identity(disk, replace(IDENTITY, admitted=False))
     assert load_identity(disk.kill(), node_id="n1") == IDENTITY

@@ -20,7 +20,7 @@ def most_unsynced(file: CrashingFile, monkeypatch: pytest.MonkeyPatch) -> list[i
     sync = CrashingFile.sync
 
     def noted(one: CrashingFile) -> None:
-        found.append(sum(len(data) for _, data in one.content.unsynced))
+        found.append(sum(len(write.data) for write in one.content.unsynced))
         sync(one)
 
     monkeypatch.setattr(CrashingFile, "sync", noted)

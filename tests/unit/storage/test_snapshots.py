@@ -138,7 +138,7 @@ def test_a_disk_that_fails_its_syncs_stops_the_node() -> None:
     disk = CrashingDisk()
     store = SnapshotStore(disk)
     writer = store.writer(meta_at(4))
-    disk.fails_sync = True
+    disk.sync_fails = True
     with pytest.raises(DiskFailedError):
         list(writer.finish(dataclasses.replace(meta_at(4), image_hash=b"i" * 16)))
     assert store.names() == []
@@ -183,7 +183,7 @@ def test_every_kind_of_flip_is_damage_with_its_position() -> None:
     positions = {*range(300), *range(size - 100, size), *chance.sample(range(size), 200)}
     for position in sorted(positions):
         copy = disk.crash()
-        copy.flip(name, position, chance.randrange(8))
+        copy.flip_bit(name, position, chance.randrange(8))
         with pytest.raises(DamagedDataError) as caught:
             read(copy, name)
         assert caught.value.file == copy.path(name)

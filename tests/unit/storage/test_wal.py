@@ -215,7 +215,7 @@ def test_a_failed_sync_is_handed_on_and_nothing_counts_as_durable() -> None:
     append_entries(wal, 1)
     job = wal.sync_job()
     assert job is not None
-    disk.fails_sync = True
+    disk.sync_fails = True
     with pytest.raises(DiskFailedError):
         job.run()
     assert wal.synced_sequence == 0
@@ -367,10 +367,10 @@ def test_space_is_taken_for_a_frame_larger_than_a_segment(prepared_before: bool)
         wal.prepare_segment(2 * frame_bytes)
     assert wal.room_bytes() == room
     used = (2 if prepared_before else 1) * SEGMENT_BYTES
-    assert disk.used_bytes() == used
+    assert disk.used_bytes == used
     wal.prepare_segment(frame_bytes)
     assert wal.room_bytes() >= frame_bytes
-    disk.capacity_bytes = disk.used_bytes()
+    disk.capacity_bytes = disk.used_bytes
     append(wal, entry(1, size))
     sync(wal)
     assert indexes(recover(disk.crash())[1]) == [1]

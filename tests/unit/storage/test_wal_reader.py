@@ -81,7 +81,7 @@ def test_damage_found_while_reading_names_the_frame() -> None:
     position = wal._segments[-1].end
     append(wal, entry(4))
     sync(wal)
-    disk.flip(segment_name(1), position + 60, 1)
+    disk.flip_bit(segment_name(1), position + 60, 1)
     with pytest.raises(DamagedDataError) as caught:
         wal.read(Index(1), Index(4), 1 << 20)
     assert caught.value.file == disk.path(segment_name(1))

@@ -84,7 +84,7 @@ def test_a_cut_at_every_byte_keeps_the_whole_frames_before_it(
     for size in sizes:
         append(wal, entry(wal.last_index + 1, size))
     # All unsynced writes, in the order they were made, across segments.
-    total = sum(len(piece) for content in disk.seen.values() for _, piece in content.unsynced)
+    total = sum(len(write.data) for content in disk.seen.values() for write in content.unsynced)
     seen_counts = set()
     for cut in range(total + 1):
         left = {"bytes": cut}
@@ -245,7 +245,7 @@ def test_a_flipped_bit_before_the_last_mark_is_always_damage() -> None:
         disk = copy_of(original)
         name = names[ordinal]
         frames = frame_positions(bytes(disk.seen[name].seen))
-        disk.flip(name, position, chance.randrange(8))
+        disk.flip_bit(name, position, chance.randrange(8))
         error = refused(disk)
         assert error.file == disk.path(name), (ordinal, position)
         frame = max(start for start in frames if start <= position)
@@ -263,7 +263,7 @@ def test_any_hundred_bits_together_are_damage() -> None:
             # The last mark itself stays: it is the proof.
             name = chance.choice(segments(original))
             end = mark_position if name == segments(original)[-1] else SEGMENT_BYTES
-            disk.flip(name, chance.randrange(end), chance.randrange(8))
+            disk.flip_bit(name, chance.randrange(end), chance.randrange(8))
         refused(disk)
 
 
@@ -281,7 +281,7 @@ def test_damage_behind_the_last_mark_is_dropped_and_reported() -> None:
         *chance.sample(range(mark_position + 72, end), 60),
     ]:
         disk = copy_of(original)
-        disk.flip(name, position, chance.randrange(8))
+        disk.flip_bit(name, position, chance.randrange(8))
         observer = FakeObserver()
         _, log = recover(disk, observer=observer)
         assert observer.names() == ["wal_tail_dropped"]
@@ -295,7 +295,7 @@ def test_a_flip_in_the_last_mark_loses_nothing_but_the_mark() -> None:
     _, before = recover(copy_of(original))
     for offset in range(0, 72, 5):
         disk = copy_of(original)
-        disk.flip(segments(disk)[-1], mark_position + offset, 3)
+        disk.flip_bit(segments(disk)[-1], mark_position + offset, 3)
         _, log = recover(disk)
         assert log.entries == before.entries
 

@@ -25,9 +25,9 @@ from raftkv.engine.messages import AppendReply, Message, RoundReply, VoteReply, 
 from raftkv.engine.ready import KIND_CONFIGURATION, PeerBusy, PeerMessage, PeerSending
 from raftkv.types import NodeId
 from tests.support.sim.checks.invariants import DiskRecord, Violation
-from tests.support.sim.disk import PLENTY_BYTES
 from tests.support.sim.network import knows_busy_frames
 from tests.support.sim.workers import ON_LOOP_MS
+from tests.support.storage.crashing_disk import PLENTY_BYTES
 
 if TYPE_CHECKING:
     from tests.support.sim.cluster import Cluster
@@ -337,7 +337,7 @@ class Foresight:
                 and now_ms > max(self._slow_until.get(name, 0.0), node.slow_until_ms)
                 and node.crash_probability == 0.0
                 and now_ms >= self._ailing_until.get(name, 0.0)
-                and node.disk.space >= PLENTY_BYTES
+                and node.disk.capacity_bytes >= PLENTY_BYTES
                 and self._lives.get(name) == node.life
             )
             self._lives[name] = node.life

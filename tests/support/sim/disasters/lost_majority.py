@@ -15,10 +15,11 @@ from tests.support.sim.cluster import SimNode, SimSlot, Violation
 from tests.support.sim.disasters.life import Life, Run
 from tests.support.sim.disasters.successor import start_successor
 from tests.support.sim.disasters.timeline import State
-from tests.support.sim.disk import PLENTY_BYTES, SimDisk
+from tests.support.sim.disk import SimDisk
 from tests.support.sim.run import CONVERGE_MS
 from tests.support.sim.workers import Crash
 from tests.support.sim.world import WALL_START_MS
+from tests.support.storage.crashing_disk import PLENTY_BYTES
 
 
 def rebuild(survivors: Sequence[SimNode]) -> Rebuilt:
@@ -103,7 +104,7 @@ def recover(run: Run, old: Life, survivors: Sequence[SimNode], rebuilt: Rebuilt)
     best = next(node for node in survivors if node.disk is rebuilt.plan.best.disk)
     first = State.of(rebuilt.store)
     disk, token = best.disk, rebuilt.token
-    disk.space = PLENTY_BYTES
+    disk.capacity_bytes = PLENTY_BYTES
     _carry_out(run, old, survivors, disk, token, dice)
     best.disk = SimDisk(old.cluster.world, best.name)
     meta = survey(disk).snapshot

@@ -149,7 +149,7 @@ def full_witness(nemesis: Nemesis) -> Scheme:
         return
     disk = witnesses[0].disk
     hold = _cut_off(nemesis, behind[0])
-    space, disk.space = disk.space, 0
+    space, disk.capacity_bytes = disk.capacity_bytes, 0
     try:
         # Enough to fill the segment that it has already allocated.
         for _ in range(leader.config.limits.wal_segment_bytes // _FILLER_BYTES + 2):
@@ -166,7 +166,7 @@ def full_witness(nemesis: Nemesis) -> Scheme:
                 crash(nemesis, leader, (20, 100))
             yield nemesis.world.random.uniform(500, 3000)
     finally:
-        disk.space = max(space, disk.space)
+        disk.capacity_bytes = max(space, disk.capacity_bytes)
         hold.release(breaks=True)
 
 

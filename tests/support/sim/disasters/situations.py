@@ -13,9 +13,9 @@ from tests.support.sim.disasters import lost_majority
 from tests.support.sim.disasters.life import Life, Mixture, Run, destroy, start
 from tests.support.sim.disasters.role_checks import MEMBERS_MAX
 from tests.support.sim.disasters.role_faults import all_disks_are_admitted
-from tests.support.sim.disk import PLENTY_BYTES
 from tests.support.sim.faults.scenarios import around, between
 from tests.support.sim.healthy_cluster import leader_of
+from tests.support.storage.crashing_disk import PLENTY_BYTES
 
 # Several elections, and a snapshot transfer.
 SERVE_MS = 5000
@@ -196,7 +196,7 @@ def witness_fills_up(run: Run) -> None:
     cluster = life.cluster
     witness = cluster.nodes["n3"]
     _cut_off(cluster, [node for node in cluster.data_nodes() if node is not leader_of(cluster)])
-    witness.disk.space = witness.disk.used_bytes
+    witness.disk.capacity_bytes = witness.disk.used_bytes
     for _ in range(12):
         _fill(cluster, run.mix.limits.wal_segment_bytes // 4)
     if not witness.replica.status().disk_full:
@@ -204,7 +204,7 @@ def witness_fills_up(run: Run) -> None:
     _reconnect(cluster)
     if not life.ledger.serves_within(SERVE_MS):
         raise Violation(cluster.describe(), invariant="a_quorum_serves")
-    witness.disk.space = PLENTY_BYTES
+    witness.disk.capacity_bytes = PLENTY_BYTES
     life.finish()
 
 
@@ -221,7 +221,7 @@ def _new_disk_beside_a_full_witness(run: Run, *, overflows: bool) -> None:
     lost.wipe()
     for _ in range(16):
         _fill(cluster, segment_bytes // 4)
-    witness.disk.space = witness.disk.used_bytes
+    witness.disk.capacity_bytes = witness.disk.used_bytes
     for size in [segment_bytes * 3 // 2] if overflows else [segment_bytes // 8] * 20:
         _fill(cluster, size)
     cluster.run_until(lambda: witness.replica.status().disk_full)
@@ -240,7 +240,7 @@ def _new_disk_beside_a_full_witness(run: Run, *, overflows: bool) -> None:
     cluster.run_until(lambda: all_disks_are_admitted(cluster), 3 * SERVE_MS)
     if not life.ledger.serves_within(SERVE_MS):
         raise Violation(cluster.describe(), invariant="a_quorum_serves")
-    witness.disk.space = PLENTY_BYTES
+    witness.disk.capacity_bytes = PLENTY_BYTES
     survivor.crash(power_cut=True)
     survivor.wipe()
     survivor.start()

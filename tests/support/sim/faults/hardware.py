@@ -16,7 +16,8 @@ from raftkv.storage.wal_format import (
     segment_tag,
 )
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
-from tests.support.sim.disk import PLENTY_BYTES, SimDisk
+from tests.support.sim.disk import SimDisk
+from tests.support.storage.crashing_disk import PLENTY_BYTES
 
 KINDS = (
     "fail_sync",
@@ -63,7 +64,7 @@ class HardwareNemesis:
         self.running = False
         for node in self._cluster.network.nodes.values():
             node.disk.sync_fails = node.disk.write_fails = node.disk.directory_sync_fails = False
-            node.disk.space = PLENTY_BYTES
+            node.disk.capacity_bytes = PLENTY_BYTES
             node.slow_disk = 1.0
             node.paused_until_ms = 0.0
             node.clock.set_rate(1.0)
@@ -132,10 +133,10 @@ class HardwareNemesis:
 
     def _tight_disk(self, node: SimNode) -> bool:
         """Leave so little space that it runs out in the middle of an operation."""
-        node.disk.space = node.disk.used_bytes + self._world.random.randrange(200_000)
+        node.disk.capacity_bytes = node.disk.used_bytes + self._world.random.randrange(200_000)
 
         def over() -> None:
-            node.disk.space = PLENTY_BYTES
+            node.disk.capacity_bytes = PLENTY_BYTES
 
         self._later((300, 3000), over)
         return True

@@ -277,10 +277,10 @@ class Nemesis:
     def _fill_disk(self) -> None:
         self.fired["fill_disk"] += 1
         node = self.any()
-        node.disk.space = 0
+        node.disk.capacity_bytes = 0
 
         def over() -> None:
-            node.disk.space = 1 << 40
+            node.disk.capacity_bytes = 1 << 40
             if not node.alive:
                 node.start()
 
@@ -383,6 +383,6 @@ class Nemesis:
             node.slow_disk = 1.0
             node.crash_probability = 0.0
             node.paused_until_ms = 0.0
-            node.disk.space = 1 << 40
+            node.disk.capacity_bytes = 1 << 40
             if not node.alive:
                 node.start()

@@ -99,7 +99,7 @@ def test_a_segment_deleted_from_outside_is_damage() -> None:
 
 def test_rot_found_by_a_read_is_damage_with_file_and_position() -> None:
     reading = Reading(30)
-    reading.disk.flip(segment_name(1), 2000, 1)
+    reading.disk.flip_bit(segment_name(1), 2000, 1)
     reading.want(1, 30)
     reading.worker.run_all()
     assert reading.delivered == []

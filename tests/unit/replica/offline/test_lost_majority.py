@@ -119,7 +119,7 @@ def test_a_long_log_is_not_held_in_memory():
 
 def test_the_log_of_a_node_without_a_snapshot_continues_another():
     ahead = node("b", "111111", snapshots=[3], base=3)
-    ahead.flip(f"snapshots/{ahead.names('snapshots')[0]}", 100, 0)
+    ahead.flip_bit(f"snapshots/{ahead.names('snapshots')[0]}", 100, 0)
     assert outcome(node("a", "1111"), ahead) == ("a", "111111", 6)
 
 
@@ -168,11 +168,11 @@ def test_the_token_changes_with_any_directory():
 
 def test_a_full_disk_leaves_the_original_and_no_waste():
     disk = node("a", "1111")
-    used = disk.used_bytes()
+    used = disk.used_bytes
     disk.capacity_bytes = used + 2000
     with pytest.raises(DiskFullError):
         convert(disk)
-    assert disk.used_bytes() == used
+    assert disk.used_bytes == used
     assert start(disk).identity.cluster_id == "c" * 32
 
 

@@ -33,7 +33,7 @@ def test_a_flipped_bit_costs_at_most_the_entries_from_it_on(stride):
     for number, name in enumerate(segments):
         for position in range(0, 4096, stride):
             disk = original.kill()
-            disk.flip(name, position, 0)
+            disk.flip_bit(name, position, 0)
             found = survey(disk)
             assert disk.steps == 0
             before = b"".join(content(disk, one) for one in segments[:number])
@@ -60,14 +60,14 @@ def test_the_log_ends_at_a_truncated_or_missing_segment(size):
 
 def test_damage_that_the_snapshot_covers_costs_nothing():
     disk = node(snapshots=[20])
-    disk.flip(files(disk, "wal")[0], 1000, 0)
+    disk.flip_bit(files(disk, "wal")[0], 1000, 0)
     found = survey(disk)
     assert (len(found.damage), found.log.last_index) == (1, len(TERMS))
 
 
 def test_the_older_snapshot_replaces_a_damaged_one():
     disk = node(snapshots=[5, 20])
-    disk.flip(files(disk, "snapshots")[1], 300, 0)
+    disk.flip_bit(files(disk, "snapshots")[1], 300, 0)
     found = survey(disk)
     assert (len(found.damage), found.snapshot.index, found.log.last_index) == (1, 5, len(TERMS))
 

@@ -160,7 +160,7 @@ def test_a_small_disk_is_not_filled_by_the_log() -> None:
     filled = Filled(128, size=1)
     filled.writes_until_snapshot()
     disk = filled.leader.disk
-    disk.space = disk.used_bytes + store_bytes(filled.leader.replica.store) * 3 // 2
+    disk.capacity_bytes = disk.used_bytes + store_bytes(filled.leader.replica.store) * 3 // 2
     for _ in range(100):
         filled.write(BATCH_KEYS)
         assert not filled.leader.replica.log.space.missing_bytes

@@ -74,7 +74,7 @@ def test_a_shutdown_snapshot_spares_the_replay_but_replaces_no_log_or_snapshot()
 def test_no_shutdown_snapshot_is_written(cause):
     _, node = with_log(1000 if cause == "short replay" else 2000)
     if cause == "full disk":
-        node.disk.space = node.disk.used_bytes + 10
+        node.disk.capacity_bytes = node.disk.used_bytes + 10
     elif cause == "failed node":
         node.replica.context.fail(OSError("simulated: failure"))
     stop_with_snapshot(node)

@@ -316,7 +316,7 @@ def test_a_disk_that_fails_when_an_overtaken_file_is_removed_stops_the_node(
 
 def fill_disk(node: SimNode) -> None:
     """Simulate another program using up the free space."""
-    node.disk.space = node.disk.used_bytes
+    node.disk.capacity_bytes = node.disk.used_bytes
 
 
 @pytest.mark.slow

@@ -25,8 +25,9 @@ from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Configuration, Index, NodeId, SnapshotMeta, Term
 from tests.support.fakes import FakeObserver
 from tests.support.replica.fakes import FakeNetwork, StepWorker
-from tests.support.sim.disk import SimDisk, SimFile
+from tests.support.sim.disk import SimDisk
 from tests.support.sim.world import World
+from tests.support.storage.crashing_disk import CrashingFile
 
 A, B = NodeId("A"), NodeId("B")
 CHUNK = 1024
@@ -124,7 +125,7 @@ class Transfer:
         raise AssertionError("the transfer does not end")
 
 
-class FullFile(SimFile):
+class FullFile(CrashingFile):
     """A file on a full disk that records whether it was closed."""
 
     is_open = True
@@ -145,7 +146,7 @@ def test_a_transfer_that_a_full_disk_stops_leaves_no_file_open(
     opened: list[FullFile] = []
     open_file = transfer.disk.open
 
-    def open_full(name: str, *, create: bool = False) -> SimFile:
+    def open_full(name: str, *, create: bool = False) -> CrashingFile:
         file = open_file(name, create=create)
         file.__class__ = FullFile
         opened.append(cast(FullFile, file))
@@ -307,7 +308,7 @@ def test_a_disk_that_fails_while_the_file_is_opened_stops_the_node(
     transfer = Transfer()
     transfer.sender.turn((B,), 1, 0)
 
-    def fail(*_: object, **__: object) -> SimFile:
+    def fail(*_: object, **__: object) -> CrashingFile:
         raise DiskFailedError("broken")
 
     monkeypatch.setattr(transfer.disk, "open", fail)
