@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import os
 import subprocess
 import sys
@@ -59,7 +58,6 @@ _INSPECTIONS = (
 )
 _REQUEST_S_MAX = 2.0
 _POLL_S = 0.01
-_PORT_ATTEMPTS = 20
 
 
 class LocalClusterError(RaftKvError):
@@ -241,11 +239,12 @@ class LocalCluster:
     def _start(self) -> None:
         check_shared(self._settings)
         self._loop = self._cleanup.enter_context(_background_loop())
-        self._running = lab = self._await(self._claim_ports())
+        self._running = lab = LabCluster(self._count, roles=self._roles, settings=self._settings)
         # Registered first, so that the watchdog is stopped last.
         watching = self._cleanup.enter_context(contextlib.ExitStack())
         self._cleanup.callback(lambda: self._await(lab.close()))
         watching.enter_context(_watchdog(lab.directory))
+        self._await(lab.links.start())
         load_config(lab.nodes[0].config, overrides=self._settings)
         if self._password is not None:
             with create_file(lab.directory / PASSWORD_NAME) as file:
@@ -261,20 +260,6 @@ class LocalCluster:
             self._gateway = Gateway(lab.clients, login=parse_login((), None, self._password))
             self._await(self._gateway.start())
             self._cleanup.callback(lambda: self._await(self._gateway.close()))
-
-    async def _claim_ports(self) -> LabCluster:
-        """Return a cluster whose proxies already listen, so no other process can take its ports."""
-        for _ in range(_PORT_ATTEMPTS):
-            lab = LabCluster(self._count, roles=self._roles, settings=self._settings)
-            try:
-                await lab.links.start()
-            except OSError as error:
-                await lab.close()
-                if error.errno != errno.EADDRINUSE:
-                    raise
-            else:
-                return lab
-        raise LocalClusterError(f"other processes took the free ports {_PORT_ATTEMPTS} times")
 
     def _await(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()

@@ -1,4 +1,4 @@
-"""Helpers for local node processes: pid files, port checks and the environment.
+"""Helpers for local node processes: pid files and the environment.
 
 A node may outlive the command that started it. Its pid alone does not identify it, because pids are
 reused after a crash or reboot, and `raftkv down` must never signal an unrelated process. A pid file
@@ -12,14 +12,12 @@ import contextlib
 import json
 import os
 import signal
-import socket
 import subprocess
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 import raftkv
-from raftkv.config.schema import split_address
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 # Field positions in /proc/<pid>/stat, counted after the parenthesized command name.
@@ -94,21 +92,6 @@ def load_record(path: Path) -> ProcessRecord | None:
         return ProcessRecord(int(stored["pid"]), str(stored["identity"]))
     except (OSError, ValueError, KeyError, TypeError):
         return None
-
-
-def is_free(address: str) -> bool:
-    """Whether a node could listen on `address`."""
-    host, port = split_address(address)
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as probe:
-        # Bind as a node does: connections of an earlier run may still be in TIME_WAIT.
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((host, port))
-            probe.listen(1)
-        except OSError:
-            return False
-    return True
 
 
 def node_environment(environment: Mapping[str, str]) -> dict[str, str]:

@@ -17,8 +17,7 @@ import contextlib
 import os
 import shutil
 import signal
-import subprocess
-import sys
+import socket
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -36,17 +35,10 @@ from raftkv.deploy.cluster_files import (
     ensure_peer_secret,
     render_node_config,
 )
-from raftkv.deploy.processes import (
-    ProcessRecord,
-    identity_of,
-    is_free,
-    load_record,
-    node_environment,
-    save_record,
-)
-from raftkv.errors import RaftKvError
+from raftkv.deploy.ports import claim_block
+from raftkv.deploy.processes import ProcessRecord, identity_of, load_record, save_record
 from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE
-from raftkv.lab.nodes import ManagedNode, Process
+from raftkv.lab.nodes import ManagedNode
 from raftkv.lab.proxies import ProxiedLinks, ProxyAddresses
 from raftkv.types import Member, MemberRole, NodeId
 
@@ -55,13 +47,12 @@ _OWNER_FILE = "lab.pid"
 # Each lab takes a block of ports: one row per purpose, one port per node.
 _PORTS = range(17400, 25400, 40)
 _PORT_ROW = 10
-# The order in which rows of ports are probed. A lab keeps its proxy ports bound, so other labs fail
-# on that row first and never bind, even briefly, the port of a node that is about to start.
-_ROWS_TO_PROBE = (3, 0, 1, 2)
+_ROWS = range(4)
 _STOP_S_MAX = 8.0
 _POLL_S = 0.02
-# Offset of the lab page's port in the first row, after the nodes' ports.
+# No node uses the last port of a row.
 _PAGE_PORT_OFFSET = 9
+_LOCK_PORT_OFFSET = 19
 # Small WAL segments, so that a full disk takes effect quickly.
 SMALL_LOG = (
     "limits.value_bytes_max=65536",
@@ -73,10 +64,6 @@ _STATUS_S = 0.05
 _STATUS_S_MAX = 0.4
 
 
-class NoPortsError(RaftKvError):
-    """No block of ports is free for the nodes."""
-
-
 class LabNode(ManagedNode):
     """A node of the lab's cluster.
 
@@ -86,17 +73,19 @@ class LabNode(ManagedNode):
         status: Latest status; None while the node does not respond.
     """
 
+    module = "raftkv.lab.node"
+
     def __init__(
         self, directory: Path, number: int, base_port: int, settings: Sequence[str] = ()
     ) -> None:
         node_id = f"n{number}"
         super().__init__(node_id, directory, directory / f"{node_id}.toml")
         self.client, self.peer, self.admin, self.dialed = (
-            f"{LOCAL_HOST}:{base_port + row * _PORT_ROW + number - 1}" for row in range(4)
+            f"{LOCAL_HOST}:{base_port + row * _PORT_ROW + number - 1}" for row in _ROWS
         )
         self.member_role = MemberRole.VOTER
         self.status: NodeStatus | None = None
-        self._settings = [arg for one in settings for arg in ("--set", one)]
+        self._settings = tuple(settings)
         # True if the process has not started yet, or the lab stopped it.
         self._is_exit_expected = True
 
@@ -122,24 +111,15 @@ class LabNode(ManagedNode):
             return "paused"
         return shown_role(self.status) if self.status is not None else "starting"
 
-    def _launch(self, arguments: Sequence[str]) -> Process:
-        environment = {
-            name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")
-        }
-        environment[FAULT_FLAGS_VARIABLE] = str(self.fault_flags_path)
-        with self.log.open("ab") as log:
-            # Start a new session, so that Ctrl-C reaches only the lab.
-            process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "raftkv.lab.node", *arguments, *self._settings],
-                cwd=self.directory, env=node_environment(environment),
-                stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
-                start_new_session=True,
-            )  # fmt: skip
-        record = ProcessRecord(process.pid, identity_of(process.pid))
-        save_record(self.directory / f"{self.id}.pid", record)
+    def _environment(self) -> dict[str, str]:
+        inherited = super()._environment().items()
+        kept = {name: value for name, value in inherited if not name.startswith("RAFTKV_")}
+        return kept | {FAULT_FLAGS_VARIABLE: str(self.fault_flags_path)}
+
+    def spawn(self, *overrides: str) -> None:
+        super().spawn(*overrides, *self._settings)
         self._is_exit_expected = False
         self.status = None
-        return process
 
     def pause(self) -> None:
         super().pause()
@@ -190,7 +170,12 @@ class LabCluster:
         settings: Sequence[str] = (),
     ) -> None:
         member_roles = roles.for_nodes(count)
-        base_port = _free_ports(count) if base_port is None else base_port
+        self._port_lock: socket.socket | None = None
+        if base_port is None:
+            offsets = [row * _PORT_ROW + node for row in _ROWS for node in range(count)]
+            base_port, self._port_lock = claim_block(
+                _PORTS, [*offsets, _PAGE_PORT_OFFSET], lock_offset=_LOCK_PORT_OFFSET
+            )
         self.page_port = base_port + _PAGE_PORT_OFFSET
         self.keep = False
         self.changed: Callable[[LabNode, int], None] = lambda _node, _term: None
@@ -248,6 +233,8 @@ class LabCluster:
             node.kill()
         await self._client.close()
         await self.links.close()
+        if self._port_lock is not None:
+            self._port_lock.close()
         if self.keep:
             # Without an owner file, the next lab does not delete the directory.
             (self.directory / _OWNER_FILE).unlink(missing_ok=True)
@@ -346,25 +333,6 @@ class LabCluster:
             if not status.error and status.is_leader and status.term > self._reported_term:
                 self._reported_term = status.term
                 self.changed(node, status.term)
-
-
-def _free_ports(count: int) -> int:
-    """Return the base port of a block whose ports are all free.
-
-    Raises:
-        NoPortsError: No block is free.
-    """
-    # Offset by pid, so that labs started at the same time try different blocks first.
-    blocks = list(_PORTS)
-    first = os.getpid() % len(blocks)
-    for base_port in blocks[first:] + blocks[:first]:
-        ports = [
-            base_port + row * _PORT_ROW + node for row in _ROWS_TO_PROBE for node in range(count)
-        ]
-        ports.append(base_port + _PAGE_PORT_OFFSET)
-        if all(is_free(f"{LOCAL_HOST}:{port}") for port in ports):
-            return base_port
-    raise NoPortsError(f"no free ports between {_PORTS.start} and {_PORTS.stop}")
 
 
 def sweep_abandoned() -> list[Path]:

@@ -1,11 +1,12 @@
 """Tests that run side by side never meet at a port."""
 
+import contextlib
 import re
 import socket
 import subprocess
 import sys
 
-from tests.support.free_ports import free_base_port, free_port
+from tests.support.free_ports import claim_ports, free_base_port, free_port
 from tests.support.repo import ROOT
 
 # Linux gives outgoing connections the ports from here on; other systems begin higher.
@@ -39,6 +40,17 @@ def test_nobody_else_gets_a_port_of_a_cluster_that_does_not_listen_yet():
     theirs = {base + row + node for base in bases for row in (0, 100, 200) for node in range(3)}
     assert len(theirs) == 20 * 9
     assert theirs.isdisjoint(free_port() for _ in range(1000))
+
+
+def test_claimed_clusters_share_no_port():
+    ports = []
+    with contextlib.ExitStack() as locks:
+        for _ in range(17):
+            base, lock = claim_ports()
+            ports.append(locks.enter_context(lock).getsockname()[1])
+            ports += [base + row + node for row in (0, 100, 200, 300) for node in range(5)]
+    assert len(set(ports)) == len(ports)
+    assert max(ports) < EPHEMERAL
 
 
 def test_no_module_takes_a_port_while_it_is_imported():

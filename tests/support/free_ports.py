@@ -1,12 +1,8 @@
 """Loopback ports that stay free until the test that requested them listens there.
 
-An ephemeral port is safe only while its socket is open: afterwards any outgoing connection may take
-it. So each process claims a block below the ephemeral range and hands out its ports in turn. The
-first half of a block is for clusters, which need three rows of ports, and the second half for
-single ports.
-
-Other ranges in use: labs 17400 to 25400, `tests.support.cluster.processes` 28000 to 30700,
-benchmarks 31000 and up.
+Each process claims one block and hands out its ports in turn: the first half to clusters, which
+need three rows of ports, and the second half as single ports. A cluster that may outlive its turn
+uses `claim_ports`. Labs have the ports from 17400 to 25400.
 """
 
 from __future__ import annotations
@@ -16,35 +12,34 @@ import itertools
 import socket
 from collections.abc import Iterator, Sequence
 
+from raftkv.deploy.ports import are_free, claim_block
+
 _ROW_PORTS = 100
 _ROWS = (0, 100, 200)
 _BLOCK_PORTS = 600
 _BLOCKS = (*range(10000, 16600, _BLOCK_PORTS), *range(25600, 28000, _BLOCK_PORTS))
+_CLUSTER_NODES = 5
+TLS_PORT_STEP = 300
+# Sixteen clusters share four rows; each has its lock after its client ports.
+_CLUSTER_BASES = [
+    first + place * (_CLUSTER_NODES + 1)
+    for first in range(30700, 32700, 400)
+    for place in range(16)
+]
 
 
-def can_listen(port: int) -> bool:
-    """Whether nothing listens on a port."""
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-        return True
+def claim_ports() -> tuple[int, socket.socket]:
+    """Return a base port for five nodes that nobody else gets while the socket is open."""
+    offsets = [row + node for row in (*_ROWS, TLS_PORT_STEP) for node in range(_CLUSTER_NODES)]
+    return claim_block(_CLUSTER_BASES, offsets, lock_offset=_CLUSTER_NODES)
 
 
 @functools.cache
 def _own_block() -> range:
-    """Claim a block by holding its first port until this process ends."""
-    for first in _BLOCKS:
-        with socket.socket() as claim:
-            try:
-                claim.bind(("127.0.0.1", first))
-            except OSError:
-                continue
-            claim.detach()
-        return range(first, first + _BLOCK_PORTS)
-    raise AssertionError("other processes have claimed every block of ports")
+    """Claim a block until this process ends."""
+    first, lock = claim_block(_BLOCKS, (), lock_offset=0)
+    lock.detach()
+    return range(first, first + _BLOCK_PORTS)
 
 
 @functools.cache
@@ -57,7 +52,7 @@ def _take(ports: range, width: int, rows: Sequence[int]) -> int:
     for _ in ports:
         base, *_ = itertools.islice(_turns(ports), width)
         wanted = (base + row + place for row in rows for place in range(width))
-        if base + width <= ports.stop and all(map(can_listen, wanted)):
+        if base + width <= ports.stop and are_free(wanted):
             return base
     raise AssertionError("no free ports")
 

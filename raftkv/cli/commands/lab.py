@@ -22,9 +22,10 @@ from raftkv.cli import terminal
 from raftkv.cli.commands.lab_view import JsonView, LinesView, LiveView, View
 from raftkv.cli.commands.node import OBSERVERS, WITNESSES, refuse
 from raftkv.deploy.cluster_files import RoleCounts
+from raftkv.deploy.ports import NoPortsError
 from raftkv.errors import ConfigError, RaftKvError
 from raftkv.lab.checker import Check
-from raftkv.lab.cluster import SMALL_LOG, LabCluster, NoPortsError, sweep_abandoned
+from raftkv.lab.cluster import SMALL_LOG, LabCluster, sweep_abandoned
 from raftkv.lab.load import LabLoad
 from raftkv.lab.run import LabRun
 from raftkv.lab.scenarios import SCENARIOS, Scenario

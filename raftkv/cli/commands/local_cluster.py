@@ -14,11 +14,8 @@ import json
 import os
 import re
 import shlex
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from raftkv.client.protocol import split_address
@@ -32,14 +29,9 @@ from raftkv.deploy.cluster_files import (
     local_members,
     write_cluster,
 )
-from raftkv.deploy.processes import (
-    ProcessRecord,
-    identity_of,
-    is_free,
-    load_record,
-    node_environment,
-    save_record,
-)
+from raftkv.deploy.node_process import NodeProcess
+from raftkv.deploy.ports import is_free
+from raftkv.deploy.processes import ProcessRecord, identity_of, load_record
 from raftkv.encoding.text import count_of
 from raftkv.errors import RaftKvError
 from raftkv.types import MemberRole
@@ -50,51 +42,37 @@ NODES = 3
 # A node stops by itself within 5 s of SIGTERM.
 STOP_S_MAX = 15.0
 _POLL_S = 0.05
-_LOG_TAIL_BYTES = 8192
 # Holds the current `--set` overrides, so that a restarted node gets them too.
 _OVERRIDES_FILE = "overrides.json"
 
 
-class LocalClusterError(RaftKvError):
+class ClusterDirectoryError(RaftKvError):
     """The local cluster cannot be started with the given options."""
 
 
-class InUseError(LocalClusterError):
+class InUseError(ClusterDirectoryError):
     """A port is taken, or the cluster is already running."""
 
 
-@dataclass(slots=True)
-class LocalNode:
-    """One node of the local cluster and its process.
+class LocalNode(NodeProcess):
+    """A node that may outlive the command that started it.
 
     Attributes:
-        node_id: Node id from its config.
-        config: Path of its config file.
         client: Its client address.
         addresses: All addresses it listens on.
         role: Its role according to its config.
-        log_start: Offset in its log file when the node was started.
-        process: Set if this command started the node.
-        adopted: Set instead if another command has since restarted it.
+        adopted: Set instead of `process` if another command has since restarted it.
     """
 
-    node_id: str
-    config: Path
-    client: str
-    addresses: tuple[str, ...]
-    role: MemberRole = MemberRole.VOTER
-    log_start: int = 0
-    process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
-    adopted: ProcessRecord | None = None
-
-    @property
-    def log(self) -> Path:
-        """File that receives the node's standard output and error."""
-        return self.config.with_name(f"{self.node_id}.log")
-
-    @property
-    def pid_file(self) -> Path:
-        return self.config.with_name(f"{self.node_id}.pid")
+    def __init__(
+        self, node_id: str, config: Path, client: str, addresses: tuple[str, ...],
+        role: MemberRole = MemberRole.VOTER,
+    ) -> None:  # fmt: skip
+        super().__init__(node_id, config.parent, Path(config.name))
+        self.client = client
+        self.addresses = addresses
+        self.role = role
+        self.adopted: ProcessRecord | None = None
 
     def record(self) -> ProcessRecord | None:
         """Return the process in the node's pid file if it is still running, else None."""
@@ -103,16 +81,7 @@ class LocalNode:
 
     def unrecorded(self) -> ProcessRecord | None:
         """Return the node's running process if this command started it, ignoring the pid file."""
-        if self.process is None or self.process.poll() is not None:
-            return None
-        return ProcessRecord(self.process.pid, identity_of(self.process.pid))
-
-    def exit_code(self) -> int | None:
-        """Return the node's exit code; None if it is running or this command did not start it.
-
-        A process killed by signal N has the code -N.
-        """
-        return self.process.poll() if self.process is not None else None
+        return ProcessRecord(self.pid, identity_of(self.pid)) if self.is_running else None
 
     def has_ended(self) -> bool:
         """Whether the node's process, as last tracked by this command, has exited."""
@@ -127,19 +96,8 @@ class LocalNode:
             self.process, self.adopted = None, record
         return record is not None
 
-    def last_log_lines(self, count: int = 8) -> list[str]:
-        """Return the last lines that the node has logged since it was started."""
-        try:
-            with self.log.open("rb") as file:
-                end = file.seek(0, os.SEEK_END)
-                file.seek(max(self.log_start, end - _LOG_TAIL_BYTES))
-                text = file.read().decode("utf-8", "replace")
-        except OSError:
-            return []
-        return [line for line in text.splitlines() if line.strip()][-count:]
 
-
-class LocalCluster:
+class ClusterDirectory:
     """A cluster on this machine, defined by the config files in one directory."""
 
     def __init__(self, directory: Path, nodes: Sequence[LocalNode]) -> None:
@@ -176,7 +134,7 @@ class LocalCluster:
         running = self.running()
         if running:
             names = ", ".join(
-                f"{node.node_id} (process {record.pid})"
+                f"{node.id} (process {record.pid})"
                 for node in running
                 if (record := node.record()) is not None
             )
@@ -190,9 +148,7 @@ class LocalCluster:
 
     def taken_client_addresses(self) -> list[str]:
         """Return the client addresses that are in use, each with its node id."""
-        return [
-            f"{node.client} ({node.node_id})" for node in self.nodes if not is_free(node.client)
-        ]
+        return [f"{node.client} ({node.id})" for node in self.nodes if not is_free(node.client)]
 
     def start(self, overrides: Sequence[str] = ()) -> None:
         """Start every node with these `--set` overrides, without waiting for readiness."""
@@ -204,14 +160,14 @@ class LocalCluster:
         text = json.dumps([*from_environment, *overrides])
         (self.directory / _OVERRIDES_FILE).write_text(text + "\n", encoding="utf-8")
         for node in self.nodes:
-            _start_node(node, self.directory, overrides)
+            node.spawn(*overrides)
 
     def restart(self) -> list[LocalNode]:
         """Restart the stopped nodes with the saved `--set` overrides, and return them.
 
         Raises:
             InUseError: A port of such a node is taken; no node was started.
-            LocalClusterError: The overrides cannot be read.
+            ClusterDirectoryError: The overrides cannot be read.
         """
         stopped = [node for node in self.nodes if node.record() is None]
         _check_addresses(stopped, "If that is the node, started by hand, it is already running.")
@@ -219,9 +175,9 @@ class LocalCluster:
         try:
             overrides = json.loads(path.read_bytes()) if path.exists() else []
         except ValueError as error:
-            raise LocalClusterError(f"{path} is not valid JSON: {error}") from None
+            raise ClusterDirectoryError(f"{path} is not valid JSON: {error}") from None
         for node in stopped:
-            _start_node(node, self.directory, overrides)
+            node.spawn(*overrides)
         return stopped
 
     def ended(self) -> list[tuple[LocalNode, int | None]]:
@@ -243,14 +199,14 @@ class LocalCluster:
         Returns:
             The nodes that were running.
         """
-        records = {node.node_id: node.record() or node.unrecorded() for node in self.nodes}
-        stopping = [node for node in self.nodes if records[node.node_id] is not None]
+        records = {node.id: node.record() or node.unrecorded() for node in self.nodes}
+        stopping = [node for node in self.nodes if records[node.id] is not None]
         for record in records.values():
             if record is not None:
                 record.terminate()
         end_s = time.monotonic() + stop_s_max
         for node in stopping:
-            record = records[node.node_id]
+            record = records[node.id]
             assert record is not None
             while _is_running(node, record):
                 if time.monotonic() > end_s and record.kill():
@@ -265,7 +221,7 @@ class LocalCluster:
 
 def _check_addresses(nodes: Sequence[LocalNode], advice: str) -> None:
     taken = [
-        f"{address} ({node.node_id})"
+        f"{address} ({node.id})"
         for node in nodes
         for address in node.addresses
         if not is_free(address)
@@ -281,24 +237,7 @@ def _is_running(node: LocalNode, record: ProcessRecord) -> bool:
     return record.is_alive()
 
 
-def _start_node(node: LocalNode, directory: Path, overrides: Sequence[str]) -> None:
-    arguments = ["start", "--config", node.config.name, *(f"--set={one}" for one in overrides)]
-    with node.log.open("ab") as log:
-        node.log_start = log.tell()
-        # `-P` keeps the cluster directory off the import path.
-        node.process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "raftkv", *arguments],
-            cwd=directory,
-            env=node_environment(os.environ),
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-    save_record(node.pid_file, ProcessRecord(node.process.pid, identity_of(node.process.pid)))
-
-
-def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> LocalCluster | None:
+def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> ClusterDirectory | None:
     """Return the cluster in a directory, or None if it has no config files.
 
     Raises:
@@ -321,7 +260,7 @@ def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> LocalCluster
                 role=config.own_member.role,
             )
         )
-    return LocalCluster(directory, nodes) if nodes else None
+    return ClusterDirectory(directory, nodes) if nodes else None
 
 
 def _check_ports(nodes: int, base_port: int) -> None:
@@ -352,7 +291,7 @@ def make_cluster(
     witnesses: int | None = None,
     routing: str = "proxy",
     overrides: Sequence[str] = (),
-) -> LocalCluster:
+) -> ClusterDirectory:
     """Return the cluster in a directory, creating it if necessary.
 
     Args:
@@ -365,7 +304,7 @@ def make_cluster(
         overrides: Arguments for `--set` to check against the files; they are not written.
 
     Raises:
-        LocalClusterError: The existing cluster does not match the arguments.
+        ClusterDirectoryError: The existing cluster does not match the arguments.
         InUseError: A port of a new cluster is in use; nothing was written.
         ConfigError: A config file or an override is invalid, or a file cannot be written.
     """
@@ -392,7 +331,7 @@ def make_cluster(
     count = len(cluster.nodes)
     first_port = split_address(cluster.nodes[0].client)[1]
     if nodes not in (None, count) or base_port not in (None, first_port):
-        raise LocalClusterError(
+        raise ClusterDirectoryError(
             f"{directory} holds a cluster of {count_of(count, 'node')} "
             f"from port {first_port} on. "
             "Start it without --nodes and --base-port, or choose another --dir."
@@ -403,7 +342,7 @@ def make_cluster(
     ):
         found = sum(node.role is role for node in cluster.nodes)
         if wanted not in (None, found):
-            raise LocalClusterError(
+            raise ClusterDirectoryError(
                 f"{directory} holds a cluster with {option} {found}, not {wanted}. "
                 f"Start it without {option}, or choose another --dir."
             )

@@ -27,9 +27,9 @@ from raftkv.cli import profile, terminal
 from raftkv.cli.commands import cluster as admin
 from raftkv.cli.commands.local_cluster import (
     DIRECTORY_DEFAULT,
+    ClusterDirectory,
+    ClusterDirectoryError,
     InUseError,
-    LocalCluster,
-    LocalClusterError,
     LocalNode,
     make_cluster,
     open_cluster,
@@ -128,7 +128,7 @@ def up(
         overrides = (f"writes.on_follower={routing}", *overrides)
     with _refusals():
         if problem := unfinished_restore(directory):
-            raise LocalClusterError(problem)
+            raise ClusterDirectoryError(problem)
         cluster = make_cluster(
             directory,
             nodes=nodes,
@@ -168,13 +168,13 @@ def down(directory: Path) -> None:
     cluster = _existing_cluster(directory)
     stopped = cluster.stop(killed=_report_killed)
     for node in stopped:
-        click.echo(f"{node.node_id} stopped")
+        click.echo(f"{node.id} stopped")
     if not stopped:
         click.echo(f"Nothing is running in {directory}")
     _report_left_alone(cluster)
 
 
-def _set_profile_aside(cluster: LocalCluster) -> None:
+def _set_profile_aside(cluster: ClusterDirectory) -> None:
     """Make commands that name no nodes reach this cluster, if it has the default ports."""
     if not _has_default_ports(cluster):
         return
@@ -193,7 +193,7 @@ def _set_profile_aside(cluster: LocalCluster) -> None:
         )
 
 
-def _has_default_ports(cluster: LocalCluster) -> bool:
+def _has_default_ports(cluster: ClusterDirectory) -> bool:
     return cluster.nodes[0].client.endswith(f":{BASE_PORT}")
 
 
@@ -207,7 +207,7 @@ def _refusals() -> Iterator[None]:
     except InUseError as error:
         terminal.echo_error(error)
         raise SystemExit(terminal.EXIT_IN_USE) from None
-    except LocalClusterError as error:
+    except ClusterDirectoryError as error:
         terminal.echo_error(error)
         raise SystemExit(terminal.EXIT_USAGE) from None
     except OSError as error:
@@ -215,7 +215,7 @@ def _refusals() -> Iterator[None]:
         raise SystemExit(terminal.EXIT_FAILED) from None
 
 
-def _existing_cluster(directory: Path) -> LocalCluster:
+def _existing_cluster(directory: Path) -> ClusterDirectory:
     with _refusals():
         cluster = open_cluster(directory)
     if cluster is None:
@@ -232,7 +232,7 @@ def _restart(directory: Path) -> None:
     if not started:
         _say(f"Every node in {directory} is running")
         return
-    _say(f"Starting {', '.join(node.node_id for node in started)} again")
+    _say(f"Starting {', '.join(node.id for node in started)} again")
     if failure := _await_leader(_View(cluster)):
         terminal.echo_error(failure)
         raise SystemExit(terminal.EXIT_FAILED)
@@ -274,15 +274,15 @@ def _say(text: str, *, err: bool = False) -> None:
         os.close(null)
 
 
-def _stop(cluster: LocalCluster, *, failed: bool = False) -> None:
+def _stop(cluster: ClusterDirectory, *, failed: bool = False) -> None:
     """Stop all nodes and exit; the code is 1 if `failed` or a node did not stop cleanly."""
     _say("\nStopping ...")
-    already = {node.node_id for node, _ in cluster.ended()}
+    already = {node.id for node, _ in cluster.ended()}
     stopped = cluster.stop(killed=_report_killed)
     for node in stopped:
         code = node.exit_code()
-        if node.node_id not in already:
-            _say(f"{node.node_id} stopped")
+        if node.id not in already:
+            _say(f"{node.id} stopped")
         # A node that had not yet installed its handler is killed by the signal itself.
         failed = failed or code not in (0, None, -signal.SIGTERM)
     _report_left_alone(cluster)
@@ -291,11 +291,11 @@ def _stop(cluster: LocalCluster, *, failed: bool = False) -> None:
 
 
 def _report_killed(node: LocalNode) -> None:
-    text = f"{node.node_id} did not stop in time and was killed"
+    text = f"{node.id} did not stop in time and was killed"
     _say(click.style(text, fg="yellow"), err=True)
 
 
-def _report_left_alone(cluster: LocalCluster) -> None:
+def _report_left_alone(cluster: ClusterDirectory) -> None:
     """Report client ports that are still in use, probably by nodes started by hand."""
     addresses = cluster.taken_client_addresses()
     if addresses:
@@ -306,7 +306,7 @@ def _report_left_alone(cluster: LocalCluster) -> None:
 class _View:
     """Polls the state of the node processes and reports changes."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: ClusterDirectory) -> None:
         self.cluster = cluster
         self.statuses: list[NodeStatus] = []
         self._client = Client(cluster.clients, deadline_s=1.0)
@@ -322,12 +322,12 @@ class _View:
         """Query every node and report what changed since the last call."""
         self.statuses = list(self._threads.map(self._ask, self.cluster.nodes))
         for node, code in self.cluster.ended():
-            if node.node_id not in self._reported:
-                self._reported.add(node.node_id)
+            if node.id not in self._reported:
+                self._reported.add(node.id)
                 self._report_exit(node, code, say)
             if node.adopt():
-                self._reported.discard(node.node_id)
-                say(f"{node.node_id} was started again")
+                self._reported.discard(node.id)
+                say(f"{node.id} was started again")
         leaders = [status for status in self.statuses if status.is_leader]
         if leaders:
             leader = max(leaders, key=lambda status: status.term)
@@ -345,7 +345,7 @@ class _View:
     def _report_exit(self, node: LocalNode, code: int | None, say: Reporter) -> None:
         colour = "green" if code == 0 else "red"
         meaning = "" if code is None else f" ({exit_meaning(code)})"
-        say(click.style(f"{node.node_id} ended{meaning}", fg=colour))
+        say(click.style(f"{node.id} ended{meaning}", fg=colour))
         if code != 0:
             for line in node.last_log_lines():
                 say(f"  {line}")
@@ -366,7 +366,7 @@ class _View:
         rows = admin.status_rows(self.statuses)
         for row, node, status in zip(rows, self.cluster.nodes, self.statuses, strict=True):
             code = node.exit_code()
-            row[0] = node.node_id
+            row[0] = node.id
             if status.error:
                 row[1] = ("stopped", "red") if node.has_ended() else ("starting", "yellow")
             elif not status.term:
@@ -400,7 +400,7 @@ def _public_status(node: LocalNode) -> NodeStatus | None:
         return None
 
 
-def _hints(cluster: LocalCluster) -> list[str]:
+def _hints(cluster: ClusterDirectory) -> list[str]:
     """Return suggested commands to try next."""
     first_port = cluster.nodes[0].client.rpartition(":")[2]
     hints = [

@@ -17,9 +17,10 @@ import pytest
 import redis
 
 from raftkv import Client
+from raftkv.deploy.ports import are_free, is_free
 from tests.support import waiting
 from tests.support.cli.process import WAIT_S, raftkv
-from tests.support.free_ports import can_listen, free_base_port
+from tests.support.free_ports import free_base_port
 from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
@@ -223,7 +224,7 @@ def test_killed_nodes_are_started_again_with_the_settings_of_the_run(start, monk
     os.kill(up.pid_of("n1"), signal.SIGKILL)
     wait_until(lambda: "n1 ended" in up.lines)
     assert up.stop() == 0
-    assert all(can_listen(int(address.split(":")[1])) for address in up.nodes.split(","))
+    assert all(is_free(address) for address in up.nodes.split(","))
 
 
 def test_detach_and_down(tmp_path: Path) -> None:
@@ -274,7 +275,7 @@ def test_up_stops_its_nodes_when_nobody_reads_what_it_writes(tmp_path: Path) -> 
     code, output, _ = raftkv("down", "--dir", str(directory))
     assert code == 0
     assert "Nothing is running" in output
-    assert can_listen(base_port)
+    assert are_free([base_port])
 
 
 def test_up_says_what_it_cannot_write(tmp_path: Path) -> None:

@@ -27,10 +27,10 @@ from tests.support.cluster.processes import (
     PATIENT,
     WAIT_S,
     Cluster,
-    claim_ports,
     node_environment,
 )
 from tests.support.cluster.wire import ReplyError
+from tests.support.free_ports import claim_ports
 
 pytestmark = pytest.mark.slow
 

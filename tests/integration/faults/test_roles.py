@@ -12,9 +12,10 @@ from raftkv.deploy.cluster_files import RoleCounts
 from tests.support.chaos.load import Load
 from tests.support.chaos.verdict import read_everything
 from tests.support.cluster.members import change_until, join, remove
-from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster, claim_ports
+from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, Cluster
 from tests.support.cluster.stalls import STEADY, fill_cluster, set_all, wait_for_log
 from tests.support.cluster.wire import ReplyError, Wire
+from tests.support.free_ports import claim_ports
 from tests.support.linearizability.checker import check
 from tests.support.linearizability.history import History
 

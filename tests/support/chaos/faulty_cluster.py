@@ -17,7 +17,7 @@ from pathlib import Path
 
 from raftkv.config.schema import ListenConfig
 from raftkv.deploy.cluster_files import PEER_SECRET_NAME, ensure_peer_secret, render_node_config
-from raftkv.lab.nodes import Process
+from raftkv.deploy.node_process import Process
 from raftkv.types import Member, NodeId
 from tests.support.chaos.network import PacketLinks, node_address
 from tests.support.chaos.synced_state import BALLAST, clear_directory, cut_power, forget_platter

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import socket
 import subprocess
 import sys
 import urllib.error
@@ -21,11 +20,12 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts, write_cluster
+from raftkv.deploy.node_process import Process
 from raftkv.kv.catalog.cluster_version import NEWEST
-from raftkv.lab.nodes import ManagedNode, Process
+from raftkv.lab.nodes import ManagedNode
 from tests.support.cluster.fork_server import fork_server_of, is_in_use
 from tests.support.cluster.wire import Wire, access_of, call, url_of
-from tests.support.free_ports import can_listen
+from tests.support.free_ports import claim_ports
 from tests.support.repo import ROOT
 from tests.support.waiting import wait_until
 
@@ -45,12 +45,6 @@ SMALL_SEGMENTS = (
     "limits.wal_segment_bytes=589824",
 )
 
-# A cluster uses three rows of five ports, from base to base + 204. Several clusters share a block
-# of 300 ports.
-_PORT_BLOCKS = range(28000, 30700, 300)
-_PORT_ROW = 5
-_CLAIM_STEP = 270
-
 Result = TypeVar("Result")
 
 
@@ -65,6 +59,8 @@ class ClusterNode(ManagedNode):
         inside: Command prefix that runs it in its network namespace.
     """
 
+    is_detached = False
+
     def __init__(self, cluster: Cluster, number: int, config: Path) -> None:
         super().__init__(f"n{number}", cluster.directory, config)
         self.cluster = cluster
@@ -72,11 +68,9 @@ class ClusterNode(ManagedNode):
             f"127.0.0.1:{cluster.base_port + step + number - 1}" for step in (0, 100, 200)
         )
         self.overrides: tuple[str, ...] = ()
-        self.module = "raftkv"
         self.fork_server = number
         self.environment: dict[str, str] = {}
         self.inside: list[str] = []
-        self._log_start = 0
 
     # --------------------------------------------------------------- processes
 
@@ -86,7 +80,6 @@ class ClusterNode(ManagedNode):
         Args:
             overrides: `--set` values, applied after those of the cluster and of this node.
         """
-        self._log_start = self.log.stat().st_size if self.log.exists() else 0
         super().spawn(*self.cluster.overrides, *self.overrides, *overrides)
 
     def _launch(self, arguments: Sequence[str]) -> Process:
@@ -94,15 +87,14 @@ class ClusterNode(ManagedNode):
             return fork_server_of(self.fork_server).start(
                 arguments, directory=self.directory, log=self.log, environment=node_environment()
             )
-        with self.log.open("ab") as log:
-            return subprocess.Popen(
-                [*self.inside, sys.executable, "-m", self.module, *arguments],
-                cwd=self.directory,
-                env={**node_environment(), **self.environment},
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-            )
+        return super()._launch(arguments)
+
+    def _program(self) -> list[str]:
+        # Without `-P`, so that a test can put `module` into the cluster's directory.
+        return [*self.inside, sys.executable, "-m", self.module]
+
+    def _environment(self) -> dict[str, str]:
+        return node_environment() | self.environment
 
     def start(self, *overrides: str) -> None:
         """Start the process and wait until it replies to clients."""
@@ -166,7 +158,7 @@ class ClusterNode(ManagedNode):
     def log_since_start(self) -> str:
         """Return the log of the most recent process."""
         with self.log.open("rb") as log:
-            log.seek(self._log_start)
+            log.seek(self.log_start)
             return log.read().decode("utf-8", "replace")
 
     def log_text(self) -> str:
@@ -213,21 +205,18 @@ class Cluster:
 
     Args:
         directory: An empty directory for configs, data and logs.
-        size: Number of nodes, 1..5; more if `base_port` is given.
+        size: Number of nodes, 1..5.
         roles: How many of them are observers and witnesses.
         overrides: `section.key=value` for every node.
-        base_port: Start of three rows of free ports, `PEER_PORT_STEP` apart; None to find one.
     """
 
     def __init__(
         self, directory: Path, *, size: int = 3, overrides: Sequence[str] = (),
-        base_port: int | None = None, roles: RoleCounts = ALL_VOTERS,
+        roles: RoleCounts = ALL_VOTERS,
     ) -> None:  # fmt: skip
         self.directory = directory
         self.overrides = tuple(overrides)
-        self.base_port, self._claim = (
-            claim_ports() if base_port is None else (base_port, socket.socket())
-        )
+        self.base_port, self._claim = claim_ports()
         files = write_cluster(directory, nodes=size, roles=roles, base_port=self.base_port,
                               working_directory=directory)  # fmt: skip
         self.peer_secret = files.peer_secret
@@ -466,20 +455,3 @@ def run_raftkv(*arguments: str, directory: Path) -> subprocess.CompletedProcess[
         cwd=directory, env=node_environment(), stdin=subprocess.DEVNULL,
         capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
-
-
-def claim_ports() -> tuple[int, socket.socket]:
-    """Return a base port that no other cluster of these tests uses while the socket is open."""
-    for block in _PORT_BLOCKS:
-        for base in range(block, block + 95, _PORT_ROW):
-            claim = socket.socket()
-            try:
-                claim.bind(("127.0.0.1", block + _CLAIM_STEP + (base - block) // _PORT_ROW))
-            except OSError:
-                claim.close()
-                continue
-            wanted = [base + step + number for step in (0, 100, 200) for number in range(_PORT_ROW)]
-            if all(can_listen(port) for port in wanted):
-                return base, claim
-            claim.close()
-    raise AssertionError("no free ports")

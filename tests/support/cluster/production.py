@@ -32,10 +32,10 @@ from tests.support.cluster.processes import (
     WAIT_S,
     Cluster,
     ClusterNode,
-    claim_ports,
     node_environment,
 )
 from tests.support.cluster.wire import Access, Endpoint
+from tests.support.free_ports import claim_ports
 from tests.support.repo import ROOT
 
 VIAS = ("leader", "follower", "gateway")

@@ -8,9 +8,8 @@ from pathlib import Path
 
 from raftkv.deploy.ca import write_certificates
 from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.free_ports import TLS_PORT_STEP
 
-# TLS ports lie below the ports of clusters and above those of labs.
-_TLS_STEP = -2600
 CLIENT = "ada"
 
 
@@ -26,7 +25,7 @@ def make_certificates(directory: Path, *, cluster: str = "test", days: int = 365
 def address_of(node: ClusterNode) -> str:
     """Return a node's TLS address for clients."""
     host, _, port = node.client.rpartition(":")
-    return f"{host}:{int(port) + _TLS_STEP}"
+    return f"{host}:{int(port) + TLS_PORT_STEP}"
 
 
 def certificate_settings(node: ClusterNode, certificates: Path) -> tuple[str, ...]:

@@ -33,6 +33,8 @@ class FakeProcess:
 
 
 class FakeNode(ManagedNode):
+    is_detached = False
+
     def __init__(self, directory: Path, node_id: str) -> None:
         super().__init__(node_id, directory, directory / "config")
         self.started: list[Sequence[str]] = []

@@ -28,7 +28,6 @@ from tests.tools.bench.harness import report
 from tests.tools.bench.harness.contenders import Contender, Etcd, RaftKv, Redis, running
 from tests.tools.bench.harness.cost_workloads import SHAPES, WORKS, Shape, Timing, Work, checked
 from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S, VALUE_BYTES, etcd_load, fill
-from tests.tools.bench.harness.ports import Ports
 from tests.tools.bench.harness.report import Spread, number, table
 from tests.tools.bench.harness.usage import processor_s, resident_bytes
 
@@ -250,7 +249,7 @@ def main() -> int:
     if not works and not shapes:
         sys.exit(f"no workload or shape has {options.only!r} in its name")
     options.out.mkdir(parents=True, exist_ok=True)
-    machine, ports = report.machine(options.out), Ports()
+    machine = report.machine(options.out)
     memory: dict[str, dict[str, float]] = {}
     with tempfile.TemporaryDirectory(dir=options.out.resolve()) as name:
         directory = Path(name)
@@ -258,15 +257,15 @@ def main() -> int:
         wanted: list[Contender] = [*map(Checkout, sources), Redis("always")]
         if any(work.etcd for work in works) and not options.quick:
             wanted.append(Etcd())
-        with running(wanted, directory, ports) as (servers, _):
+        with running(wanted, directory) as (servers, _):
             for server in servers:
                 fill(server, int(KEYS * min(1.0, options.scale)))
             costs = measure_rounds(servers, works, options.rounds, options.scale)
-        with running(wanted[: len(sources) + 1], directory, ports) as (fresh, _):
+        with running(wanted[: len(sources) + 1], directory) as (fresh, _):
             idle = idle_shares(fresh, IDLE_S * options.scale)
         for shape in shapes:
             alone = [*(Checkout(source, 1) for source in sources), Redis("always")]
-            with running(alone, directory, ports) as (fresh, _):
+            with running(alone, directory) as (fresh, _):
                 memory[shape.name] = {
                     server.name: bytes_each(server, shape, options.scale) for server in fresh
                 }

@@ -42,7 +42,6 @@ from tests.tools.bench.harness.contenders import (
     running,
 )
 from tests.tools.bench.harness.loads import KEYS, Loader, Measurement, Workload, fill
-from tests.tools.bench.harness.ports import Ports
 from tests.tools.bench.harness.probes import Probe, probe
 from tests.tools.bench.harness.report import Spread
 from tests.tools.bench.run import measure_rounds
@@ -266,10 +265,10 @@ def failover_goals(kills: int, directory: Path) -> list[Goal]:
     ]  # fmt: skip
 
 
-def memory_goal(directory: Path, ports: Ports, keys: int) -> Goal:
+def memory_goal(directory: Path, keys: int) -> Goal:
     """Compare a fresh cluster's memory before and after writing each key three times."""
     ours = RaftKv(3)
-    with running([ours], directory, ports):
+    with running([ours], directory):
         nodes = ours.cluster.nodes
         time.sleep(SETTLE_S)
         before = [node.memory_bytes() for node in nodes]
@@ -372,9 +371,9 @@ def run(options: argparse.Namespace) -> bool:
     options.out.mkdir(parents=True, exist_ok=True)
     chosen = [RaftKv(3), Redis("always"), Etcd(), RawSyncObj(tuned=True), Echo()]
     with tempfile.TemporaryDirectory(prefix="data-", dir=options.out) as name:
-        directory, ports = Path(name), Ports()
+        directory = Path(name)
         facts: dict[str, Any] = {"machine": report.machine(directory)}
-        with running(chosen, directory, ports) as (contenders, absent):
+        with running(chosen, directory) as (contenders, absent):
             for contender in contenders:
                 fill(contender, options.keys)
             found = measure(contenders, directory, options)
@@ -388,7 +387,7 @@ def run(options: argparse.Namespace) -> bool:
             *single_goals(found.single),
             *open_loop_goals(found.opened),
             *failover_goals(options.kills, directory),
-            memory_goal(directory, ports, options.keys),
+            memory_goal(directory, options.keys),
         ]
     facts |= {
         "rounds": options.rounds, "keys": options.keys, "quick": options.quick,

@@ -34,7 +34,6 @@ from tests.tools.bench.harness.loads import (
     Workload,
     fill,
 )
-from tests.tools.bench.harness.ports import Ports
 from tests.tools.bench.harness.usage import processor_s, written_bytes
 from tests.tools.bench.startup import keep_bytecode, time_restart
 
@@ -43,7 +42,7 @@ OVERWRITTEN_KEYS = (100_000, 1_000_000, 3_000_000)
 VALUE_SIZES = (10, 100, 1_000, 10_000, 100_000, 1_000_000)
 CLIENT_COUNTS = (1, 10, 100, 1_000)
 DEPTHS = (1, 4, 16, 64, 256)
-NODE_COUNTS = (1, 3, 5, 7)
+NODE_COUNTS = (1, 3, 5)
 LOG_WRITES = (1_000, 10_000, 100_000, 300_000)
 # Limit on the total size of a run's values, so that they fit in memory.
 VALUES_BYTES_MAX = 64 * 1024 * 1024
@@ -62,9 +61,8 @@ Series = dict[str, Any]
 class Part:
     """One scaling dimension, with its own cluster and plotted lines."""
 
-    def __init__(self, directory: Path, ports: Ports, seconds: float, count: int | None) -> None:
+    def __init__(self, directory: Path, seconds: float, count: int | None) -> None:
         self.directory = directory
-        self.ports = ports
         self.loader = Loader(seconds)
         self.count = count
         self.failures: list[str] = []
@@ -115,7 +113,7 @@ def grow_keys(part: Part) -> list[Series]:
     memory: list[Point] = []
     snapshots: list[Point] = []
     restarts: list[Point] = []
-    with running([ours], part.directory, part.ports):
+    with running([ours], part.directory):
         nodes = ours.cluster.nodes
         time.sleep(1)
         empty = [node.memory_bytes() for node in nodes]
@@ -149,7 +147,7 @@ def grow_overwrites(part: Part) -> list[Series]:
     times: list[Point] = []
     written: list[Point] = []
     restarts: list[Point] = []
-    with running([ours], part.directory, part.ports):
+    with running([ours], part.directory):
         (node,) = ours.cluster.nodes
         for keys in part.sizes(OVERWRITTEN_KEYS):
             subprocess.run(
@@ -220,7 +218,7 @@ def grow_values(part: Part) -> list[Series]:
     """Throughput in bytes against the size of a value."""
     ours = RaftKv(3)
     lines: dict[str, list[Point]] = {"SET": [], "GET": []}
-    with running([ours], part.directory, part.ports):
+    with running([ours], part.directory):
         for size in part.sizes(VALUE_SIZES):
             keys = max(10, min(10_000, VALUES_BYTES_MAX // size))
             fill_big(ours, keys, size)
@@ -246,7 +244,7 @@ def grow_clients(part: Part) -> list[Series]:
     ours = RaftKv(3)
     rates: dict[str, list[Point]] = {"SET": [], "GET": []}
     slow: dict[str, list[Point]] = {"SET": [], "GET": []}
-    with running([ours], part.directory, part.ports):
+    with running([ours], part.directory):
         fill(ours, KEYS)
         for clients in part.sizes(CLIENT_COUNTS):
             for kind in ("set", "get"):
@@ -264,7 +262,7 @@ def grow_depth(part: Part) -> list[Series]:
     """Throughput against the depth of pipelines."""
     ours = RaftKv(3)
     rates: dict[str, list[Point]] = {"SET": [], "GET": []}
-    with running([ours], part.directory, part.ports):
+    with running([ours], part.directory):
         fill(ours, KEYS)
         for depth in part.sizes(DEPTHS):
             for kind in ("set", "get"):
@@ -279,7 +277,7 @@ def grow_nodes(part: Part) -> list[Series]:
     rates: dict[str, list[Point]] = {"SET": [], "SET, pipeline 16": [], "GET": []}
     for nodes in part.sizes(NODE_COUNTS):
         ours = RaftKv(nodes)
-        with running([ours], part.directory, part.ports):
+        with running([ours], part.directory):
             fill(ours, KEYS if part.count is None else 1_000)
             for name, kind, depth in (
                 ("SET", "set", 1), ("SET, pipeline 16", "set", 16), ("GET", "get", 1),
@@ -294,7 +292,7 @@ def grow_log(part: Part) -> list[Series]:
     """Restart time against the number of writes after the snapshot, with few keys."""
     ours = RaftKv(3, LONG_LOG)
     restarts: list[Point] = []
-    with running([ours], part.directory, part.ports):
+    with running([ours], part.directory):
         written = 0
         for writes in part.sizes(LOG_WRITES):
             Loader(600).of_bench(
@@ -345,12 +343,11 @@ def run(options: argparse.Namespace) -> None:
     failures: list[str] = []
     with tempfile.TemporaryDirectory(prefix="data-", dir=options.out) as name:
         facts: dict[str, Any] = {"machine": report.machine(Path(name))}
-        ports = Ports()
         keep_bytecode(Path(name))
         for part in options.only:
             print(f"== {part}", file=sys.stderr, flush=True)
             count = 2 if options.quick else None
-            made = Part(Path(name) / part, ports, options.seconds, count)
+            made = Part(Path(name) / part, options.seconds, count)
             found += PARTS[part](made)
             failures += made.failures
     facts |= {"series": found, "failures": failures}

@@ -24,7 +24,6 @@ from pathlib import Path
 
 from tests.tools.bench.harness.contenders import RaftKv, running
 from tests.tools.bench.harness.loads import Loader, Workload, fill
-from tests.tools.bench.harness.ports import Ports
 
 SAMPLES_A_SECOND = 250
 # The load starts before the profile and ends after it.
@@ -116,7 +115,7 @@ def main() -> int:
     ours = RaftKv(3)
     with (
         tempfile.TemporaryDirectory(prefix="data-", dir=options.out) as name,
-        running([ours], Path(name), Ports()),
+        running([ours], Path(name)),
     ):
         fill(ours, options.keys)
         for key in chosen:

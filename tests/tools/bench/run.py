@@ -23,7 +23,6 @@ from tests.tools.bench.fsyncs import count_syncs, verdict
 from tests.tools.bench.harness import plots, report
 from tests.tools.bench.harness.contenders import Contender, all_contenders, running
 from tests.tools.bench.harness.loads import CannotAskError, Loader, Measurement, Workload, fill
-from tests.tools.bench.harness.ports import Ports
 
 OPEN_RATES = (1_000, 5_000, 10_000)
 CLOSED = (
@@ -159,7 +158,7 @@ def run(options: argparse.Namespace) -> None:
             "machine": report.machine(Path(name)), "rounds": options.rounds,
             "seconds": options.seconds, "keys": keys,
         }  # fmt: skip
-        with running(chosen, Path(name), Ports()) as (contenders, absent):
+        with running(chosen, Path(name)) as (contenders, absent):
             for contender in contenders:
                 fill(contender, keys)
             measurements, failures = measure_rounds(

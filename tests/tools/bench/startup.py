@@ -28,7 +28,6 @@ from tests.tools.bench.goals import Goal
 from tests.tools.bench.harness import report
 from tests.tools.bench.harness.contenders import RaftKv, running
 from tests.tools.bench.harness.loads import fill
-from tests.tools.bench.harness.ports import Ports
 from tests.tools.bench.harness.report import Spread
 from tests.tools.bench.harness.usage import processor_s
 
@@ -140,7 +139,7 @@ def run(options: argparse.Namespace) -> bool:
         keep_bytecode(directory)
         facts: dict[str, Any] = {"machine": report.machine(directory), "rounds": options.rounds}
         ours = RaftKv(3)
-        with running([ours], directory, Ports()):
+        with running([ours], directory):
             goals += command_goals(ours, options.rounds)
             for keys in options.keys:
                 fill(ours, keys)

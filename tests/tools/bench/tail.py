@@ -32,7 +32,6 @@ from tests.tools.bench.goals import Goal
 from tests.tools.bench.harness import plots, report
 from tests.tools.bench.harness.contenders import RaftKv, running
 from tests.tools.bench.harness.latency_probe import LatencyProbe
-from tests.tools.bench.harness.ports import Ports
 from tests.tools.bench.harness.probed_node import COLLECTOR, LAG, PROBE_FILE, WRITE_S, read_probes
 from tests.tools.bench.harness.report import Spread
 from tests.tools.bench.harness.tail_workloads import Sizes, Works
@@ -229,7 +228,7 @@ def run(options: argparse.Namespace) -> bool:
         directory = Path(name)
         facts: dict[str, Any] = {"machine": report.machine(directory)}
         ours = WatchedRaftKv(3)
-        with running([ours], directory, Ports()):
+        with running([ours], directory):
             turns = measure(ours, options)
     goals = judge(turns)
     facts |= {

@@ -12,8 +12,9 @@ import pytest
 
 from raftkv.admin import recovery_probes
 from raftkv.admin.recovery_probes import CONNECTIONS_MAX, REASON, answering_probes, response_to
+from raftkv.deploy.ports import are_free
 from tests.support.fakes import FakeObserver
-from tests.support.free_ports import can_listen, free_port
+from tests.support.free_ports import free_port
 
 WAIT_S = 30
 
@@ -44,7 +45,7 @@ def test_a_recovering_node_is_live_but_not_ready(port):
         status, document = get(port, "/readyz?allow_witness")
         assert (status, document["ready"], document["reasons"]) == (503, False, [REASON])
         assert get(port, "/api/status") == (503, {"error": REASON})
-    assert can_listen(port)
+    assert are_free([port])
 
 
 def test_a_failed_tls_handshake_logs_no_traceback(port, caplog):

@@ -17,11 +17,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
-from tests.tools.bench.harness.ports import Ports
 
 START_S = 30.0
-START_ATTEMPTS = 3
 # Where Debian's golang-etcd-server-dev puts the sources of etcd's own client.
 GO_PATH = "/usr/share/gocode"
 ETCD_LOAD = ROOT / "tests" / "tools" / "bench" / "harness" / "etcd_load" / "main.go"
@@ -46,7 +45,7 @@ class Contender:
         """Return why it cannot run on this machine, if there is a reason."""
         return ""
 
-    def start(self, directory: Path, ports: Ports) -> None:
+    def start(self, directory: Path) -> None:
         """Start it with its data under `directory`, and wait until it serves."""
 
     def close(self) -> None:
@@ -120,21 +119,10 @@ class RaftKv(Contender):
     def prepare(self, cluster: Cluster) -> None:
         """Hook for customizing the cluster before it starts."""
 
-    def start(self, directory: Path, ports: Ports) -> None:
-        for attempt in range(START_ATTEMPTS):
-            self._cluster = Cluster(
-                directory / str(attempt), size=self.size, overrides=self._overrides,
-                base_port=ports.take_rows(self.size),
-            )  # fmt: skip
-            self.prepare(self._cluster)
-            try:
-                self._cluster.start()
-                return
-            except AssertionError as error:
-                # Another connection may have taken a port since it was found free.
-                self._cluster.close()
-                if "address_in_use" not in str(error) or attempt + 1 == START_ATTEMPTS:
-                    raise
+    def start(self, directory: Path) -> None:
+        self._cluster = Cluster(directory, size=self.size, overrides=self._overrides)
+        self.prepare(self._cluster)
+        self._cluster.start()
 
     def close(self) -> None:
         if self._cluster is not None:
@@ -180,8 +168,8 @@ class Redis(Contender):
         self._processes.append(spawn(command, log))
         wait_for_port(port, self._processes[-1], log)
 
-    def start(self, directory: Path, ports: Ports) -> None:
-        self._port = ports.take()
+    def start(self, directory: Path) -> None:
+        self._port = free_port()
         self._spawn(directory, self._port)
 
     def close(self) -> None:
@@ -205,11 +193,11 @@ class RedisWithWait(Redis):
         self.title = "Redis, 1+2, WAIT 1"
         self.replicas = 2
 
-    def start(self, directory: Path, ports: Ports) -> None:
-        super().start(directory / "master", ports)
+    def start(self, directory: Path) -> None:
+        super().start(directory / "master")
         for number in range(self.replicas):
             self._spawn(
-                directory / f"replica{number}", ports.take(),
+                directory / f"replica{number}", free_port(),
                 "--replicaof", f"127.0.0.1 {self._port}", "--repl-diskless-sync-delay", "0",
             )  # fmt: skip
         self._wait_for_replicas()
@@ -245,10 +233,10 @@ class Etcd(Contender):
             return "not installed: golang-etcd-server-dev, which has etcd's client for Go"
         return ""
 
-    def start(self, directory: Path, ports: Ports) -> None:
+    def start(self, directory: Path) -> None:
         directory.mkdir(parents=True)
         self.load_program = build_etcd_load(directory)
-        first = ports.take(6)
+        first = free_port(6)
         self.endpoints = [f"127.0.0.1:{first + number}" for number in range(3)]
         peers = [f"http://127.0.0.1:{first + 3 + number}" for number in range(3)]
         members = ",".join(f"e{number}={peer}" for number, peer in enumerate(peers))
@@ -306,9 +294,9 @@ class RawSyncObj(Contender):
         self.tuned = tuned
         self.base_port = 0
 
-    def start(self, directory: Path, ports: Ports) -> None:
+    def start(self, directory: Path) -> None:
         # Its processes last for one measurement.
-        self.base_port = ports.take(3)
+        self.base_port = free_port(3)
 
 
 class Echo(Contender):
@@ -321,9 +309,9 @@ class Echo(Contender):
         self._process: subprocess.Popen[bytes] | None = None
         self._port = 0
 
-    def start(self, directory: Path, ports: Ports) -> None:
+    def start(self, directory: Path) -> None:
         directory.mkdir(parents=True)
-        self._port = ports.take()
+        self._port = free_port()
         command = [sys.executable, "-m", "tests.tools.bench.harness.echo_server", str(self._port)]
         self._process = spawn(command, directory / "echo.log")
         wait_for_port(self._port, self._process, directory / "echo.log")
@@ -352,7 +340,7 @@ def all_contenders() -> list[Contender]:
 
 @contextlib.contextmanager
 def running(
-    contenders: Sequence[Contender], directory: Path, ports: Ports
+    contenders: Sequence[Contender], directory: Path
 ) -> Iterator[tuple[list[Contender], dict[str, str]]]:
     """Start the available contenders; yield them, and why the others are unavailable.
 
@@ -368,7 +356,7 @@ def running(
                 print(f"{contender.title} is left out: {reason}", file=sys.stderr, flush=True)
                 continue
             started.append(contender)
-            contender.start(directory / contender.name, ports)
+            contender.start(directory / contender.name)
         yield started, absent
     finally:
         for contender in started:

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from raftkv.cli.commands.local_cluster import (
+    ClusterDirectory,
+    ClusterDirectoryError,
     InUseError,
-    LocalCluster,
-    LocalClusterError,
     make_cluster,
     open_cluster,
 )
@@ -29,7 +29,7 @@ def port() -> int:
 
 
 @pytest.fixture
-def cluster_here(tmp_path: Path, port: int) -> LocalCluster:
+def cluster_here(tmp_path: Path, port: int) -> ClusterDirectory:
     return make_cluster(tmp_path / "here", nodes=3, base_port=port)
 
 
@@ -43,8 +43,8 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_a_cluster_is_made_once_and_found_again(cluster_here: LocalCluster, port: int) -> None:
-    assert [node.node_id for node in cluster_here.nodes] == ["n1", "n2", "n3"]
+def test_a_cluster_is_made_once_and_found_again(cluster_here: ClusterDirectory, port: int) -> None:
+    assert [node.id for node in cluster_here.nodes] == ["n1", "n2", "n3"]
     assert cluster_here.clients == f"127.0.0.1:{port},127.0.0.1:{port + 1},127.0.0.1:{port + 2}"
     assert (cluster_here.directory / "data" / "peer.secret").exists()
     before = (cluster_here.directory / "node1.toml").read_bytes()
@@ -55,9 +55,9 @@ def test_a_cluster_is_made_once_and_found_again(cluster_here: LocalCluster, port
 
 @pytest.mark.parametrize(("nodes", "base_port"), [(5, None), (None, 9001)])
 def test_what_is_there_is_not_changed(
-    cluster_here: LocalCluster, nodes: int | None, base_port: int | None, port: int
+    cluster_here: ClusterDirectory, nodes: int | None, base_port: int | None, port: int
 ) -> None:
-    with pytest.raises(LocalClusterError, match=f"3 nodes from port {port}"):
+    with pytest.raises(ClusterDirectoryError, match=f"3 nodes from port {port}"):
         make_cluster(cluster_here.directory, nodes=nodes, base_port=base_port)
 
 
@@ -70,20 +70,20 @@ def test_a_bad_override_is_refused_before_anything_is_written(tmp_path, port, ov
 
 def test_more_than_nine_nodes_stay_in_order(tmp_path: Path) -> None:
     cluster = make_cluster(tmp_path, nodes=11, base_port=free_base_port(11))
-    assert [node.node_id for node in cluster.nodes] == [f"n{number}" for number in range(1, 12)]
+    assert [node.id for node in cluster.nodes] == [f"n{number}" for number in range(1, 12)]
 
 
 def test_an_empty_directory_holds_no_cluster(tmp_path: Path) -> None:
     assert open_cluster(tmp_path) is None
 
 
-def test_a_bad_config_is_told(cluster_here: LocalCluster) -> None:
+def test_a_bad_config_is_told(cluster_here: ClusterDirectory) -> None:
     (cluster_here.directory / "node2.toml").write_text("[node]\nid = 1\n")
     with pytest.raises(ConfigError):
         open_cluster(cluster_here.directory)
 
 
-def test_a_port_that_is_taken_is_named(cluster_here: LocalCluster, port: int) -> None:
+def test_a_port_that_is_taken_is_named(cluster_here: ClusterDirectory, port: int) -> None:
     cluster_here.check_free()
     with socket.create_server(("127.0.0.1", port + 101)):
         with pytest.raises(InUseError, match=rf"127\.0\.0\.1:{port + 101} \(n2\)"):
@@ -102,7 +102,7 @@ def test_nothing_is_written_where_a_port_of_a_new_cluster_is_taken(
 
 
 def test_a_running_cluster_is_not_started_twice(
-    cluster_here: LocalCluster, child: subprocess.Popen[bytes]
+    cluster_here: ClusterDirectory, child: subprocess.Popen[bytes]
 ) -> None:
     record = ProcessRecord(child.pid, identity_of(child.pid))
     save_record(cluster_here.nodes[1].pid_file, record)
@@ -111,7 +111,7 @@ def test_a_running_cluster_is_not_started_twice(
 
 
 def test_stop_ends_what_is_recorded_and_forgets_it(
-    cluster_here: LocalCluster, child: subprocess.Popen[bytes]
+    cluster_here: ClusterDirectory, child: subprocess.Popen[bytes]
 ) -> None:
     node = cluster_here.nodes[1]
     save_record(node.pid_file, ProcessRecord(child.pid, identity_of(child.pid)))
@@ -122,7 +122,7 @@ def test_stop_ends_what_is_recorded_and_forgets_it(
 
 
 def test_stop_ends_what_was_started_and_not_recorded_yet(
-    cluster_here: LocalCluster, child: subprocess.Popen[bytes]
+    cluster_here: ClusterDirectory, child: subprocess.Popen[bytes]
 ) -> None:
     """Ctrl-C between the start of a process and its record leaves nothing behind."""
     node = cluster_here.nodes[1]
@@ -132,7 +132,7 @@ def test_stop_ends_what_was_started_and_not_recorded_yet(
 
 
 def test_stop_leaves_a_stranger_alone(
-    cluster_here: LocalCluster, child: subprocess.Popen[bytes]
+    cluster_here: ClusterDirectory, child: subprocess.Popen[bytes]
 ) -> None:
     node = cluster_here.nodes[0]
     save_record(node.pid_file, ProcessRecord(child.pid, "another boot 12"))
@@ -141,7 +141,7 @@ def test_stop_leaves_a_stranger_alone(
     assert not node.pid_file.exists()
 
 
-def test_a_node_that_does_not_stop_is_killed(cluster_here: LocalCluster) -> None:
+def test_a_node_that_does_not_stop_is_killed(cluster_here: ClusterDirectory) -> None:
     program = (
         "import signal, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN);"
         "print(flush=True); sys.stdin.read()"
@@ -155,12 +155,12 @@ def test_a_node_that_does_not_stop_is_killed(cluster_here: LocalCluster) -> None
         node.process = stubborn
         save_record(node.pid_file, ProcessRecord(stubborn.pid, identity_of(stubborn.pid)))
         killed: list[str] = []
-        cluster_here.stop(stop_s_max=0.1, killed=lambda each: killed.append(each.node_id))
+        cluster_here.stop(stop_s_max=0.1, killed=lambda each: killed.append(each.id))
         assert killed == ["n1"]
         assert node.exit_code() == -signal.SIGKILL
 
 
-def test_only_the_log_of_this_run_is_shown(cluster_here: LocalCluster) -> None:
+def test_only_the_log_of_this_run_is_shown(cluster_here: ClusterDirectory) -> None:
     node = cluster_here.nodes[0]
     assert node.last_log_lines() == []
     node.log.write_text("old\n")
@@ -186,20 +186,22 @@ def test_down_without_a_cluster_fails(run: Run, tmp_path: Path) -> None:
     assert "there is no cluster" in result.stderr
 
 
-def test_down_where_nothing_runs(run: Run, cluster_here: LocalCluster) -> None:
+def test_down_where_nothing_runs(run: Run, cluster_here: ClusterDirectory) -> None:
     result = run("down", "--dir", str(cluster_here.directory))
     assert result.exit_code == 0
     assert "Nothing is running" in result.stdout
 
 
-def test_down_names_what_it_leaves_alone(run: Run, cluster_here: LocalCluster, port: int) -> None:
+def test_down_names_what_it_leaves_alone(
+    run: Run, cluster_here: ClusterDirectory, port: int
+) -> None:
     with socket.create_server(("127.0.0.1", port + 1)):
         result = run("down", "--dir", str(cluster_here.directory))
     assert result.exit_code == 0
     assert f"left alone: 127.0.0.1:{port + 1} (n2)" in result.stderr
 
 
-def test_up_says_what_is_in_the_way(run: Run, cluster_here: LocalCluster, port: int) -> None:
+def test_up_says_what_is_in_the_way(run: Run, cluster_here: ClusterDirectory, port: int) -> None:
     directory = str(cluster_here.directory)
     with socket.create_server(("127.0.0.1", port)):
         result = run("up", "--dir", directory)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from raftkv.cli.commands.local_cluster import LocalCluster, LocalNode
+from raftkv.cli.commands.local_cluster import ClusterDirectory, LocalNode
 from raftkv.cli.commands.up_down import _hints, _panel, _show_lines, _View
 from raftkv.cli.terminal import cell_text
 from tests.support.client.fake_cluster import FakeCluster
@@ -33,7 +33,7 @@ def view(cluster: FakeCluster, tmp_path: Path) -> Iterator[_View]:
         )
         for number, node in enumerate(cluster.nodes, 1)
     ]
-    made = _View(LocalCluster(tmp_path, nodes))
+    made = _View(ClusterDirectory(tmp_path, nodes))
     yield made
     made.close()
 
