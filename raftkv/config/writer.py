@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from raftkv.config.loader import SECTIONS, SETTINGS
 from raftkv.config.schema import Config
-from raftkv.types import VERSION_4_ROLES, Member
+from raftkv.types import OBSERVER_AND_WITNESS, Member
 
 FILE_HEADER = """\
 # One node of a raftkv cluster. Start it with: raftkv start --config FILE
@@ -35,7 +35,7 @@ def render_members(members: Iterable[Member]) -> str:
     tables = []
     for member in members:
         fields = {"id": member.id, "client": member.client, "peer": member.peer}
-        if member.role in VERSION_4_ROLES:
+        if member.role in OBSERVER_AND_WITNESS:
             fields["role"] = member.role.value
         lines = (f"{name} = {quoted(value)}" for name, value in fields.items())
         tables.append("\n".join(("[[members]]", *lines)))

@@ -23,7 +23,7 @@ _DECODER: msgspec.msgpack.Decoder[_Wire] = msgspec.msgpack.Decoder(_Wire)
 
 def encode_configuration(configuration: Configuration) -> bytes:
     """Return the payload of a configuration entry."""
-    has_roles = configuration.has_version_4_roles
+    has_roles = configuration.has_observer_or_witness
     members = [
         (one.id, one.client, one.peer, one.disk_id, one.role_code if has_roles else one.voter)
         for one in configuration.members

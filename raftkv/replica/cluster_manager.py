@@ -98,7 +98,7 @@ class ClusterManager:
         """Cluster version that a peer must support to be linked."""
         required = self.version_upgrade.required(self._context.store.cluster_version)
         # A cluster that is founded with these roles has them before it has any version.
-        if self._core.configuration.has_version_4_roles:
+        if self._core.configuration.has_observer_or_witness:
             return max(required, cluster_version.OBSERVERS_AND_WITNESSES)
         return required
 

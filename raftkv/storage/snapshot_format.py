@@ -98,7 +98,7 @@ def encode_header(meta: SnapshotMeta) -> bytes:
         raise ValueError(f"state hash must be {HASH_SIZE} bytes, not {len(meta.state_hash)}")
     configuration = meta.configuration
     fixed = _HEADER.pack(
-        VERSION if configuration.has_version_4_roles else _VERSION_WITHOUT_ROLES,
+        VERSION if configuration.has_observer_or_witness else _VERSION_WITHOUT_ROLES,
         0,
         meta.index,
         meta.term,

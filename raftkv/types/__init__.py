@@ -4,9 +4,9 @@ This is the lowest layer. It holds no mutable state and imports nothing else fro
 """
 
 from raftkv.types.cluster import (
+    OBSERVER_AND_WITNESS,
     ROLE_CODES,
     SKIPPED_ENTRIES_MAX,
-    VERSION_4_ROLES,
     ChangeKind,
     Configuration,
     EntryId,
@@ -34,7 +34,7 @@ from raftkv.types.status import (
 
 __all__ = [
     "NodeId", "Term", "Index", "WriteSequence", "EntryId", "SKIPPED_ENTRIES_MAX", "Role",
-    "MemberRole", "VERSION_4_ROLES", "ROLE_CODES", "HardState", "Member", "Configuration",
+    "MemberRole", "OBSERVER_AND_WITNESS", "ROLE_CODES", "HardState", "Member", "Configuration",
     "ChangeKind", "MembershipChange", "SnapshotMeta", "Pairs", "PairList", "Members", "Decimals",
     "Table", "NullArray", "PeerStatus", "CLOCK_ERROR_MS_MAX", "NEAR_LIMIT_SHARE", "size_text",
     "duration_text", "SnapshotStats", "Status",

@@ -44,7 +44,7 @@ class MemberRole(enum.StrEnum):
 
 
 # The roles that releases before cluster version 4 do not know.
-VERSION_4_ROLES = frozenset((MemberRole.OBSERVER, MemberRole.WITNESS))
+OBSERVER_AND_WITNESS = frozenset((MemberRole.OBSERVER, MemberRole.WITNESS))
 # How log entries and snapshots store a member's `role` and `joining`.
 ROLE_CODES = {
     0: (MemberRole.LEARNER, False),
@@ -144,9 +144,8 @@ class Configuration:
         return tuple(member for member in self.members if member.is_witness)
 
     @property
-    def has_version_4_roles(self) -> bool:
-        """Whether a member is an observer or a witness."""
-        return any(member.role in VERSION_4_ROLES for member in self.members)
+    def has_observer_or_witness(self) -> bool:
+        return any(member.role in OBSERVER_AND_WITNESS for member in self.members)
 
     @property
     def shortage(self) -> str:

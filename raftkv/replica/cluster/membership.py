@@ -22,16 +22,19 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.ports import EXIT_REFUSED, Stopped
 from raftkv.seams import NOT_LEADER, TIMEOUT, Completion, Failure, Observer
 from raftkv.transport.handshake import RefusalReason
-from raftkv.types import VERSION_4_ROLES, Configuration, MembershipChange, NodeId
+from raftkv.types import OBSERVER_AND_WITNESS, Configuration, MembershipChange, NodeId
 
 _ADVICE = "To let it join again, move its data directory away and add it with `raftkv member add`."
 
 
 def new_role_refusal(change: MembershipChange, configuration: Configuration, version: int) -> str:
     """Return the reason why an observer or a witness cannot be added, or "" if it can."""
-    if change.role not in VERSION_4_ROLES:
+    if change.role not in OBSERVER_AND_WITNESS:
         return ""
-    if version < cluster_version.OBSERVERS_AND_WITNESSES and not configuration.has_version_4_roles:
+    if (
+        version < cluster_version.OBSERVERS_AND_WITNESSES
+        and not configuration.has_observer_or_witness
+    ):
         return (
             f"the role {change.role} is not available before all members of the cluster have been "
             "upgraded: see raft_upgrade_waits_for in RAFT STATUS"

@@ -189,7 +189,7 @@ def begin_cluster(store: KvStore, members: Sequence[Member], token: Token) -> Ne
     Raises:
         RaftKvError: The token's time is too far in the future to derive a revision from it.
     """
-    has_roles = Configuration("", tuple(members)).has_version_4_roles
+    has_roles = Configuration("", tuple(members)).has_observer_or_witness
     # The snapshots of version 1 cannot hold the last session id.
     store.begin_again(
         first_revision(store, token.time_ms),

@@ -19,7 +19,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.replica.ports import Stopped
 from raftkv.replica.replica import Replica
-from raftkv.types import VERSION_4_ROLES, Index, Member, MemberRole, NodeId
+from raftkv.types import OBSERVER_AND_WITNESS, Index, Member, MemberRole, NodeId
 from tests.support.sim.checks.early_warnings import Foresight
 from tests.support.sim.checks.invariants import Invariants, Violation
 from tests.support.sim.checks.lease_time import LeaseTimeWatch
@@ -139,7 +139,7 @@ class Cluster:
                 id=one.id,
                 client=one.client,
                 peer=one.peer,
-                role=one.role if one.role in VERSION_4_ROLES else MemberRole.VOTER,
+                role=one.role if one.role in OBSERVER_AND_WITNESS else MemberRole.VOTER,
             )
             for one in self._members
         }

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.types import VERSION_4_ROLES, ChangeKind, Configuration, MemberRole
+from raftkv.types import OBSERVER_AND_WITNESS, ChangeKind, Configuration, MemberRole
 from tests.support.sim.cluster import Cluster, SimNode
 from tests.support.sim.faults.membership import MembershipNemesis
 from tests.support.sim.faults.nemesis import Hold, Nemesis
@@ -211,5 +211,5 @@ class RoleChanges(MembershipNemesis):
 
     def _change_any_role(self, leader: SimNode) -> None:
         member = self._cluster.world.random.choice(leader.replica.configuration.members)
-        kind = ChangeKind.PROMOTE if member.role not in VERSION_4_ROLES else ChangeKind.DEMOTE
+        kind = ChangeKind.PROMOTE if member.role not in OBSERVER_AND_WITNESS else ChangeKind.DEMOTE
         self._ask(leader, kind, member.id)
