@@ -18,8 +18,6 @@ from raftkv import node
 from raftkv.config.loader import load_config
 from raftkv.config.schema import Config
 from raftkv.deploy.cluster_files import write_cluster
-from raftkv.observe.event_log import EventLog
-from raftkv.observe.logs import LogObserver
 from raftkv.seams import PEER_RAFT
 from tests.support.free_ports import free_base_port
 from tests.support.programs import require_tool
@@ -89,12 +87,12 @@ def test_the_collector_knows_nothing_of_what_was_loaded_when_the_first_turn_come
         loaded.extend([number] for number in range(100_000))
         return recover(*arguments, **named)
 
-    async def look_and_end(_: node.Node) -> None:
+    async def look_and_end(_: node.AdminPort) -> None:
         known.append(len(gc.get_objects(0)))
         raise OSError("enough")
 
     monkeypatch.setattr(node, "recover", recover_much)
-    monkeypatch.setattr(node.Node, "_make_admin", look_and_end)
+    monkeypatch.setattr(node.AdminPort, "build_server", look_and_end)
     try:
         assert node.run(config) == node.EXIT_IN_USE
     finally:
@@ -129,10 +127,9 @@ class Follower:
         ("n3", [100], False),
     ],
 )
-def test_only_a_small_read_from_the_leader_hurries_the_turn(config, peer, sizes, hurries):
-    journal = EventLog(lambda: 0)
-    subject = node.Node(config, LogObserver(logging.getLogger("test"), journal=journal), journal)
-    subject.replica = subject._scheduler = follower = Follower()
+def test_only_a_small_read_from_the_leader_hurries_the_turn(peer, sizes, hurries):
+    subject = object.__new__(node.PeerRouter)
+    subject._replica = subject._scheduler = follower = Follower()
     subject._on_frames(peer, [(PEER_RAFT, bytes(size)) for size in sizes])
     assert follower.calls == ["receive"] * len(sizes) + ["hurry"] * hurries
 
@@ -144,7 +141,7 @@ import gc, ssl, sys
 from raftkv import node
 from raftkv.config.loader import load_config
 
-make_admin = node.Node._make_admin
+make_admin = node.AdminPort.build_server
 
 async def make_and_end(self):
     await make_admin(self)
@@ -153,7 +150,7 @@ async def make_and_end(self):
     print("aiohttp.connector" in sys.modules, certificates)
     raise OSError("enough")
 
-node.Node._make_admin = make_and_end
+node.AdminPort.build_server = make_and_end
 node.run(load_config(sys.argv[1]).config)
 print(len(ssl.create_default_context().get_ca_certs()))
 """

@@ -55,11 +55,11 @@ def test_a_restart_is_not_told_as_an_upgrade(tmp_path, has_snapshot):
 # A node whose admin port is made only once another node has asked it something for a page.
 LATE_NODE = """
 import asyncio, runpy
-from raftkv.node import PEER_OBSERVE, Node
+from raftkv.node_peers import PEER_OBSERVE, AdminPort, PeerRouter
 from raftkv.admin import peer_reports
 
 peer_reports.PATIENCE_S = 3600
-asked, frames, make_admin = asyncio.Event(), Node._on_frames, Node._make_admin
+asked, frames, make_admin = asyncio.Event(), PeerRouter._on_frames, AdminPort.build_server
 
 def watched(self, node, some):
     frames(self, node, some)
@@ -67,11 +67,11 @@ def watched(self, node, some):
         asked.set()
 
 async def late(self):
-    if self.replica.node_id == "n2":
+    if self._replica.node_id == "n2":
         await asked.wait()
     return await make_admin(self)
 
-Node._on_frames, Node._make_admin = watched, late
+PeerRouter._on_frames, AdminPort.build_server = watched, late
 runpy.run_module("raftkv", run_name="__main__")
 """
 

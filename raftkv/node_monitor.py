@@ -1,0 +1,90 @@
+"""The timers that watch a node's health and memory, and collect its garbage."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+from raftkv.observe.health_watch import CHECK_S, HealthWatch
+from raftkv.observe.latencies import Timings
+from raftkv.observe.loop_lag import LoopLag
+from raftkv.replica.event_loop import ThreadWorker
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.command_meter import CommandMeter
+from raftkv.replica.runtime.full_collection import FullCollector
+from raftkv.replica.runtime.gc_timer import GcTimer
+from raftkv.replica.runtime.malloc import trim_heap
+from raftkv.replica.runtime.memory_release import SIZE_POLL_S, MemoryRelease
+from raftkv.server.diagnostics import process_memory
+from raftkv.server.diagnostics.memory_limit import MemoryLimits
+
+
+class NodeMonitor:
+    """Raises memory and peer warnings, and returns unused memory to the system."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        *,
+        collector: GcTimer,
+        background: ThreadWorker,
+        timings: Timings,
+        links: Callable[[], Mapping[str, str]],
+        is_draining: Callable[[], bool],
+    ) -> None:
+        context, loop = replica.context, asyncio.get_running_loop()
+        config, observer = context.config, context.observer
+        self._replica = replica
+        self._collector = collector
+        self._background = background
+        self._links = links
+        self._is_draining = is_draining
+        self._loop_lag = LoopLag(timings.loop_lag.count)
+        self.health = HealthWatch(observer)
+        self.memory_limits = MemoryLimits()
+        self._memory_release = MemoryRelease(self._replica.log.evict, self._return_memory)
+        self.full_collector = FullCollector(
+            loop,
+            lambda: self._replica.store,
+            process_memory.resident_bytes,
+            context.stalls.announced,
+            observer,
+        )
+        self.meter = CommandMeter(
+            config, context.clock, observer, process_memory.sizes, self.memory_limits.bounds()
+        )
+
+    def start(self) -> None:
+        """Start all timers except `full_collector`, which waits until the node has started."""
+        loop = asyncio.get_running_loop()
+        loop.call_soon(self._watch_store_size)
+        loop.call_soon(self._watch_health)
+        self._collector.start()
+        self._loop_lag.start()
+
+    def stop(self) -> None:
+        """Stop collecting and measuring. The checks end by themselves when the node drains."""
+        self._collector.stop()
+        self.full_collector.stop()
+        self._loop_lag.stop()
+
+    def _watch_store_size(self) -> None:
+        if self._replica.context.stopped is None and not self._is_draining():
+            self._memory_release.check(self._replica.store)
+            asyncio.get_running_loop().call_later(SIZE_POLL_S, self._watch_store_size)
+
+    def _watch_health(self) -> None:
+        if self._replica.context.stopped is not None or self._is_draining():
+            return
+        asyncio.get_running_loop().call_later(CHECK_S, self._watch_health)
+        unlinked = {
+            node: cause or "no answer yet" for node, cause in self._links().items() if cause != "up"
+        }
+        self.health.check(self._replica.status(), unlinked, self.memory_limits.nearest())
+        self.meter.bounds = self.memory_limits.bounds()
+        self._replica.warnings.report("memory", self.health.memory_warning)
+        self._replica.warnings.report("peer", self.health.peer_warning)
+
+    def _return_memory(self) -> None:
+        self._collector.empty_free_lists()
+        self._background.submit(trim_heap, lambda _: None)
