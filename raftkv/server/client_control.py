@@ -143,12 +143,11 @@ class ClientServices:
             self.quotas.place(client, always=True)
             tracked = self.tracking.of(client)
             refusal = first_refusal(client, monitors=client in self.monitors, tracked=tracked)
+            run, acl_checker = client.stream.backlog.blocked, client.session.acl_checker
             if refusal is not None:
                 close_after_replies(client)
-            elif (
-                run := client.stream.blocked
-            ) is not None and client.session.acl_checker is not None:
-                refusal = client.session.acl_checker.refusal(run.requests[run.first])
+            elif run is not None and acl_checker is not None:
+                refusal = acl_checker.refusal(run.requests[run.first])
                 if refusal is not None:
                     self.blocked.end(run, CommandError(refusal.message))
 
@@ -376,7 +375,7 @@ class ClientHandle:
 
     def unblock(self, result: object) -> bool:
         """End the client's blocking command with `result`; return False if there is none."""
-        run = self._connection.stream.blocked
+        run = self._connection.stream.backlog.blocked
         if run is None:
             return False
         self._services.blocked.end(run, result)

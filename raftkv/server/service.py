@@ -54,6 +54,7 @@ from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.leader_wait import LeaderWait
 from raftkv.server.pipeline.remote_execution import RemoteCaller
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.pipeline.run_builder import RunBuilder
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.push.delivery import PushDelivery
@@ -141,6 +142,7 @@ class Service(Generic[C]):
         self.client_services = ClientServices(
             context, self.clients, self.blocked, self.push.tracking
         )
+        self._gather = RunBuilder(context).gather
         self._dispatcher = RequestDispatcher(
             context,
             forwards=self.peers.forwarder,
@@ -204,7 +206,9 @@ class Service(Generic[C]):
         self, client: ReplySink, session: ClientSession, transaction: MultiState | None = None
     ) -> RequestPipeline:
         """Create the request pipeline for a local client or for one forwarded by another node."""
-        return RequestPipeline(self.context, self._dispatcher, client, session, transaction)
+        return RequestPipeline(
+            self.context, self._gather, self._dispatcher, client, session, transaction
+        )
 
     def _warn_if_open(self) -> None:
         """Warn if other machines can connect without a password."""
@@ -279,7 +283,7 @@ class Service(Generic[C]):
         try:
             self.blocked.serve()
         except Exception as error:
-            self._disconnect(error, lambda client: client.stream.blocked is not None)
+            self._disconnect(error, lambda client: client.stream.backlog.blocked is not None)
         if self.push.tracking.clients:
             self.push.send_invalidations()
         if self.slow_requests.slow_ms is not None and self.flush_queue.dirty:
@@ -334,8 +338,8 @@ class Service(Generic[C]):
         self.blocked.end_all(SHUTTING_DOWN)
         shutting_down = CommandError(f"NOTAPPLIED {SHUTTING_DOWN.reason}")
         for client in self.clients.all():
-            if client.stream.blocked is not None:
-                self.blocked.end(client.stream.blocked, shutting_down)
+            if client.stream.backlog.blocked is not None:
+                self.blocked.end(client.stream.backlog.blocked, shutting_down)
             client.stream.finish()
 
     def tick(self) -> None:

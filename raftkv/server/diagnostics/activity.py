@@ -130,7 +130,9 @@ class _Tap:
         session = self._client.session
         if session.selected is not None:
             return session.selected.database
-        return _database_after(self._client.stream.backlog[:_BACKLOG_MAX], session.database)
+        return _database_after(
+            self._client.stream.backlog.requests[:_BACKLOG_MAX], session.database
+        )
 
     def take(self) -> Traffic | None:
         """Return the traffic since the last call; None if there was none."""

@@ -65,7 +65,7 @@ def _flags(
         b"P": session.is_subscribed,
         b"r": session.readonly,
         b"x": connection.transaction.queue is not None,
-        b"b": connection.stream.blocked is not None,
+        b"b": connection.stream.backlog.blocked is not None,
         b"c": connection.stream.ending,
         b"t": tracked is not None,
         b"R": tracked is not None and tracked.is_redirect_broken,

@@ -56,7 +56,7 @@ class Trace:
         replica.follow(stream, self._note)
         stream.take(requests)
         run = stream.replies.queue[0] if stream.replies.queue else None
-        if stream.is_held:
+        if stream.backlog.is_held:
             self._note("held")
         elif isinstance(run, Run) and run.forwarded and replica.leader is not None:
             self._note("forwarded", replica.leader.id)

@@ -212,7 +212,7 @@ class ClientConnection(asyncio.Protocol):
         service.statistics.bytes_received += size
         self.bytes_received += size
         self.active_second = service.clients.seconds
-        if stream.is_stopped and stream.waits_long:
+        if stream.backlog.is_stopped and stream.backlog.waits_long:
             self._held_bytes += size
         try:
             if _MARK_START in data or _BACKSLASH in data or self._parser.carried:
@@ -230,7 +230,7 @@ class ClientConnection(asyncio.Protocol):
         except Exception as error:
             stream.break_off(error)
             return
-        if stream.is_stopped and stream.waits_long:
+        if stream.backlog.is_stopped and stream.backlog.waits_long:
             self.update_reading()
             service.clients.memory.note_input(self, size)
         if self._parser.carried:
@@ -250,7 +250,7 @@ class ClientConnection(asyncio.Protocol):
 
     def take_waiting_input(self, bytes_max: int) -> int:
         """Execute some of the input that the throttle delayed; return the number of bytes."""
-        if self.stream.is_held or not self._wants_input():
+        if self.stream.backlog.is_held or not self._wants_input():
             return 0  # `update_reading` asks for another turn when that changes.
         size = self._execute_waiting_input(bytes_max)
         self.update_reading()
@@ -287,11 +287,11 @@ class ClientConnection(asyncio.Protocol):
     def requests_in_flight(self) -> int:
         """Number of unanswered requests, unless they wait for a leader, a key or the client."""
         stream = self.stream
-        if stream.waits_long:
+        if stream.backlog.waits_long:
             return 0
         if not self.writable or self._transport is None:
             return stream.replies.unanswered if stream.awaits_writes else 0
-        return stream.replies.unanswered + len(stream.backlog)
+        return stream.replies.unanswered + len(stream.backlog.requests)
 
     def _look_for_prefix(self, data: bytes) -> None:
         """Start checking key names once the input may contain the reserved database prefix."""
@@ -299,7 +299,7 @@ class ClientConnection(asyncio.Protocol):
             return
         tail = self._previous_tail if self._parser.carried else b""
         if may_hold_prefix(data) or (tail and may_hold_prefix(tail + data[:SEAM_BYTES])):
-            backlog = self.stream.backlog
+            backlog = self.stream.backlog.requests
             # The backlog may contain a SELECT.
             backlog[:] = self.translate_keys().rename(backlog)
         self._previous_tail = (tail + data[-SEAM_BYTES:])[-SEAM_BYTES:]
@@ -339,7 +339,7 @@ class ClientConnection(asyncio.Protocol):
             # TLS may report the end although reading is paused.
             self._execute_waiting_input(len(self._waiting_input))
         stream.ending = True
-        if stream.waits_long:
+        if stream.backlog.waits_long:
             stream.quit()
             stream.release()
         if stream.is_idle:
@@ -370,7 +370,7 @@ class ClientConnection(asyncio.Protocol):
         if not stream.replies.holds_messages:
             self.mailbox.taken()
         self.mailbox.resume()
-        if stream.replies.queue or (stream.is_stopped and not stream.is_held):
+        if stream.replies.queue or (stream.backlog.is_stopped and not stream.backlog.is_held):
             stream.flush()
 
     def check_output_stall(self) -> None:
@@ -396,10 +396,11 @@ class ClientConnection(asyncio.Protocol):
             and not self.is_paused
             and not self._is_delayed
             # A blocked client may wait for ever, so its disconnect must be noticed.
-            and (not stream.ending or (stream.blocked is not None and not stream.quitting))
+            and (not stream.ending or (stream.backlog.blocked is not None and not stream.quitting))
             and self.service.replica.accepting
             and (
-                not stream.is_stopped or (stream.waits_long and self._held_bytes <= _HELD_BYTES_MAX)
+                not stream.backlog.is_stopped
+                or (stream.backlog.waits_long and self._held_bytes <= _HELD_BYTES_MAX)
             )
         )
 
@@ -407,11 +408,11 @@ class ClientConnection(asyncio.Protocol):
         """Pause or resume reading from the socket, depending on whether more input is wanted."""
         stream = self.stream
         wanted = self._wants_input()
-        if not stream.waits_long:
+        if not stream.backlog.waits_long:
             self._held_bytes = 0
         if self._waiting_input:
             # While there is no leader, parsing more would only use memory.
-            if wanted and not stream.is_held:
+            if wanted and not stream.backlog.is_held:
                 self.service.clients.throttle.enqueue(self)
             wanted = False
         transport = self._transport
@@ -424,7 +425,7 @@ class ClientConnection(asyncio.Protocol):
 
     def intake_changed(self) -> None:
         """Pause or resume reading as the pipeline requires; track a blocked client's memory."""
-        if self.stream.blocked is not None:
+        if self.stream.backlog.blocked is not None:
             self.service.clients.memory.holders.add(self)
         self.update_reading()
 
@@ -434,7 +435,7 @@ class ClientConnection(asyncio.Protocol):
 
     def unsubmitted(self) -> list[Request]:
         """Return the requests that wait in the MULTI queue or the backlog."""
-        return [*(self.transaction.queue or ()), *self.stream.backlog]
+        return [*(self.transaction.queue or ()), *self.stream.backlog.requests]
 
     def set_paused(self, paused: bool) -> None:
         """Pause or resume reading for CLIENT PAUSE."""
@@ -558,8 +559,8 @@ class ClientConnection(asyncio.Protocol):
         if not self.writable:
             held += stream.replies.results_bytes()
         held += len(session.name) + len(session.library_name) + len(session.library_version)
-        if stream.blocked is not None:
-            held += stream.blocked.size
+        if stream.backlog.blocked is not None:
+            held += stream.backlog.blocked.size
         return held + transport.get_write_buffer_size()
 
     # ------------------------------------------------------------ closing

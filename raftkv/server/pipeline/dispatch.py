@@ -349,7 +349,7 @@ class RequestDispatcher:
         run = _run_of(pipeline, single)
         run.logged = True
         if changes_users(command):
-            pipeline.block_later_requests(run)
+            pipeline.backlog.wait_for(run)
             pipeline.wait(requests, position + 1)
         pipeline.propose(pipeline.for_log([command]), pipeline.begin(run))
         return int(not run.exclusive)
@@ -358,7 +358,7 @@ class RequestDispatcher:
         """Read linearizably on the leader; later requests wait for the result."""
         _, _, spec, _ = single
         spec.calls += 1
-        self._read_alone(pipeline, single, needs_round=not pipeline.is_covered)
+        self._read_alone(pipeline, single, needs_round=not pipeline.backlog.is_covered)
         return 0
 
     def _read_local(self, pipeline: RequestPipeline, single: Single) -> int:
@@ -396,7 +396,7 @@ class RequestDispatcher:
         requests, position, spec, command = single
         pipeline.begin_alone(run := _run_of(pipeline, single))
         if needs_round:
-            pipeline.covering_read = run
+            pipeline.backlog.covering_read = run
         if spec.kind == _SLICED:
             self._replica.reads.read_sliced(command, pipeline.timed(run), linearizable=needs_round)
         elif needs_round:
@@ -478,11 +478,11 @@ class RequestDispatcher:
             elif spec.kind not in _FORWARDED_ALONE:
                 return 1
             # The result of a WATCH decides a later EXEC, and no request may overtake a blocked one.
-            pipeline.block_later_requests(run)
+            pipeline.backlog.wait_for(run)
             pipeline.wait(requests, position + 1)
             return 0
         pipeline.replies.withdraw(run)
-        pipeline.blocked = None
+        pipeline.backlog.blocked = None
         if not pipeline.is_patient:
             pipeline.replies.add(OVERLOADED_REPLY)
             return 1
@@ -539,7 +539,7 @@ class RequestDispatcher:
         if pop is None:
             return None
         run = BlockedRun(pipeline, arguments, pop, self._blocked)
-        pipeline.blocked = run
+        pipeline.backlog.blocked = run
         return run
 
     def _last_id(self, key: bytes) -> bytes:
@@ -686,8 +686,8 @@ class RequestDispatcher:
             else:
                 request = request_of(queue, watched, noted)
             pipeline.take([request])
-            if pipeline.is_stopped:
-                pipeline.wait_last(requests[position + 1 :])
+            if pipeline.backlog.is_stopped:
+                pipeline.backlog.requests += requests[position + 1 :]
                 return 0
             replies = pipeline.replies
             # A client that sent EXEC without waiting for OK and QUEUED gets them with its reply.

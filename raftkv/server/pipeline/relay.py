@@ -283,7 +283,7 @@ class RelayedClient:
         except Exception as error:
             pipeline.break_off(error)
             return
-        if pipeline.is_stopped:
+        if pipeline.backlog.is_stopped:
             self._relay.waiting[node, forward.number] = self
         if pipeline.replies.ready or pipeline.dirty or not pipeline.replies.queue:
             pipeline.flush()
@@ -307,7 +307,7 @@ class RelayedClient:
 
     def stop_waiting(self) -> None:
         """Cancel a pending blocking command, because its client is gone."""
-        if self._forward is not None and self._pipeline.blocked is not None:
+        if self._forward is not None and self._pipeline.backlog.blocked is not None:
             self._pipeline.quit()
 
     def describe(self) -> bytes:
@@ -338,7 +338,7 @@ class RelayedClient:
         if (
             forward is None
             or (self._size < _EARLY_BYTES and not is_late)
-            or not (whole and (replies.queue or pipeline.backlog))
+            or not (whole and (replies.queue or pipeline.backlog.requests))
             or replies.has_unknown
             or self._parts[whole - 1] is NOT_LEADER_REPLY
             or self._replica.store.cluster_version < cluster_version.EARLY_REPLIES
@@ -393,7 +393,7 @@ class RelayedClient:
             relay.waiting.pop((node, forward.number), None)
         if (
             outcome == ANSWERED
-            and not (pipeline.quitting or pipeline.is_stopped)
+            and not (pipeline.quitting or pipeline.backlog.is_stopped)
             and len(relay.idle) < IDLE_PIPELINES_MAX
         ):
             relay.idle.append(self)

@@ -1,10 +1,8 @@
 """One client's request pipeline: the hot path of the server.
 
 Complete requests go in, and replies come out in the same order, whether they are produced
-immediately, later by the replica, or by another node. The only per-command object is the command
-tuple. Consecutive reads, or consecutive writes with the reads among them, form one `Run`, which
-needs one replica call and one completion. All other requests go to `dispatch`. Requests that must
-wait (for an earlier read, a leader or buffer space) stay in the backlog, in order.
+immediately, later by the replica, or by another node. `run_builder` groups reads and writes, and
+all other requests go to `dispatch`. Requests that must wait stay in the backlog, in order.
 
 Invariants:
 * Commands take effect in the order sent. A write is proposed only when no read of this pipeline is
@@ -22,49 +20,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Protocol
 
 from raftkv.errors import CommandError, format_traceback
-from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply
 from raftkv.resp.encoder import encode_error
-from raftkv.seams import NOT_LEADER, Completion, Observer
-from raftkv.server.blocking.blocked_clients import BlockedRun
+from raftkv.seams import Completion, Observer
 from raftkv.server.clients.deferred_publishes import DeferredPublishes, may_publish
-from raftkv.server.clients.multi import (
-    AuditedRequest,
-    LocalCommands,
-    MultiState,
-    TransactionRequest,
-    commands_of,
-)
+from raftkv.server.clients.multi import LocalCommands, MultiState, TransactionRequest, commands_of
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.reply_sink import ClosedSink, ReplySink
 from raftkv.server.clients.runs import Run
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.command_table import INVALID_SPEC, ArgumentError, CommandSpec, Kind
+from raftkv.server.command_table import ArgumentError
+from raftkv.server.pipeline.backlog import Backlog
 from raftkv.server.pipeline.context import PipelineContext
-from raftkv.server.pipeline.ownership import on_behalf_of, restrict_scripts
+from raftkv.server.pipeline.ownership import on_behalf_of
 from raftkv.server.pipeline.reply_keys import remove_prefixes
 from raftkv.server.pipeline.router import Route
 
 # A web page can send an HTTP request to this port, and each line would be executed as a command.
 # Like Redis, close the connection on these names.
 _HTTP_NAMES = (b"post", b"host:")
-_READ = int(Kind.READ)
-_WRITE = int(Kind.WRITE)
-_ALONE = int(Kind.ALONE)
-_BLOCKING = int(Kind.BLOCKING)
-# The lookup table of a pipeline whose requests may not join runs.
-_NO_SPECS: Final[dict[bytes, CommandSpec]] = {}
-
-# Command groups in which some commands need their user recorded in the log.
-_KV_GROUPS: Final = frozenset(("kv", "sessions"))
-
-# Up to this many reads before a write in the same input go through the log with it, instead of
-# delaying it by a read round. For more reads, the round is cheaper.
-_READS_LOGGED_MAX = 64
 
 EARLIER_UNKNOWN_REPLY = encode_error("NOTAPPLIED earlier command unknown")
 
@@ -88,24 +66,21 @@ class RequestPipeline:
         client: Receives the replies.
         session: The client's connection settings.
         transaction: The client's MULTI state; None for another node's client.
+        backlog: Requests that have not started.
         replies: Replies that have not been written yet.
         context: Dependencies shared by all pipelines.
         clock: The node's clock.
+        may_batch: Requests may join runs.
         ending: No more input is read; the pipeline ends when every request has its reply.
         quitting: Like `ending`, but requests that have not started are dropped.
         farewell: A final reply, sent after all others just before the pipeline ends.
-        is_stopped: The backlog waits for an earlier request or for a leader.
-        is_held: The backlog waits for a leader; `PipelineContext.holding` retries it.
         is_patient: Requests may wait for a leader; otherwise those without a route are rejected.
         waiting_since_ms: Start of the timeout for held or rerouted requests in the backlog; 0 if
             there are none.
-        blocked: The blocking command that all later requests wait for.
         was_forwarded: Some request of this pipeline was forwarded to another node.
         shared_route: The route of the pending requests, while more can share their round trip.
         local_commands: What this node executes of in-flight transactions; None until needed.
         publishes: Its PUBLISH requests that wait for earlier requests, if any.
-        covering_read: The pending read whose round began after the whole backlog had arrived.
-        is_covered: That read has succeeded, so the reads of the backlog need no round.
         has_stale_user: The client has changed its own user through another node.
         dirty: The pipeline is in the flush queue.
         propose: Proposes commands to the log.
@@ -113,29 +88,19 @@ class RequestPipeline:
     """
 
     __slots__ = (
-        "_backlog",
         "_dispatcher",
-        "_exclusive",
-        "_leader_tracker",
-        "_limits",
-        "_pipeline_max",
-        "_replica",
-        "_rerouting",
-        "_specs",
-        "blocked",
+        "_gather",
+        "backlog",
         "client",
         "clock",
         "context",
-        "covering_read",
         "dirty",
         "ending",
         "farewell",
         "has_stale_user",
-        "is_covered",
-        "is_held",
         "is_patient",
-        "is_stopped",
         "local_commands",
+        "may_batch",
         "propose",
         "publishes",
         "quitting",
@@ -151,6 +116,7 @@ class RequestPipeline:
     def __init__(
         self,
         context: PipelineContext,
+        gather: Callable[[RequestPipeline, list[list[bytes]], int], int],
         dispatcher: Dispatcher,
         client: ReplySink,
         session: ClientSession,
@@ -163,42 +129,35 @@ class RequestPipeline:
         self.clock = context.clock
         self.ending = self.quitting = False
         self.farewell = b""
-        self.is_stopped = self.is_held = False
         self.is_patient = True
         self.waiting_since_ms = 0
-        self.blocked: BlockedRun | None = None
         self.was_forwarded = False
         self.shared_route: Route | None = None
         self.local_commands: LocalCommands | None = None
         self.publishes: DeferredPublishes | None = None
-        self.covering_read: Run | None = None
-        self.is_covered = self.has_stale_user = False
+        self.has_stale_user = False
         self.dirty = False
         self.rechecked_request: list[bytes] | None = None
         self._dispatcher = dispatcher
-        self._replica = context.replica
+        self._gather = gather
         self.propose: Callable[[Sequence[Command], Completion], None] = (
             context.replica.writes.propose
         )
-        self._leader_tracker = context.leader_tracker
-        # Commands that may join a run, by name.
-        self._specs = context.table.in_runs
-        self._limits = context.config.limits
-        self._pipeline_max = self._limits.pipeline_commands_max
+        self.may_batch = True
+        limits = context.config.limits
         report = partial(_report_reply, context.observer)
-        self.replies = ReplyQueue(self._pipeline_max, self._limits.output_buffer_bytes_max, report)
+        self.replies = ReplyQueue(
+            limits.pipeline_commands_max, limits.output_buffer_bytes_max, report
+        )
         self.replies.transaction = transaction
-        self._backlog: list[list[bytes]] = []
-        self._exclusive = False  # a pending run blocks all later requests
-        self._rerouting = False  # that run is rerouted once the earlier ones finish
+        self.backlog = Backlog()
 
     def update_run_commands(self) -> None:
         """Enable batching of requests, unless the client is in MULTI or is a RESP2 subscriber."""
         transaction = self.transaction
-        is_plain = not self.session.is_restricted and (
+        self.may_batch = not self.session.is_restricted and (
             transaction is None or transaction.queue is None
         )
-        self._specs = self.context.table.in_runs if is_plain else _NO_SPECS
 
     # ------------------------------------------------------ incoming requests
 
@@ -206,14 +165,13 @@ class RequestPipeline:
         """Execute requests, or append them to the backlog."""
         if self.quitting:
             return
-        if self._backlog or self.is_stopped:
-            self._backlog += requests
-            self.covering_read, self.is_covered = None, False
+        if self.backlog.requests or self.backlog.is_stopped:
+            self.backlog.add(requests)
         elif self.replies.has_unknown:
             for _ in requests:
                 self.replies.add(EARLIER_UNKNOWN_REPLY)
-        elif self._leader_tracker.leads:
-            position = self._gather(requests, 0)
+        elif self.context.leader_tracker.leads:
+            position = self._gather(self, requests, 0) if self.may_batch else 0
             if position < len(requests):
                 self._take_rest(requests, position)
         elif len(requests) == 1:
@@ -229,156 +187,22 @@ class RequestPipeline:
             if not done:
                 return
             position += done
-            if position < count and self._specs:
-                position = self._gather(requests, position)
-
-    def _gather(self, requests: list[list[bytes]], first: int) -> int:
-        """Submit as many consecutive requests as possible as one batch, starting at `first`.
-
-        Returns:
-            The position after the run; `first` if that request needs the dispatcher.
-        """
-        specs = self._specs
-        limits = self._limits
-        replies = self.replies
-        session = self.session
-        end = min(len(requests), first + self._pipeline_max - replies.unanswered)
-        if session.acl_checker is not None or self.publishes is not None:
-            end = self._end_of_allowed(session.acl_checker, requests, first, end)
-        position = first
-        logged = replies.writes_pending > 0
-        needs_user = False
-        commands: list[Command] = []
-        append = commands.append
-        while position < end:
-            arguments = requests[position]
-            spec = specs.get(arguments[0])
-            if spec is None or not spec.low <= len(arguments) <= spec.high:
-                spec = self._find_unusual(arguments)
-                # KV ONCE, the most common of these commands, needs no user in the log for user 0.
-                needs_user |= spec.group in _KV_GROUPS and (
-                    spec.name != "kv|once"
-                    or session.user_number != 0
-                    or session.acl_checker is not None
-                )
-            kind = spec.kind
-            if kind == _WRITE or (kind > _WRITE and self._joins_log(spec, arguments, logged)):
-                if not logged:
-                    if replies.reads_pending or len(commands) > _READS_LOGGED_MAX:
-                        break
-                    if spec.grows and not commands and self._replica.dataset_is_full:
-                        # Certain to be rejected: no earlier write can free memory.
-                        break
-                    logged = True
-            elif kind != _READ or (session.stale_reads and not commands and not replies.queue):
-                break
-            position += 1
-            if position < end and spec.parse_run is not None:
-                run_commands = spec.parse_run(requests, position - 1, end, limits)
-                if run_commands:
-                    count = len(run_commands)
-                    commands += run_commands
-                    spec.calls += count
-                    position += count - 1
-                    continue
-            try:
-                append(spec.parse(arguments, limits))
-            except CommandError:
-                break
-            spec.calls += 1
-        if not commands:
-            return first
-        run = Run(self, requests, first, first + len(commands))
-        slot = self.timed(run) if self.waiting_since_ms else run
-        if logged:
-            run.logged = True
-            replies.expect(run)
-            if session.acl_checker is not None:
-                restrict_scripts(commands, session.user_number)
-            self.propose(self.for_log(commands) if needs_user else commands, slot)
-        else:
-            replies.expect(run)
-            may_skip_round = session.lease_reads or self.is_covered
-            (self._read_without_round if may_skip_round else self._replica.reads.read)(
-                commands, slot
-            )
-        return run.end
-
-    def _read_without_round(self, commands: Sequence[Command], slot: Completion) -> None:
-        """Read under an earlier round or the leader's lease, if possible."""
-        if self.is_covered:
-            self._replica.reads.read_in_turn(commands, slot)
-        elif self.replies.reads_pending == 1:
-            self._replica.reads.read_leased(commands, slot)
-        else:
-            # A lease read must not overtake a read that waits for quorum confirmation.
-            self._replica.reads.read(commands, slot)
-
-    def _joins_log(self, spec: CommandSpec, arguments: list[bytes], logged: bool) -> bool:
-        """Whether a request that is no plain read or write can go through the log with a run."""
-        if spec.kind == _ALONE:
-            # The result of SCAN differs between nodes.
-            version = self._replica.store.cluster_version
-            return (
-                logged and spec.name != "scan" and version >= cluster_version.LOGGED_KEYSPACE_READS
-            )
-        return spec.kind == _BLOCKING and not spec.may_block(arguments)
-
-    def _end_of_allowed(
-        self, acl_checker: AclChecker | None, requests: list[list[bytes]], first: int, end: int
-    ) -> int:
-        """Return the position of the first request that cannot be grouped, or `end`.
-
-        The search also ends where a run would, so that a long pipeline is not checked repeatedly.
-        """
-        key_prefixes = {} if acl_checker is None else acl_checker.key_prefixes
-        logged = self.replies.writes_pending > 0
-        for position in range(first, end):
-            arguments = requests[position]
-            allowed = key_prefixes.get(arguments[0])
-            if allowed and len(arguments) > 1 and arguments[1].startswith(allowed):
-                continue
-            spec = self._specs.get(arguments[0])
-            if spec is None or not spec.low <= len(arguments) <= spec.high:
-                spec = self._find_unusual(arguments)
-            if spec.kind == _ALONE:
-                logged = logged or self._has_write(requests[first:position])
-            if (
-                not (spec.kind in (_READ, _WRITE) or self._joins_log(spec, arguments, logged))
-                or (acl_checker is not None and acl_checker.refusal(arguments) is not None)
-                or self.overtakes_messages(arguments)
-            ):
-                return position
-        return end
-
-    def _has_write(self, requests: list[list[bytes]]) -> bool:
-        return any(self._find_unusual(arguments).kind != _READ for arguments in requests)
-
-    def _find_unusual(self, arguments: list[bytes]) -> CommandSpec:
-        """Look up a command with a mixed-case name or a subcommand.
-
-        Returns:
-            `INVALID_SPEC` if the request is invalid or cannot be grouped.
-        """
-        if not self._specs:
-            return INVALID_SPEC
-        try:
-            spec = self.context.table.resolve(arguments)
-        except CommandError:
-            return INVALID_SPEC
-        return INVALID_SPEC if spec.is_audited or type(arguments) is AuditedRequest else spec
+            if position < count and self.may_batch:
+                position = self._gather(self, requests, position)
 
     # ------------------------------------------------------------ for the dispatcher
 
     def for_log(self, commands: list[Command]) -> list[Command]:
         """Add the client's user to the commands that need it when they are applied."""
-        if self._replica.store.cluster_version < cluster_version.COMMAND_USERS:
+        if self.context.replica.store.cluster_version < cluster_version.COMMAND_USERS:
             return commands
         return [on_behalf_of(self.session, command) for command in commands]
 
     def overtakes_messages(self, arguments: list[bytes]) -> bool:
         """Whether a request has a script whose messages could overtake a deferred PUBLISH."""
-        return self.publishes is not None and may_publish(arguments, self._replica.store.scripts)
+        return self.publishes is not None and may_publish(
+            arguments, self.context.replica.store.scripts
+        )
 
     def begin(self, run: Run) -> Completion:
         """Reserve reply positions for a group of requests; return the callback for its results."""
@@ -387,12 +211,8 @@ class RequestPipeline:
 
     def begin_alone(self, run: Run) -> None:
         """Reserve reply positions for a group of requests, which all later ones wait for."""
-        self.block_later_requests(run)
+        self.backlog.wait_for(run)
         self.replies.expect(run)
-
-    def block_later_requests(self, run: Run) -> None:
-        """Make all later requests wait until the already started group `run` has finished."""
-        run.exclusive = self._exclusive = True
 
     def timed(self, run: Run) -> Completion:
         """Wrap a group of requests so that they fail at their original deadline.
@@ -404,14 +224,10 @@ class RequestPipeline:
     def wait(self, requests: list[list[bytes]], position: int) -> None:
         """Defer the requests from `position` onward until an earlier request has finished."""
         if not self.quitting:
-            self._backlog = backlog = requests[position:]
+            self.backlog.requests = backlog = requests[position:]
             self.replies.exec_waits = bool(backlog) and isinstance(backlog[0], TransactionRequest)
-            self.is_stopped = True
+            self.backlog.is_stopped = True
             self.client.intake_changed()
-
-    def wait_last(self, requests: list[list[bytes]]) -> None:
-        """Append requests to the backlog."""
-        self._backlog += requests
 
     def refuse(self, error: CommandError, arguments: list[bytes]) -> bool:
         """Reply with an error to an invalid request; return False if that ends the pipeline."""
@@ -437,11 +253,6 @@ class RequestPipeline:
         """Queue a locally generated error as the next reply."""
         self.context.statistics.error_replies += 1
         self.replies.add(encode_error(error.message))
-
-    @property
-    def backlog(self) -> list[list[bytes]]:
-        """Requests that were read but have not started."""
-        return self._backlog
 
     # ------------------------------------------------------------ for the router
 
@@ -477,7 +288,7 @@ class RequestPipeline:
         self._begin_hold()
 
     def _begin_hold(self) -> None:
-        self.is_held = True
+        self.backlog.is_held = True
         self.context.holding.streams.add(self)
         self.client.intake_changed()
 
@@ -497,12 +308,12 @@ class RequestPipeline:
         self.is_patient = not expired
         self.flush()
         self.is_patient = True
-        if not self.is_held:
+        if not self.backlog.is_held:
             self.waiting_since_ms = 0
 
     def release(self) -> None:
         """Stop waiting for a leader."""
-        self.is_held = False
+        self.backlog.is_held = False
         self.context.holding.streams.discard(self)
 
     # ------------------------------------------------------------ replies
@@ -510,7 +321,7 @@ class RequestPipeline:
     def run_finished(self, run: Run) -> None:
         """Record that a group of requests has completed or failed; `flush` writes the replies."""
         if run.database:
-            remove_prefixes(run, self._replica.store.cluster_version)
+            remove_prefixes(run, self.context.replica.store.cluster_version)
         if self.local_commands:
             if self.publishes is not None:
                 self.publishes.release(before=run)
@@ -521,11 +332,7 @@ class RequestPipeline:
         else:
             replies.reads_pending -= 1
         if run.exclusive:
-            self._exclusive = False
-            self._rerouting = run.failure is NOT_LEADER
-            self.blocked = None
-            if run is self.covering_read:
-                self.covering_read, self.is_covered = None, run.failure is None
+            self.backlog.run_finished(run)
         failure = run.failure
         if failure is not None and not failure.definite:
             replies.has_unknown = True
@@ -594,12 +401,12 @@ class RequestPipeline:
                 self.publishes.release()
                 if not self.publishes.waiting:
                     self.publishes = None
-            enough = self.is_stopped and replies.is_much
+            enough = self.backlog.is_stopped and replies.is_much
             if self._write_piece():
                 self._write()
             elif replies.has_messages:
                 self._write_messages()
-            if self.is_stopped:
+            if self.backlog.is_stopped:
                 if enough:
                     self.flush_soon()
                 else:
@@ -648,8 +455,8 @@ class RequestPipeline:
         (run, requests), self.replies.returned = self.replies.returned, None
         if self.quitting:
             return
-        self._backlog = requests + self._backlog
-        self.is_stopped = True
+        self.backlog.requests = requests + self.backlog.requests
+        self.backlog.is_stopped = True
         # The returned run is older than anything else in the backlog.
         self.waiting_since_ms = run.arrived_ms
         if run.forwarded:
@@ -659,8 +466,9 @@ class RequestPipeline:
 
     def _resume_all(self) -> None:
         """Execute as much of the backlog as possible."""
-        while self.is_stopped and self._may_resume():
-            was_covered = self.is_covered
+        backlog = self.backlog
+        while backlog.is_stopped and backlog.may_resume(self.replies) and self.client.writable:
+            was_covered = backlog.is_covered
             self._resume()
             if was_covered and self.dirty:
                 # A read has finished at once. Other clients and SLOWLOG come before the next.
@@ -673,24 +481,16 @@ class RequestPipeline:
             if enough or self.replies.queue:
                 break
 
-    def _may_resume(self) -> bool:
-        """Whether the backlog may be retried."""
-        if self._rerouting:
-            if self.replies.queue:
-                return False
-            self._rerouting = False
-        return self.client.writable and not self._exclusive and not self.is_held
-
     def _resume(self) -> None:
         """Retry the backlog once."""
-        requests, self._backlog = self._backlog, []
-        self.is_stopped = self.replies.exec_waits = False
+        requests, self.backlog.requests = self.backlog.requests, []
+        self.backlog.is_stopped = self.replies.exec_waits = False
         if requests:
             self.take(requests)
-        if not self.is_stopped:
-            self.is_covered = False
+        if not self.backlog.is_stopped:
+            self.backlog.is_covered = False
         self.client.intake_changed()
-        if not self.is_held:
+        if not self.backlog.is_held:
             self.waiting_since_ms = 0
 
     # ------------------------------------------------------------ closing
@@ -698,7 +498,7 @@ class RequestPipeline:
     @property
     def is_idle(self) -> bool:
         """Whether there are no pending requests and no unwritten replies."""
-        return not self.replies.queue and not self._backlog and not self.replies.ready
+        return not self.replies.queue and not self.backlog.requests and not self.replies.ready
 
     @property
     def user_name(self) -> bytes:
@@ -709,11 +509,6 @@ class RequestPipeline:
     def is_closed(self) -> bool:
         """Whether the connection is gone, so that its waiting reads need not be executed."""
         return isinstance(self.client, ClosedSink)
-
-    @property
-    def waits_long(self) -> bool:
-        """Whether the backlog waits for a leader or a blocking command, which may take long."""
-        return self.is_held or self.blocked is not None
 
     def finish(self) -> None:
         """Stop accepting requests; end once every request has its reply."""
@@ -730,10 +525,7 @@ class RequestPipeline:
     def quit(self) -> None:
         """Drop the backlog, and end once the started requests have their replies."""
         self.quitting = self.ending = True
-        self._backlog = []
-        self.is_stopped = False
-        if self.blocked is not None:
-            self.blocked.leave()
+        self.backlog.drop()
 
     def part(self) -> None:
         """Detach from a closed connection, to break the reference cycle with it.
@@ -768,7 +560,7 @@ class RequestPipeline:
         client.fail()
 
     def _end_if_done(self) -> None:
-        if self._backlog:
+        if self.backlog.requests:
             return
         self._drop_leftovers()
         if self.farewell:

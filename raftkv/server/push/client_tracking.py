@@ -257,7 +257,7 @@ class Tracking:
         starting, self._starting = self._starting, []
         for client, slot in starting:
             if not client.has_ended:
-                client.see(client.connection.stream.backlog)
+                client.see(client.connection.stream.backlog.requests)
                 slot.resolve(["OK"])
         for client in list(self._due)[:_CLIENTS_PER_TURN]:
             del self._due[client]

@@ -133,7 +133,7 @@ def _next_database(client: Monitored) -> int:
     if client.session.selected is not None:
         return client.session.selected.database
     database = client.session.database
-    for request in client.stream.backlog:
+    for request in client.stream.backlog.requests:
         database = _database_after(request, database)
     return database
 

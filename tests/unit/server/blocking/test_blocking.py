@@ -78,7 +78,7 @@ class TestWaiting:
         client = wait(node, line)
         ask(node, push)
         assert client.replies() == [reply]
-        assert client.connection.stream.blocked is None
+        assert client.connection.stream.backlog.blocked is None
         assert len(node.service.blocked) == 0
 
     def test_a_wait_costs_the_log_one_entry_and_none_while_nothing_comes(self) -> None:
@@ -391,8 +391,8 @@ class TestLeadership:
         node.replica.lead(None)
         settle(node)
         assert client.replies() == []
-        assert client.connection.stream.blocked is None
-        assert client.connection.stream._backlog == [[b"BLPOP", b"l", b"7.000"]]
+        assert client.connection.stream.backlog.blocked is None
+        assert client.connection.stream.backlog.requests == [[b"BLPOP", b"l", b"7.000"]]
         node.replica.lead("n3")
         settle(node)
         assert client.replies() == ["MOVED 11562 127.0.0.1:7003"]

@@ -254,7 +254,7 @@ class TestReadsByIndex:
         node = self.node()
         client = node.client()
         client.send(pipeline("MULTI", "SET a 1", "EXEC", "GET a"))
-        assert node.replica.indexed == client.connection.stream.backlog == []
+        assert node.replica.indexed == client.connection.stream.backlog.requests == []
         assert len(node.network.frames) == 1
 
     def test_long_stretches_come_one_after_the_other(self) -> None:

@@ -1,0 +1,177 @@
+"""Groups a client's requests into runs on the leader: the path of GET and SET.
+
+Consecutive reads, or consecutive writes with the reads among them, form one `Run`, which needs one
+replica call and one completion. The only per-command object is the command tuple. A run ends before
+a request that is invalid or that the user may not send; `dispatch` rejects it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.seams import Completion
+from raftkv.server.clients.multi import AuditedRequest
+from raftkv.server.clients.runs import Run
+from raftkv.server.command_table import INVALID_SPEC, CommandSpec, Kind
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.ownership import restrict_scripts
+from raftkv.server.pipeline.request_pipeline import RequestPipeline
+
+_READ = int(Kind.READ)
+_WRITE = int(Kind.WRITE)
+_ALONE = int(Kind.ALONE)
+_BLOCKING = int(Kind.BLOCKING)
+
+# Command groups in which some commands need their user recorded in the log.
+_KV_GROUPS: Final = frozenset(("kv", "sessions"))
+
+# Up to this many reads before a write in the same input go through the log with it, instead of
+# delaying it by a read round. For more reads, the round is cheaper.
+_READS_LOGGED_MAX = 64
+
+
+class RunBuilder:
+    """Authorizes, parses and submits the runs of all pipelines of a node."""
+
+    def __init__(self, context: PipelineContext) -> None:
+        self._replica = context.replica
+        self._table = context.table
+        self._limits = context.config.limits
+
+    def gather(self, pipeline: RequestPipeline, requests: list[list[bytes]], first: int) -> int:
+        """Submit as many consecutive requests as possible as one batch, starting at `first`.
+
+        Returns:
+            The position after the run; `first` if that request needs the dispatcher.
+        """
+        specs = self._table.in_runs
+        limits = self._limits
+        replies = pipeline.replies
+        session = pipeline.session
+        end = min(len(requests), first + limits.pipeline_commands_max - replies.unanswered)
+        if session.acl_checker is not None or pipeline.publishes is not None:
+            end = self._end_of_allowed(pipeline, requests, first, end)
+        position = first
+        logged = replies.writes_pending > 0
+        needs_user = False
+        commands: list[Command] = []
+        append = commands.append
+        while position < end:
+            arguments = requests[position]
+            spec = specs.get(arguments[0])
+            if spec is None or not spec.low <= len(arguments) <= spec.high:
+                spec = self._find_unusual(arguments)
+                # KV ONCE, the most common of these commands, needs no user in the log for user 0.
+                needs_user |= spec.group in _KV_GROUPS and (
+                    spec.name != "kv|once"
+                    or session.user_number != 0
+                    or session.acl_checker is not None
+                )
+            kind = spec.kind
+            if kind == _WRITE or (kind > _WRITE and self._joins_log(spec, arguments, logged)):
+                if not logged:
+                    if replies.reads_pending or len(commands) > _READS_LOGGED_MAX:
+                        break
+                    if spec.grows and not commands and self._replica.dataset_is_full:
+                        # Certain to be rejected: no earlier write can free memory.
+                        break
+                    logged = True
+            elif kind != _READ or (session.stale_reads and not commands and not replies.queue):
+                break
+            position += 1
+            if position < end and spec.parse_run is not None:
+                run_commands = spec.parse_run(requests, position - 1, end, limits)
+                if run_commands:
+                    count = len(run_commands)
+                    commands += run_commands
+                    spec.calls += count
+                    position += count - 1
+                    continue
+            try:
+                append(spec.parse(arguments, limits))
+            except CommandError:
+                break
+            spec.calls += 1
+        if not commands:
+            return first
+        run = Run(pipeline, requests, first, first + len(commands))
+        slot = pipeline.timed(run) if pipeline.waiting_since_ms else run
+        if logged:
+            run.logged = True
+            replies.expect(run)
+            if session.acl_checker is not None:
+                restrict_scripts(commands, session.user_number)
+            pipeline.propose(pipeline.for_log(commands) if needs_user else commands, slot)
+        else:
+            replies.expect(run)
+            may_skip_round = session.lease_reads or pipeline.backlog.is_covered
+            read = self._cheapest_read(pipeline) if may_skip_round else self._replica.reads.read
+            read(commands, slot)
+        return run.end
+
+    def _cheapest_read(
+        self, pipeline: RequestPipeline
+    ) -> Callable[[Sequence[Command], Completion], None]:
+        """Choose to read under an earlier round or the leader's lease, if possible."""
+        reads = self._replica.reads
+        if pipeline.backlog.is_covered:
+            return reads.read_in_turn
+        # A lease read must not overtake a read that waits for quorum confirmation.
+        return reads.read_leased if pipeline.replies.reads_pending == 1 else reads.read
+
+    def _joins_log(self, spec: CommandSpec, arguments: list[bytes], logged: bool) -> bool:
+        """Whether a request that is no plain read or write can go through the log with a run."""
+        if spec.kind == _ALONE:
+            # The result of SCAN differs between nodes.
+            version = self._replica.store.cluster_version
+            return (
+                logged and spec.name != "scan" and version >= cluster_version.LOGGED_KEYSPACE_READS
+            )
+        return spec.kind == _BLOCKING and not spec.may_block(arguments)
+
+    def _end_of_allowed(
+        self, pipeline: RequestPipeline, requests: list[list[bytes]], first: int, end: int
+    ) -> int:
+        """Return the position of the first request that cannot be grouped, or `end`.
+
+        The search also ends where a run would, so that a long pipeline is not checked repeatedly.
+        """
+        acl_checker = pipeline.session.acl_checker
+        key_prefixes = {} if acl_checker is None else acl_checker.key_prefixes
+        logged = pipeline.replies.writes_pending > 0
+        for position in range(first, end):
+            arguments = requests[position]
+            allowed = key_prefixes.get(arguments[0])
+            if allowed and len(arguments) > 1 and arguments[1].startswith(allowed):
+                continue
+            spec = self._table.in_runs.get(arguments[0])
+            if spec is None or not spec.low <= len(arguments) <= spec.high:
+                spec = self._find_unusual(arguments)
+            if spec.kind == _ALONE:
+                logged = logged or self._has_write(requests[first:position])
+            if (
+                not (spec.kind in (_READ, _WRITE) or self._joins_log(spec, arguments, logged))
+                or (acl_checker is not None and acl_checker.refusal(arguments) is not None)
+                or pipeline.overtakes_messages(arguments)
+            ):
+                return position
+        return end
+
+    def _has_write(self, requests: list[list[bytes]]) -> bool:
+        return any(self._find_unusual(arguments).kind != _READ for arguments in requests)
+
+    def _find_unusual(self, arguments: list[bytes]) -> CommandSpec:
+        """Look up a command with a mixed-case name or a subcommand.
+
+        Returns:
+            `INVALID_SPEC` if the request is invalid or cannot be grouped.
+        """
+        try:
+            spec = self._table.resolve(arguments)
+        except CommandError:
+            return INVALID_SPEC
+        return INVALID_SPEC if spec.is_audited or type(arguments) is AuditedRequest else spec
