@@ -1,8 +1,8 @@
 """Executes the requests that cannot be batched with their neighbors, as `router` directs.
 
 The dispatcher calls the replica, forwards or blocks the request, makes it wait for a leader, or
-replies itself. It keeps no per-client state: that is in the pipeline. It also queues the requests
-between MULTI and EXEC.
+replies itself. It keeps no per-client state: that is in the pipeline. The requests between MULTI
+and EXEC go to `multi_exec`.
 
 A request rejected here was never proposed or forwarded. `forwarding` handles everything after a
 request has been forwarded.
@@ -27,25 +27,12 @@ from raftkv.kv.lua.dry_run import as_user, has_script
 from raftkv.resp.encoder import Push, Series, encode, encode_error
 from raftkv.seams import NOT_LEADER
 from raftkv.server.auth.accounts import OPERATOR
-from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
 from raftkv.server.blocking.requests import blocking_pop, with_last_ids
 from raftkv.server.clients.deferred_publishes import DeferredPublishes
 from raftkv.server.clients.flush_queue import Flushable
 from raftkv.server.clients.memory_budget import OVERLOADED
-from raftkv.server.clients.multi import (
-    ABORTED,
-    QUEUED,
-    AnsweredRequest,
-    AuditedRequest,
-    LocalCommands,
-    MultiState,
-    WatchRun,
-    is_local,
-    publishes,
-    request_of,
-    with_report_limit,
-)
+from raftkv.server.clients.multi import AnsweredRequest, AuditedRequest, WatchRun
 from raftkv.server.clients.redirect_close import RedirectedClients
 from raftkv.server.clients.reply_queue import NO_LEADER_REPLY, NOT_LEADER_REPLY, is_large
 from raftkv.server.clients.reply_sink import ReplySink
@@ -57,7 +44,9 @@ from raftkv.server.pipeline.acl_setuser import UserChanges
 from raftkv.server.pipeline.audit import AuditedRun, note_for
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_groups import ForwardGroup, user_of
-from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.pipeline.forwarding import Forwarder
+from raftkv.server.pipeline.multi_exec import MultiExec
+from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import Route, looks, route
 from raftkv.types import Member, NodeId
 
@@ -73,12 +62,6 @@ _NEVER_APPENDED = (_LOCAL, _WATCH)
 
 SHUTTING_DOWN_REPLY = encode_error("NOTAPPLIED shutting down")
 OVERLOADED_REPLY = encode_error(OVERLOADED)
-# Limit: commands that are queued together. This bounds the work that is repeated when a group
-# exceeds a size limit and its commands are queued one by one.
-_QUEUED_TOGETHER_MAX: Final = 32
-_SELECT_INSIDE: Final = "ERR SELECT inside MULTI must name the current database"
-# Executed immediately inside MULTI instead of being queued.
-_NOT_QUEUED: Final = frozenset(("multi", "discard", "watch", "quit", "reset"))
 # Commands that a RESP2 connection may send while it has subscriptions.
 _SUBSCRIBER_COMMANDS: Final = frozenset(
     (
@@ -96,21 +79,6 @@ _SUBSCRIBER_COMMANDS: Final = frozenset(
         "kv|progress",
     )
 )
-# One request: the list it arrived in, its position there, its command spec, and the parsed command
-# (empty for a local command).
-Single = tuple[list[list[bytes]], int, CommandSpec, Command]
-
-
-class Forwards(Protocol):
-    """Sends requests to the leader."""
-
-    def room_bytes(self, node: NodeId) -> int:
-        """Return a size up to which `forward` would send requests to a node now."""
-        ...
-
-    def forward(self, run: Run, node: NodeId, user: int) -> bool:
-        """Forward requests; return False, having sent nothing, if the link is down or full."""
-        ...
 
 
 class SlowRequests(Protocol):
@@ -128,7 +96,7 @@ class RequestDispatcher:
         self,
         context: PipelineContext,
         *,
-        forwards: Forwards,
+        forwards: Forwarder,
         blocked: BlockedClients,
         redirected_clients: RedirectedClients,
         publish: Callable[[list[bytes]], int],
@@ -163,6 +131,9 @@ class RequestDispatcher:
         self._slow_requests = slow_requests
         self._command_context = command_context
         self._acl_check = AclCheck(context)
+        self._multi = MultiExec(
+            context, publish, command_context, self._execute_local, self._reply_moved
+        )
         self._route_handlers: dict[int, Callable[[RequestPipeline, Single], int]] = {
             Route.HERE: self._execute_local,
             Route.PROPOSE: self._propose,
@@ -193,7 +164,7 @@ class RequestDispatcher:
                 return 0
         transaction = pipeline.transaction
         if transaction is not None and transaction.queue is not None:
-            return self._handle_in_multi(pipeline, transaction, requests, position)
+            return self._multi.handle(pipeline, transaction, requests, position)
         arguments = requests[position]
         if type(arguments) is AnsweredRequest:
             pipeline.replies.add(arguments.reply)
@@ -548,178 +519,6 @@ class RequestDispatcher:
             (int(Opcode.XINFO), int(InfoKind.LAST), key, None, None)
         )
         return found if isinstance(found, bytes) else b"0-0"
-
-    # ------------------------------------------------------------ between MULTI and EXEC
-
-    def _handle_in_multi(
-        self,
-        pipeline: RequestPipeline,
-        transaction: MultiState,
-        requests: list[list[bytes]],
-        position: int,
-    ) -> int:
-        """Queue or execute a request inside MULTI; return the requests consumed, 0 to stop."""
-        arguments = requests[position]
-        if arguments[0] in self._table.plain and (
-            count := self._enqueue_plain(pipeline, transaction, requests, position)
-        ):
-            return count
-        try:
-            spec = self._table.resolve(arguments)
-            self._acl_check.check(pipeline.session, arguments)
-            if spec.name == "exec":
-                return self._execute(pipeline, transaction, requests, position)
-            if spec.name not in _NOT_QUEUED:
-                self._enqueue(pipeline, transaction, spec, arguments)
-                return 1
-        except CommandError as error:
-            if self._acl_check.begins_again(pipeline, error, requests, position):
-                return 0
-            transaction.has_failed = True
-            self._acl_check.note(pipeline, error, "multi")
-            if arguments[0].lower() == b"exec":
-                transaction.discard()
-                pipeline.update_run_commands()
-                if isinstance(error, DeniedError):
-                    text = f"EXECABORT Transaction discarded because of: {error.message}"
-                    error = CommandError(text)
-            return int(pipeline.refuse(error, arguments) and not pipeline.quitting)
-        if spec.kind == _WATCH:
-            pipeline.reply_error(CommandError("ERR WATCH inside MULTI is not allowed"))
-            return 1
-        return self._execute_local(pipeline, (requests, position, spec, ()))
-
-    def _enqueue_plain(
-        self,
-        pipeline: RequestPipeline,
-        transaction: MultiState,
-        requests: list[list[bytes]],
-        position: int,
-    ) -> int:
-        """Queue consecutive reads and writes together; return how many.
-
-        Queues nothing if any of them might be rejected: `_enqueue` decides that.
-        """
-        if self._leader_tracker.is_full or self._redirects_to(pipeline) is not None:
-            return 0
-        specs, replies = self._table.plain, pipeline.replies
-        acl_checker = pipeline.session.acl_checker
-        end = position + min(_QUEUED_TOGETHER_MAX, transaction.room, replies.room)
-        commands = []
-        for arguments in requests[position:end]:
-            spec = specs.get(arguments[0])
-            if spec is None or not spec.low <= len(arguments) <= spec.high:
-                break
-            if acl_checker is not None and acl_checker.refusal(arguments) is not None:
-                break
-            commands.append(arguments)
-        try:
-            transaction.enqueue(commands, are_plain=True)
-        except CommandError:
-            return 0
-        for _ in commands:
-            replies.add(QUEUED)
-        return len(commands)
-
-    def _enqueue(
-        self,
-        pipeline: RequestPipeline,
-        transaction: MultiState,
-        spec: CommandSpec,
-        arguments: list[bytes],
-    ) -> None:
-        """Queue one command, or reply MOVED if EXEC would be redirected anyway.
-
-        Raises:
-            CommandError: The command is not allowed in a transaction, or exceeds a limit.
-        """
-        transaction.check(spec)
-        if spec.name == "select" and arguments[1] != b"%d" % pipeline.session.database:
-            # EXEC may or may not run, so the database of later requests would be unknown.
-            pipeline.quit()
-            raise CommandError(_SELECT_INSIDE)
-        if spec.grows and self._leader_tracker.leads and self._leader_tracker.is_full:
-            raise CommandError(OUT_OF_MEMORY)
-        if spec.kind != _LOCAL and (leader := self._redirects_to(pipeline)) is not None:
-            transaction.has_failed = True
-            self._reply_moved(pipeline, arguments, leader)
-            return
-        transaction.enqueue([arguments], are_plain=False)
-        pipeline.replies.add(QUEUED)
-
-    def _execute(
-        self,
-        pipeline: RequestPipeline,
-        transaction: MultiState,
-        requests: list[list[bytes]],
-        position: int,
-    ) -> int:
-        """Submit the transaction as one request; return the requests consumed, 0 to stop."""
-        queue, watched, has_failed, is_plain = transaction.take()
-        pipeline.update_run_commands()
-        self._table.by_command[b"exec"].calls += 1
-        local = [] if has_failed or is_plain else [*filter(is_local, queue)]
-        for args in local:
-            # The other commands are checked again as part of the combined request.
-            self._acl_check.check(pipeline.session, args)
-        bytes_max = self._limits.output_buffer_bytes_max
-        if has_failed:
-            self._table.count_failure(requests[position])
-            pipeline.reply_error(CommandError(ABORTED))
-        elif len(local) == len(queue) and not watched and not any(map(publishes, local)):
-            # No command needs the leader or has to wait for the client's earlier writes.
-            self._table.count(queue)
-            results = [*map(with_report_limit(self._executor_for(pipeline), bytes_max), queue)]
-            pipeline.replies.add(encode(results, pipeline.session.protocol))
-        elif (leader := self._redirects_to(pipeline)) is not None:
-            first = queue[0] if queue else [b"WATCH", *watched]
-            self._reply_moved(pipeline, first, leader)
-        else:
-            self._table.count(queue)
-            resolve = self._table.resolve
-            noted = [] if is_plain else [args for args in queue if resolve(args).is_audited]
-            if local:
-                if pipeline.local_commands is None:
-                    pipeline.local_commands = LocalCommands(bytes_max)
-                execute = self._executor_for(pipeline)
-                request = pipeline.local_commands.separate(queue, watched, noted, execute)
-            else:
-                request = request_of(queue, watched, noted)
-            pipeline.take([request])
-            if pipeline.backlog.is_stopped:
-                pipeline.backlog.requests += requests[position + 1 :]
-                return 0
-            replies = pipeline.replies
-            # A client that sent EXEC without waiting for OK and QUEUED gets them with its reply.
-            replies.is_ready_deferred = bool(replies.queue) and len(replies.ready) == len(queue) + 1
-        return 1
-
-    def _executor_for(self, pipeline: RequestPipeline) -> Callable[[list[bytes]], object]:
-        """Return a function that runs a transaction's local commands, even after a disconnect."""
-        context = self._command_context(pipeline.client)
-        clock, timeout_ms = pipeline.clock, self._context.config.timing.command_timeout_ms
-        ends_ms = 0
-
-        def execute(args: list[bytes]) -> object:
-            nonlocal ends_ms
-            if publishes(args):
-                return self._publish(args)
-            ends_ms = ends_ms or clock.now_ms() + timeout_ms
-            if clock.now_ms() > ends_ms:
-                return ErrorReply(
-                    "ERR not executed: the transaction exceeds timing.command_timeout_ms"
-                )
-            try:
-                return self._table.resolve(args).handle(context, args)
-            except CommandError as error:
-                return ErrorReply(error.message)
-
-        return execute
-
-    def _redirects_to(self, pipeline: RequestPipeline) -> Member | None:
-        """Return the leader that a request would be redirected to, if any."""
-        leader_tracker = self._leader_tracker
-        return None if pipeline.session.proxied or leader_tracker.leads else leader_tracker.leader
 
 
 def _is_audited(spec: CommandSpec, arguments: list[bytes]) -> bool:

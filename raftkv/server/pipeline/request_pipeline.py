@@ -33,7 +33,7 @@ from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.reply_sink import ClosedSink, ReplySink
 from raftkv.server.clients.runs import Run
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.command_table import ArgumentError
+from raftkv.server.command_table import ArgumentError, CommandSpec
 from raftkv.server.pipeline.backlog import Backlog
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.ownership import on_behalf_of
@@ -45,6 +45,9 @@ from raftkv.server.pipeline.router import Route
 _HTTP_NAMES = (b"post", b"host:")
 
 EARLIER_UNKNOWN_REPLY = encode_error("NOTAPPLIED earlier command unknown")
+# One request: the list it arrived in, its position there, its command spec, and the parsed command
+# (empty for a local command).
+Single = tuple[list[list[bytes]], int, CommandSpec, Command]
 
 
 class Dispatcher(Protocol):

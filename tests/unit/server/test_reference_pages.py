@@ -10,7 +10,7 @@ import pytest
 from raftkv import seams
 from raftkv.resp import parser
 from raftkv.server.clients import memory_budget, reply_queue
-from raftkv.server.pipeline import dispatch, forwarding, request_pipeline
+from raftkv.server.pipeline import dispatch, forwarding, multi_exec, request_pipeline
 from tests.support.server.command_table import TABLE
 from tests.tools.commands_page import TITLES
 from tests.tools.reference_pages import DOCS
@@ -42,7 +42,7 @@ def test_every_failure_has_its_row(failure: seams.Failure) -> None:
 
 
 def test_every_reason_in_the_code_has_its_row() -> None:
-    for module in (memory_budget, dispatch, forwarding, reply_queue, request_pipeline):
+    for module in (memory_budget, dispatch, forwarding, multi_exec, reply_queue, request_pipeline):
         source = Path(module.__file__).read_text()
         for kind, reason in re.findall(r'"(NOTAPPLIED|UNKNOWN) ([a-z ]+)"', source):
             assert f"| `{reason}` |" in _section(f"Reasons for {kind}"), reason
