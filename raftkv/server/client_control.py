@@ -188,7 +188,7 @@ class ClientServices:
 
     def last_command(self, connection: ManagedConnection) -> bytes:
         """Return the name of its latest command. An unknown name may be a mistyped password."""
-        name = connection.last_command.lower()
+        name = connection.usage.last_command.lower()
         return name if name in self.context.table.by_command else b"NULL"
 
 
@@ -228,7 +228,7 @@ class ClientHandle:
 
     @property
     def age_seconds(self) -> int:
-        return self._services.clients.seconds - self._connection.opened_second
+        return self._services.clients.seconds - self._connection.usage.opened_second
 
     @property
     def last_command(self) -> bytes:

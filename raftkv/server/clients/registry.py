@@ -26,6 +26,23 @@ _LOG_INTERVAL_SECONDS = 60
 CLOSES_PER_ITERATION = 32
 # Limit: disconnected but still open sockets that do not count towards `clients_max`.
 LEFT_MAX = 1024
+# How long a client may read nothing while its output exceeds the limit.
+STALLED_MS = 5000
+_CHECK_INTERVAL_MS = 1000
+
+
+class OutputStall:
+    """Measures how long a client has read none of its replies."""
+
+    def __init__(self) -> None:
+        self._checks = self._buffered = 0
+
+    def check(self, buffered: int) -> bool:
+        """Record the size of the unsent output; return whether the stall has lasted too long."""
+        # Count checks instead of time: during a long command, nothing is sent to any client.
+        self._checks = 1 if buffered < self._buffered else self._checks + 1
+        self._buffered = buffered
+        return self._checks * _CHECK_INTERVAL_MS > STALLED_MS
 
 
 class OpenClient(BufferedClient, ThrottledClient, Protocol):
@@ -33,11 +50,9 @@ class OpenClient(BufferedClient, ThrottledClient, Protocol):
 
     Attributes:
         number: CLIENT ID.
-        active_second: Clock second of the last input.
     """
 
     number: int
-    active_second: int
 
     @property
     def is_unused(self) -> bool:
@@ -48,7 +63,7 @@ class OpenClient(BufferedClient, ThrottledClient, Protocol):
         """Pause or resume reading, depending on whether more input can be accepted."""
         ...
 
-    def check_output_stall(self) -> None:
+    def check_output_stall(self, stall: OutputStall) -> None:
         """Disconnect a stalled client that is over its output limit; called once per second."""
         ...
 
@@ -88,7 +103,7 @@ class ClientRegistry(Generic[C]):
         observer: Observer,
     ) -> None:
         self.by_number: dict[int, C] = {}
-        self.stalled: set[C] = set()
+        self.stalled: dict[C, OutputStall] = {}
         self.memory = ClientMemory(limits.maxmemory_clients, self._evicted)
         self.throttle = Throttle(flush_queue)
         self.clients_max = limits.clients_max
@@ -156,7 +171,7 @@ class ClientRegistry(Generic[C]):
     def let_go(self, client: C) -> None:
         """Stop tracking a client's buffers, stalled output and waiting input."""
         self.memory.holders.discard(client)
-        self.stalled.discard(client)
+        self.stalled.pop(client, None)
         self.throttle.forget(client)
 
     def close_soon(self, client: C) -> None:
@@ -204,11 +219,11 @@ class ClientRegistry(Generic[C]):
     def second_passed(self, now_ms: int) -> None:
         """Close stalled and idle clients; called about once per second."""
         self.seconds = now_ms // 1000
-        for client in list(self.stalled):
-            client.check_output_stall()
+        for client, stall in list(self.stalled.items()):
+            client.check_output_stall(stall)
         if self.idle_seconds_max:
             for client in self.all():
-                idle_seconds = self.seconds - client.active_second
+                idle_seconds = self.seconds - client.usage.active_second
                 if idle_seconds > self.idle_seconds_max and client.is_unused:
                     self._statistics.connections_closed_idle += 1
                     client.close()

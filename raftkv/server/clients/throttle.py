@@ -20,6 +20,7 @@ from collections import OrderedDict
 from typing import Final, Protocol
 
 from raftkv.server.clients.flush_queue import FlushQueue
+from raftkv.server.clients.usage import ClientUsage
 
 UNIT_BYTES: Final = 256
 SCRIPT_UNITS: Final = 8
@@ -46,15 +47,7 @@ _TURN_UNITS_MAX: Final = 1024
 class ThrottledClient(Protocol):
     """The connection interface that the throttle needs."""
 
-    @property
-    def request_bytes(self) -> int:
-        """Average size of the client's requests; positive."""
-        ...
-
-    @property
-    def request_units(self) -> int:
-        """Units for each of its requests, apart from their size."""
-        ...
+    usage: ClientUsage
 
     @property
     def awaits_writes(self) -> bool:
@@ -162,7 +155,7 @@ class Throttle:
         for client, tick in list(self._active.items()):
             requests = client.requests_in_flight
             if requests and (tick >= oldest or client.awaits_writes):
-                units = int(requests * client.request_bytes * _units_per_byte(client))
+                units = int(requests * client.usage.request_bytes * _units_per_byte(client))
                 units = min(units, CLIENT_UNITS_MAX)
                 total += units
                 single += units if requests <= SINGLE_REQUESTS_MAX else 0
@@ -172,4 +165,5 @@ class Throttle:
 
 
 def _units_per_byte(client: ThrottledClient) -> float:
-    return client.request_units / client.request_bytes + 1 / UNIT_BYTES
+    usage = client.usage
+    return (SCRIPT_UNITS if usage.runs_scripts else 1) / usage.request_bytes + 1 / UNIT_BYTES

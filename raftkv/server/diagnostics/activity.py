@@ -111,7 +111,8 @@ class _Tap:
     def __init__(self, client: Measured, sampler: KeySampler) -> None:
         self._client = client
         self._sampler = sampler
-        self._before = (client.request_count, client.bytes_received, client.bytes_sent)
+        usage = client.usage
+        self._before = (usage.request_count, usage.bytes_received, usage.bytes_sent)
 
     def see(self, requests: list[Request]) -> list[Request]:
         sampler = self._sampler
@@ -136,8 +137,8 @@ class _Tap:
 
     def take(self) -> Traffic | None:
         """Return the traffic since the last call; None if there was none."""
-        client, before = self._client, self._before
-        now = (client.request_count, client.bytes_received, client.bytes_sent)
+        usage, before = self._client.usage, self._before
+        now = (usage.request_count, usage.bytes_received, usage.bytes_sent)
         if now == before:
             return None
         self._before = now

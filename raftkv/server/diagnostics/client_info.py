@@ -6,6 +6,7 @@ from typing import NamedTuple, Protocol
 
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.session import ClientSession
+from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
@@ -39,12 +40,7 @@ class ListedConnection(Protocol):
     number: int
     client_address: str
     local_address: str
-    opened_second: int
-    active_second: int
-    last_command: bytes
-    bytes_received: int
-    bytes_sent: int
-    request_count: int
+    usage: ClientUsage
 
     def buffers(self) -> Buffers:
         """Return the current buffer sizes."""
@@ -93,8 +89,8 @@ def describe(
         "laddr": connection.local_address.encode(),
         "fd": buffers.descriptor,
         "name": session.name,
-        "age": seconds - connection.opened_second,
-        "idle": seconds - connection.active_second,
+        "age": seconds - connection.usage.opened_second,
+        "idle": seconds - connection.usage.active_second,
         "flags": _flags(connection, tracked, is_monitor=is_monitor),
         "db": session.database,
         "sub": len(mailbox.channels),
@@ -119,9 +115,9 @@ def describe(
         "resp": session.protocol,
         "lib-name": session.library_name,
         "lib-ver": session.library_version,
-        "tot-net-in": connection.bytes_received,
-        "tot-net-out": connection.bytes_sent,
-        "tot-cmds": connection.request_count,
+        "tot-net-in": connection.usage.bytes_received,
+        "tot-net-out": connection.usage.bytes_sent,
+        "tot-cmds": connection.usage.request_count,
     }
     shown = (
         b"%b=%b" % (name.encode(), value if isinstance(value, bytes) else b"%d" % value)

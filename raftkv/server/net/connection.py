@@ -22,10 +22,12 @@ from raftkv.resp.encoder import encode_error
 from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser, cut_position
 from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.clients.multi import MultiState
+from raftkv.server.clients.registry import OutputStall
 from raftkv.server.clients.request_hooks import HookedParser, HookOrder, RequestHook, with_hook
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.clients.throttle import SCRIPT_UNITS, SINGLE_REQUESTS_MAX, THROTTLED_BYTES_MIN
+from raftkv.server.clients.throttle import SINGLE_REQUESTS_MAX, THROTTLED_BYTES_MIN
+from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
@@ -42,16 +44,10 @@ _EVICTED = "ERR client evicted: client buffers exceed {}; the incomplete request
 _HELD_BYTES_MAX = 256 * 1024
 # Bytes of the last command name kept for CLIENT LIST.
 _SHOWN_BYTES = 64
-# Assumed size of a client's requests until it has sent some.
-_REQUEST_BYTES_MIN = 24
-_SCRIPT_COMMANDS = (b"eval", b"fcall")  # the beginnings of their names
 # Once an incomplete request reaches this size, the replica is warned of it.
 _LARGE_REQUEST_BYTES = 512 * 1024
 # Reading pauses when a client has this many unread reply bytes.
 _HIGH_WATER_BYTES = 64 * 1024
-# How long a client may read nothing while its output exceeds the limit.
-STALLED_MS = 5000
-_CHECK_INTERVAL_MS = 1000
 # Larger output is written as separate parts instead of being joined.
 _JOINED_BYTES_MAX = 128 * 1024
 # More parts than this are joined in groups: uvloop drops a connection given millions.
@@ -73,10 +69,7 @@ class ClientConnection(asyncio.Protocol):
         number: CLIENT ID.
         client_address: The client's `host:port`.
         local_address: The server's `host:port`.
-        opened_second: Clock second at which it connected.
-        active_second: Clock second of the last input.
-        last_command: Command name of the latest request.
-        bytes_received: Total for this connection, like `bytes_sent` and `request_count`.
+        usage: Its totals of bytes and requests.
         writable: The client is reading its replies.
         is_paused: Reading is paused by CLIENT PAUSE.
         quotas: The user and address quotas that it is charged to, if any.
@@ -93,29 +86,22 @@ class ClientConnection(asyncio.Protocol):
         "_parser",
         "_previous_tail",
         "_reading",
-        "_stalled_bytes",
-        "_stalled_checks",
         "_throttled_from",
         "_transport",
         "_unchecked_max",
         "_waiting_input",
-        "active_second",
-        "bytes_received",
-        "bytes_sent",
         "client_address",
         "is_paused",
-        "last_command",
         "local_address",
         "mailbox",
         "number",
-        "opened_second",
         "quotas",
-        "request_count",
         "service",
         "session",
         "stream",
         "trace",
         "transaction",
+        "usage",
         "writable",
     )
 
@@ -144,15 +130,11 @@ class ClientConnection(asyncio.Protocol):
         self._throttled_from = THROTTLED_BYTES_MIN
         self.is_paused = self._is_delayed = False
         self.quotas: tuple[Quota, ...] = ()
-        self._stalled_checks = 0
-        self._stalled_bytes = 0
         self._held_bytes = 0
         self.trace: Trace | None = None
-        self.bytes_received = self.bytes_sent = self.request_count = 0
         self.number = 0
         self.client_address = self.local_address = ""
-        self.opened_second = self.active_second = service.clients.seconds
-        self.last_command = b"NULL"
+        self.usage = ClientUsage(service.clients.seconds)
 
     # ------------------------------------------------------------ socket events
 
@@ -199,7 +181,7 @@ class ClientConnection(asyncio.Protocol):
     def data_received(self, data: bytes, is_admitted: bool = False) -> None:
         """Execute every request that is now complete, unless the throttle makes the input wait."""
         service = self.service
-        stream = self.stream
+        stream, usage = self.stream, self.usage
         size = len(data)
         if size >= self._throttled_from or stream.replies.queue:
             if stream.ending or (not is_admitted and not self._admit(data)):
@@ -210,8 +192,8 @@ class ClientConnection(asyncio.Protocol):
         if trace is not None:
             trace.received()
         service.statistics.bytes_received += size
-        self.bytes_received += size
-        self.active_second = service.clients.seconds
+        usage.bytes_received += size
+        usage.active_second = service.clients.seconds
         if stream.backlog.is_stopped and stream.backlog.waits_long:
             self._held_bytes += size
         try:
@@ -222,8 +204,8 @@ class ClientConnection(asyncio.Protocol):
                 requests = self.service.client_services.quotas.admit(self, requests, size)
             if requests:
                 # Truncated, because an unknown command name can be very long.
-                self.last_command = requests[-1][0][:_SHOWN_BYTES]
-                self.request_count += len(requests)
+                usage.last_command = requests[-1][0][:_SHOWN_BYTES]
+                usage.request_count += len(requests)
                 (trace or stream).take(requests)
             if stream.dirty or (stream.replies.ready and not stream.replies.is_ready_deferred):
                 stream.flush()
@@ -266,16 +248,6 @@ class ClientConnection(asyncio.Protocol):
         return size
 
     @property
-    def request_bytes(self) -> int:
-        """Average size of the requests so far."""
-        return max(_REQUEST_BYTES_MIN, self.bytes_received // (self.request_count or 1))
-
-    @property
-    def request_units(self) -> int:
-        """What a request counts in the throttle, judging by the latest one."""
-        return SCRIPT_UNITS if self.last_command.lower().startswith(_SCRIPT_COMMANDS) else 1
-
-    @property
     def has_single_request(self) -> bool:
         return self.stream.is_idle and self._waiting_input.count(b"\r\n*") < SINGLE_REQUESTS_MAX
 
@@ -312,7 +284,7 @@ class ClientConnection(asyncio.Protocol):
                 requests = self._parser.pass_on(requests)
             if self.quotas:
                 requests = self.service.client_services.quotas.admit(self, requests, 0)
-            self.request_count += len(requests)
+            self.usage.request_count += len(requests)
             (self.trace or stream).take(requests)
             stream.flush()
         except Exception as error:
@@ -355,9 +327,7 @@ class ClientConnection(asyncio.Protocol):
     def pause_writing(self) -> None:
         """Stop reading requests, because the client is not reading its replies."""
         self.writable = False
-        self._stalled_checks = 0
-        self._stalled_bytes = 0
-        self.service.clients.stalled.add(self)
+        self.service.clients.stalled[self] = OutputStall()
         self.service.clients.memory.holders.add(self)
         self.update_reading()
 
@@ -365,7 +335,7 @@ class ClientConnection(asyncio.Protocol):
         """Resume reading and sending, because the client has read its replies."""
         stream = self.stream
         self.writable = True
-        self.service.clients.stalled.discard(self)
+        self.service.clients.stalled.pop(self, None)
         self.update_reading()
         if not stream.replies.holds_messages:
             self.mailbox.taken()
@@ -373,16 +343,13 @@ class ClientConnection(asyncio.Protocol):
         if stream.replies.queue or (stream.backlog.is_stopped and not stream.backlog.is_held):
             stream.flush()
 
-    def check_output_stall(self) -> None:
+    def check_output_stall(self, stall: OutputStall) -> None:
         """Disconnect a client that reads nothing while its output exceeds the limit."""
         transport = self._transport
         if transport is None:
             return
         buffered = transport.get_write_buffer_size()
-        # Count checks instead of time: during a long command, nothing is sent to any client.
-        self._stalled_checks = 1 if buffered < self._stalled_bytes else self._stalled_checks + 1
-        self._stalled_bytes = buffered
-        if self._stalled_checks * _CHECK_INTERVAL_MS > STALLED_MS:
+        if stall.check(buffered):
             waiting = self.stream.replies.finished_bytes()
             if self.mailbox.is_too_slow or buffered + waiting > self._output_max:
                 self._disconnect_slow()
@@ -489,7 +456,7 @@ class ClientConnection(asyncio.Protocol):
             size = sum(map(len, parts))
             data = b"".join(parts) if size <= _JOINED_BYTES_MAX else b""
         self.service.statistics.bytes_sent += size
-        self.bytes_sent += size
+        self.usage.bytes_sent += size
         if self.quotas:
             self.service.client_services.quotas.sent(self, size)
         if (
@@ -546,7 +513,7 @@ class ClientConnection(asyncio.Protocol):
     @property
     def is_busy(self) -> bool:
         """Whether the client is reading its replies and sent input within the last second."""
-        return self.writable and self.active_second + 1 >= self.service.clients.seconds
+        return self.writable and self.usage.active_second + 1 >= self.service.clients.seconds
 
     def held_bytes(self) -> int:
         """Return the memory used by this client's requests, replies and names."""

@@ -158,4 +158,4 @@ def test_long_names_and_keys_that_are_waited_for_count() -> None:
 def test_a_long_word_that_is_no_command_is_not_kept() -> None:
     client = Node().client()
     client.send(encode("x" * 1_000_000))
-    assert len(client.connection.last_command) < 100
+    assert len(client.connection.usage.last_command) < 100

@@ -35,7 +35,7 @@ def overload(node: Node, count: int = 24) -> list[Client]:
 
 
 def parsed(clients: list[Client]) -> int:
-    return sum(client.connection.request_count for client in clients)
+    return sum(client.connection.usage.request_count for client in clients)
 
 
 def work_off(node: Node) -> None:

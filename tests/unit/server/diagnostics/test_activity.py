@@ -57,7 +57,7 @@ def test_the_client_that_hammers_comes_first_with_its_key():
     viewer = watching(node)
     run(quiet, pipeline("SET other secret"))
     sent = pipeline(*["INCR hot"] * 7, *["GET hot"] * 3)
-    received = hammer.connection.bytes_sent
+    received = hammer.connection.usage.bytes_sent
     run(hammer, sent)
     report = measured(viewer)
     assert (report["span_ms"], report["sampled"], report["role"]) == (1000, 0, b"leader")
@@ -65,7 +65,7 @@ def test_the_client_that_hammers_comes_first_with_its_key():
     assert report["clients"][0] == {
         "id": hammer.connection.number, "addr": b"10.0.0.2:50000", "name": b"batch",
         "user": b"default", "cmd": b"get", "commands": 10, "bytes_in": len(sent),
-        "bytes_out": hammer.connection.bytes_sent - received,
+        "bytes_out": hammer.connection.usage.bytes_sent - received,
     }  # fmt: skip
     assert idle.connection.number not in [row["id"] for row in report["clients"]]
     assert list(keys(report).items()) == [((0, b"hot"), (3, 7)), ((0, b"other"), (0, 1))]

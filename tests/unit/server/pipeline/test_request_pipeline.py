@@ -22,9 +22,9 @@ from raftkv.seams import (
     TIMEOUT,
     Failure,
 )
-from raftkv.server.clients.registry import CLOSES_PER_ITERATION, LEFT_MAX
+from raftkv.server.clients.registry import CLOSES_PER_ITERATION, LEFT_MAX, STALLED_MS
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.net.connection import STALLED_MS, ClientConnection
+from raftkv.server.net.connection import ClientConnection
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.statistics import MEANINGS
