@@ -29,7 +29,6 @@ _BODY: Final = msgspec.msgpack.Decoder(tuple[int, list[Row] | None])
 TIMEOUT_MS: Final = 1000
 # Limit: size of one response, enough for about 10,000 clients.
 _ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
-_QUEUE_SHARE: Final = 4
 # A multiple of this is added to the id of another node's client, so that CLIENT KILL with a listed
 # id never hits an unrelated local one.
 _ID_STEP: Final = 10**12
@@ -102,8 +101,7 @@ class RemoteClients:
 
     def _room(self, node: NodeId) -> int:
         """Return how many bytes may be queued for a peer without delaying log replication."""
-        share = self._context.config.limits.peer_queue_bytes_max // _QUEUE_SHARE
-        return share - self._network.queued_bytes(node)
+        return self._context.link_share_bytes - self._network.queued_bytes(node)
 
     def received(self, node: NodeId, body: bytes | memoryview) -> None:
         """Respond to a peer's query, or record its response; log a malformed frame."""

@@ -479,8 +479,7 @@ class ClientConnection(asyncio.Protocol):
 
     def select(self, database: int) -> None:
         """Select the database for subsequent requests."""
-        session = self.session
-        session.database = database
+        self.session.database = database
         if database:
             self.translate_keys()
 

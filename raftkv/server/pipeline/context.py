@@ -49,3 +49,11 @@ class PipelineContext:
     holding: LeaderWait
     accounts: Accounts
     denials: AclLog
+
+    @property
+    def link_share_bytes(self) -> int:
+        """How much of a link's queue the server may fill.
+
+        The log needs the rest, and an overflow would close the link.
+        """
+        return self.config.limits.peer_queue_bytes_max // 4

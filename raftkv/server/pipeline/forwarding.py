@@ -58,9 +58,6 @@ from raftkv.server.pipeline.forward_groups import MALFORMED, JoinedRun, forward_
 from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
 from raftkv.types import NodeId
 
-# Limit: forwards in flight to one node use at most a quarter of the peer queue, so that they never
-# overflow it and close the link.
-_QUEUE_SHARE = 4
 _WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
 _RECOVERABLE = (Run, JoinedRun)
 _TOO_LARGE_REASON = "reply too large to be proxied"
@@ -87,7 +84,7 @@ class Forwarder:
         self._context = context
         self._replica = context.replica
         self._network = network
-        self._pending_bytes_max = context.config.limits.peer_queue_bytes_max // _QUEUE_SHARE
+        self._pending_bytes_max = context.link_share_bytes
         # Greater than any number used by an earlier process on this node.
         self._number = context.clock.wall_ms() << 20
         self._forwards: dict[int, Sent] = {}

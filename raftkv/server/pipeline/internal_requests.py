@@ -8,24 +8,20 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from raftkv.config.schema import Config
-from raftkv.resp.encoder import encode_error
 from raftkv.server.auth.accounts import OPERATOR
-from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.session import ClientSession
-from raftkv.server.pipeline.request_pipeline import RequestPipeline
+from raftkv.server.pipeline.relay import OpenPipeline
+from raftkv.server.pipeline.remote_execution import RemoteCaller
 
 
 class InternalRequests:
     """Submits the node's own privileged requests, each through a separate pipeline."""
 
     def __init__(
-        self,
-        config: Config,
-        open_pipeline: Callable[[ReplySink, ClientSession], RequestPipeline],
-        answered: Callable[[], None],
+        self, config: Config, open_pipeline: OpenPipeline, answered: Callable[[], None]
     ) -> None:
         """Create the submitter; `answered` triggers the flush of the clients' replies."""
         self._config = config
@@ -48,46 +44,14 @@ class InternalRequests:
             on_reply: Receives the encoded reply.
         """
 
-        def reply(parts: list[bytes]) -> None:
-            on_reply(parts)
+        def reply(data: bytes) -> None:
+            on_reply([data])
             self._answered()
 
         session = ClientSession(self._config)
         session.proxied = session.is_logged_in = True
         session.user, session.user_number = user, OPERATOR
-        pipeline = self._open_pipeline(_Operator(origin, reply), session)
+        pipeline = self._open_pipeline(RemoteCaller(session, origin, reply), session)
         pipeline.ending = True
         pipeline.take([request])
         pipeline.flush()
-
-
-class _Operator:
-    """Internal client that sends one request; implements `reply_sink.ReplySink`."""
-
-    __slots__ = ("_on_reply", "_parts", "origin", "writable")
-
-    def __init__(self, origin: str, on_reply: Callable[[list[bytes]], None]) -> None:
-        self.origin = origin
-        self.writable = True
-        self._on_reply = on_reply
-        self._parts: list[bytes] = []
-
-    def describe(self) -> bytes:
-        return b""
-
-    def send(self, parts: Sequence[bytes]) -> None:
-        self._parts += parts
-
-    def all_answered(self) -> None:
-        parts, self._parts = self._parts, []
-        if parts:
-            self._on_reply(parts)
-
-    def fail(self) -> None:
-        self._on_reply([encode_error("UNKNOWN internal error")])
-
-    def messages_taken(self) -> None:
-        """Do nothing: this client receives no push messages."""
-
-    def intake_changed(self) -> None:
-        """Do nothing: this client has sent its only request."""

@@ -25,7 +25,6 @@ from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.remote_execution import RemoteExecution
 from raftkv.server.pipeline.remote_frames import (
     PENDING_MAX,
-    QUEUE_SHARE,
     REPLY_BYTES_MAX,
     RemoteCommand,
     RemoteReply,
@@ -137,8 +136,7 @@ class RemoteCalls:
 
     def _room(self, node: NodeId) -> int:
         """Return how many bytes may be queued for a peer without delaying log replication."""
-        share = self._context.config.limits.peer_queue_bytes_max // QUEUE_SHARE
-        return share - self._network.queued_bytes(node)
+        return self._context.link_share_bytes - self._network.queued_bytes(node)
 
     def _send(self, node: NodeId, message: RemoteCommand | RemoteReply) -> None:
         self._network.send(node, PEER_COMMAND, encode_remote(message))

@@ -21,7 +21,7 @@ from raftkv.server.pipeline.remote_frames import PENDING_MAX, RemoteCommand
 
 
 class RemoteCaller:
-    """Stands in for the client that sent RAFT ON; implements `reply_sink.ReplySink`.
+    """The sender of one RAFT ON or internal request; implements `reply_sink.ReplySink`.
 
     Command handlers receive it in place of a `ClientHandle`.
 

@@ -16,8 +16,6 @@ ARGUMENT_BYTES: Final = 8
 REPLY_BYTES_MAX: Final = 4 * 1024 * 1024
 # Limit: commands that one node waits for, and commands that it runs for others.
 PENDING_MAX: Final = 256
-# These frames may fill one part in so many of a link's queue; the log needs the rest.
-QUEUE_SHARE: Final = 4
 
 _Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 

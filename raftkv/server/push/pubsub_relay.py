@@ -31,8 +31,6 @@ _VERSION = 1
 
 # A frame is sent as soon as it is this large; a single message may be larger.
 _FRAME_BYTES = 256 * 1024
-# Limit: a quarter of the peer queue, so that messages never close the link.
-_QUEUE_SHARE = 4
 
 
 class PubSubRelay:
@@ -84,7 +82,7 @@ class PubSubRelay:
         count, self._count = self._count, 0
         self._parts, self._size = [], 0
         limits = context.config.limits
-        room = limits.peer_queue_bytes_max // _QUEUE_SHARE
+        room = context.link_share_bytes
         replica = context.replica
         for member in replica.configuration.members:
             if member.id == replica.node_id:

@@ -47,7 +47,6 @@ _BODY: Final = msgspec.msgpack.Decoder(
 _COUNT_BYTES: Final = 64
 # A frame ends once its counts have this accounted size.
 _FRAME_BYTES: Final = 256 * 1024
-_QUEUE_SHARE: Final = 4
 # Limit: unsent changes beyond the number of local subscriptions; above it, all counts are resent.
 _BACKLOG_MAX: Final = 4096
 
@@ -116,7 +115,7 @@ class RemoteSubscriptions:
         context, network = self._context, self._network
         if not self.is_shared:
             return
-        room = context.config.limits.peer_queue_bytes_max // _QUEUE_SHARE
+        room = context.link_share_bytes
         has_sent = False
         for node, peer in [*self._peers.items()]:
             while network.queued_bytes(node) < room and (body := self._next_frame(peer)):
