@@ -1,8 +1,8 @@
 """One deterministic step of consensus: takes messages and proposals, and returns a `Ready`.
 
-`RaftCore` is the engine's only interface to the rest of raftkv. It owns the term, vote, log, commit
-index and configuration (through PySyncObj's object and `RaftLog`). The time and the random
-generator are passed in, so the same input gives the same output in any process.
+`RaftCore` is the engine's only interface to the rest of raftkv. It drives an `Engine`, and reports
+what each step has changed. The time and the random generator are passed in, so the same input gives
+the same output in any process.
 
 A step handles messages, then proposals, then timers. It then advances the commit index, hands out
 committed entries and queues messages. It performs no I/O; see `engine.ready`.
@@ -14,10 +14,16 @@ from collections.abc import Sequence
 from itertools import islice
 
 from raftkv.engine.configuration import ConfigurationHistory, decode_configuration
-from raftkv.engine.inbox import take
+from raftkv.engine.engine import Engine
+from raftkv.engine.library import CANDIDATE, LEADER, STEP_ENV, Raft, RandomSource
+from raftkv.engine.local_node import (
+    ContradictionError,
+    EngineSettings,
+    LocalNode,
+    SafetyViolationError,
+)
 from raftkv.engine.log import RaftLog
-from raftkv.engine.messages import APPEND_ENTRIES_MAX, encode
-from raftkv.engine.read_index import ReadIndex
+from raftkv.engine.messages import encode
 from raftkv.engine.ready import (
     KIND_CONFIGURATION,
     ChangeRequest,
@@ -26,11 +32,7 @@ from raftkv.engine.ready import (
     Proposal,
     Ready,
     RecoveredLog,
-    WantedEntries,
 )
-from raftkv.engine.syncobj_library import CANDIDATE, LEADER, STEP_ENV, RandomSource
-from raftkv.engine.syncobj_snapshot import SnapshotOverrides
-from raftkv.engine.syncobj_state import ContradictionError, EngineSettings, SafetyViolationError
 from raftkv.types import (
     Configuration,
     HardState,
@@ -55,8 +57,6 @@ class RaftCore:
         serves: Whether it was the leader and may propose, which a witness may not.
         serving_leader_id: The leader as of the last step, unless it is unknown or a witness.
     """
-
-    engine_class: type[SnapshotOverrides] = SnapshotOverrides
 
     def __init__(
         self,
@@ -97,7 +97,6 @@ class RaftCore:
         self.serving_leader_id: NodeId | None = None
         self._random = random
         self._new_cluster_id = new_cluster_id
-        self._reads = ReadIndex()
         log = RaftLog(
             base_index=recovered.base_index,
             base_term=recovered.base_term,
@@ -106,7 +105,7 @@ class RaftCore:
             sequence=recovered.sequence,
             evicted=recovered.evicted,
         )
-        applied = snapshot.index if snapshot is not None else Index(0)
+        applied = covered = snapshot.index if snapshot is not None else Index(0)
         if recovered.evicted is not None:
             applied = Index(max(applied, recovered.evicted.last_index))
         # Clamp the hint: a commit index beyond the log would apply the next entries appended at
@@ -115,32 +114,27 @@ class RaftCore:
         history = ConfigurationHistory(configuration)
         if snapshot is not None:
             history.reset(snapshot.index, snapshot.configuration)
-        STEP_ENV.now_s, STEP_ENV.source = now_ms / 1000, random
-        self._engine = self.engine_class(
-            node_id=node_id,
-            disk_id=disk_id,
-            log=log,
-            configurations=history,
-            settings=settings,
-            applied_index=applied,
-            commit_index=commit,
-            admitted=admitted,
-            now_ms=now_ms,
-            is_witness=is_witness,
-        )
-        if snapshot is not None:
-            self._engine.compactable_index = snapshot.index
         # Finding K: a configuration takes effect as soon as it is in the log.
         for command, index, _ in (*recovered.configurations, *recovered.entries):
             if command[0] == KIND_CONFIGURATION and index > history.last_index:
                 history.append(Index(index), decode_configuration(memoryview(command)[1:]))
-        self._engine.refresh_members()
+        STEP_ENV.now_s, STEP_ENV.source = now_ms / 1000, random
+        local = LocalNode(
+            node_id=node_id,
+            disk_id=disk_id,
+            is_witness=is_witness,
+            settings=settings,
+            log=log,
+            now_ms=now_ms,
+        )
+        raft = Raft(local, commit_index=commit, applied_index=applied)
+        self._engine = Engine(local, raft, history, admitted=admitted, snapshot_index=covered)
         self._term_seen = log.hard_state.term
         self._leader_seen: NodeId | None = None
         self._configuration_seen = history.in_force
         self._first_members = configuration.members
         self._contacts_key = self._contacts_source()
-        self._members_version = self._engine.members_version
+        self._members_version = self._engine.members.version
         # A disk is admitted by an entry that is younger than the disk, and that it holds durably.
         # Only founders are admitted sooner, before there is a cluster.
         self._is_new = not (admitted and history.in_force.cluster_id)
@@ -149,26 +143,26 @@ class RaftCore:
 
     @property
     def node_id(self) -> NodeId:
-        return self._engine.node_id
+        return self._engine.local.node_id
 
     @property
     def leader_id(self) -> NodeId | None:
         """Leader of the current term, if this node knows it."""
-        return self._engine.leader_id
+        return self._engine.raft.leader_id
 
     @property
     def term(self) -> Term:
-        return self._engine.term
+        return self._engine.raft.term
 
     @property
     def commit_index(self) -> Index:
         """Highest index known to be committed."""
-        return self._engine.commit_index
+        return self._engine.raft.commit_index
 
     @property
     def named_commit_index(self) -> int:
         """Highest commit index that a leader has sent since the start, or 0."""
-        return self._engine.named_commit_index
+        return self._engine.follower.named_commit_index
 
     @property
     def log(self) -> RaftLog:
@@ -178,15 +172,15 @@ class RaftCore:
     @property
     def configuration(self) -> Configuration:
         """The latest configuration in the log, committed or not."""
-        return self._engine.configurations.in_force
+        return self._engine.members.configurations.in_force
 
     def configuration_at(self, index: Index) -> Configuration:
         """Return the newest configuration at or below `index`."""
-        return self._engine.configurations.at(index)
+        return self._engine.members.configurations.at(index)
 
     @property
     def committed_configuration(self) -> Configuration:
-        return self._engine.configurations.at(self._engine.commit_index)
+        return self._engine.members.configurations.at(self._engine.raft.commit_index)
 
     @property
     def contacts(self) -> tuple[Member, ...]:
@@ -207,49 +201,55 @@ class RaftCore:
         self,
     ) -> tuple[Configuration, Configuration, bool, tuple[Member, ...]]:
         engine = self._engine
-        history = engine.configurations
-        removed_members = tuple(member for member, _ in engine.removed_members.values())
-        leader = engine.leader_id
-        if leader and leader != engine.node_id and history.in_force.member(leader) is None:
+        members = engine.members
+        history = members.configurations
+        removed_members = tuple(member for member, _ in members.removed.values())
+        leader = engine.raft.leader_id
+        if leader and leader != engine.local.node_id and history.in_force.member(leader) is None:
             earlier = (one.member(leader) for one in reversed(history.since(Index(0))))
             removed_members += tuple(islice(filter(None, earlier), 1))
-        return history.in_force, history.at(engine.commit_index), engine.admitted, removed_members
+        return (
+            history.in_force,
+            history.at(engine.raft.commit_index),
+            members.admitted,
+            removed_members,
+        )
 
     @property
     def is_removed(self) -> bool:
         """Whether a committed configuration has removed this node."""
-        return self._engine.is_removed
+        return self._engine.members.is_removed
 
     @property
     def has_wrong_role(self) -> bool:
         """Whether the cluster and the data directory disagree on whether this node is a witness."""
-        return self._engine.has_wrong_role
+        return self._engine.members.has_wrong_role
 
     @property
     def data_quorum_index(self) -> Index:
         """Highest committed index known to be held by a quorum's number of data voters."""
-        return self._engine.data_quorum_index
+        return self._engine.witnesses.data_quorum_index
 
     def is_witness_peer(self, node_id: NodeId) -> bool:
         """Whether a peer has said that its data directory is a witness's."""
-        state = self._engine.peers.get(node_id)
+        state = self._engine.members.peers.get(node_id)
         return state is not None and state.hello is not None and state.hello.witness
 
     def may_skip_to(self, node_id: NodeId, index: Index) -> bool:
         """Whether a witness may be sent a snapshot at a committed index, in place of entries."""
-        return self._engine.may_skip_to(node_id, index)
+        return self._engine.witnesses.may_skip_to(node_id, index)
 
     def may_be_new_member(self, hello: PeerHello) -> bool:
         """Whether an unknown peer may be a member, added by log entries that this node lacks."""
         engine = self._engine
         return hello.admitted and (
-            hello.term > engine.term or hello.last_index > engine.log.last_index
+            hello.term > engine.raft.term or hello.last_index > engine.log.last_index
         )
 
     @property
     def admitted(self) -> bool:
         """Whether this node's votes and acknowledgements count towards a quorum."""
-        return self._engine.admitted
+        return self._engine.members.admitted
 
     def is_new(self, applied_index: int) -> bool:
         """Whether this node began empty, and its store has never reached a leader's commit index.
@@ -258,50 +258,51 @@ class RaftCore:
         commit index may be far behind.
         """
         engine = self._engine
-        if self._is_new and engine.log.term_at(applied_index) == engine.term:
-            goal = engine.noop_index if engine.is_leader else engine.named_commit_index
+        raft = engine.raft
+        if self._is_new and engine.log.term_at(applied_index) == raft.term:
+            goal = raft.noop_index if raft.is_leader else engine.follower.named_commit_index
             self._is_new = not 0 < goal <= applied_index
         return self._is_new
 
     @property
     def waiting_for(self) -> tuple[NodeId, ...]:
         """Initial members that must still connect before the cluster can bootstrap."""
-        return self._engine.waiting_for() if self._new_cluster_id else ()
+        return self._engine.members.waiting_for() if self._new_cluster_id else ()
 
     @property
     def has_own_noop(self) -> bool:
         """Whether this node serves as the leader and has committed an entry of its own term."""
-        return self.serves and self._engine.commit_index >= self._engine.noop_index
+        return self.serves and self._engine.raft.commit_index >= self._engine.raft.noop_index
 
     @property
     def quorum_log_time_ms(self) -> int:
         """The median log time estimate of the voters that elected this leader; 0 if unknown."""
-        return self._engine.quorum_log_time_ms()
+        return self._engine.clocks.quorum_log_time_ms()
 
     @property
     def voters_wall_ms(self) -> int | None:
         """Median wall clock of the voters; None until a quorum has reported its clocks."""
-        return self._engine.voters_wall_ms()
+        return self._engine.clocks.voters_wall_ms()
 
     @property
     def all_wall_clocks_known(self) -> bool:
         """Whether every voter has reported its wall clock."""
-        return self._engine.all_wall_clocks_known()
+        return self._engine.clocks.all_wall_clocks_known()
 
     @property
     def role(self) -> Role:
-        member = self._engine.member
+        member = self._engine.members.own
         resting = Role.FOLLOWER if member is not None and member.voter else Role.LEARNER
-        return {LEADER: Role.LEADER, CANDIDATE: Role.CANDIDATE}.get(self._engine.role, resting)
+        return {LEADER: Role.LEADER, CANDIDATE: Role.CANDIDATE}.get(self._engine.raft.role, resting)
 
     @property
     def transfer_target(self) -> NodeId | None:
         """The target of the leadership transfer in progress; no proposals are allowed meanwhile."""
-        return self._engine.transfer_target
+        return self._engine.transfer.target
 
     def transfer_refusal(self, target: NodeId | None) -> str:
         """Return the reason why leadership cannot be transferred now, or "" if it can."""
-        return self._engine.transfer_refusal(target)
+        return self._engine.transfer.refusal(target)
 
     def begin_transfer(self, target: NodeId | None) -> NodeId:
         """Start a leadership transfer, which the following steps perform.
@@ -312,22 +313,22 @@ class RaftCore:
         Returns:
             The chosen target.
         """
-        return self._engine.begin_transfer(target)
+        return self._engine.transfer.begin(target)
 
     def successor_rank(self, node_id: NodeId) -> tuple[int, ...]:
         """Return a key that is greatest for the peer that could serve soonest as the leader."""
-        return self._engine.successor_rank(node_id)
+        return self._engine.transfer.successor_rank(node_id)
 
     def hello(self) -> PeerHello:
         """Return this node's state for the handshake of a new link."""
         engine = self._engine
         return PeerHello(
-            disk_id=engine.disk_id,
-            term=engine.term,
+            disk_id=engine.local.disk_id,
+            term=engine.raft.term,
             last_index=engine.log.last_index,
-            founding=engine.is_blank,
-            admitted=engine.admitted,
-            refusal_ms=engine.refusal_ms,
+            founding=engine.members.is_blank,
+            admitted=engine.members.admitted,
+            refusal_ms=engine.election.refusal_ms,
             witness=self.is_witness,
         )
 
@@ -340,69 +341,71 @@ class RaftCore:
         Args:
             now_ms: Time on the same clock as `step`, read after the request arrived.
         """
-        return self.has_own_noop and now_ms < self._engine.lease_end_ms()
+        return self.has_own_noop and now_ms < self._engine.reads.lease_end_ms()
 
     @property
     def can_ask(self) -> bool:
         """Whether this node is linked to a leader that supports read index requests."""
-        return self._engine.leader_to_ask() is not None
+        return self._engine.reads.leader_to_ask() is not None
 
     def staleness_ms(self, now_ms: int, applied_index: Index) -> int | None:
         """Return an upper bound on the staleness of a store at `applied_index`, or None."""
         if applied_index >= self.commit_index and self.lease_holds(now_ms):
             return 0
-        return self._engine.staleness_ms(now_ms, applied_index)
+        return self._engine.staleness.bound_ms(now_ms, applied_index)
 
     @property
     def leader_silent_ms(self) -> int:
         """Time since the last message from a leader, as of the last Raft step."""
-        return self._engine.now_ms - self._engine.leader_contact_ms
+        return self._engine.local.now_ms - self._engine.detector.leader_contact_ms
 
     def peer_statuses(self) -> tuple[PeerStatus, ...]:
         """Return the connection and replication state of the other members."""
         engine = self._engine
+        raft, members = engine.raft, engine.members
         statuses = []
-        for member in engine.configurations.in_force.members:
-            state = engine.peers.get(member.id)
+        for member in members.configurations.in_force.members:
+            state = members.peers.get(member.id)
             if state is not None:
-                match = Index(engine.match_indexes[state.node]) if engine.is_leader else Index(0)
+                match = Index(raft.match_indexes[state.node]) if raft.is_leader else Index(0)
                 statuses.append(
                     PeerStatus(
                         id=member.id,
                         connected=state.connected,
                         match_index=match,
                         applied_index=state.applied_index,
-                        voter=engine.is_named(member.id, state),
-                        silent_ms=engine.silent_ms(state) if engine.is_leader else 0,
+                        voter=members.is_named(member.id, state),
+                        silent_ms=engine.detector.silent_ms(state) if raft.is_leader else 0,
                     )
                 )
         return tuple(statuses)
 
     def match_index(self, node_id: NodeId) -> Index:
         """Return the highest index that a peer is known to hold durably, or 0."""
-        state = self._engine.peers.get(node_id)
-        return Index(0 if state is None else self._engine.match_indexes[state.node])
+        state = self._engine.members.peers.get(node_id)
+        return Index(0 if state is None else self._engine.raft.match_indexes[state.node])
 
     def rounds(self, node_id: NodeId) -> tuple[int, int]:
         """Return this leader's latest round, and the latest that a peer has answered."""
-        state = self._engine.peers.get(node_id)
-        return self._engine.round, 0 if state is None else state.confirmed_round
+        state = self._engine.members.peers.get(node_id)
+        return self._engine.rounds.latest, 0 if state is None else state.confirmed_round
 
     def index_of(self, token: object) -> Index | None:
         """Return the index of an uncommitted proposal, or None."""
-        return self._engine.index_of(token)
+        return self._engine.proposals.index_of(token)
 
     def lowest_follower_match(self) -> Index | None:
         """Return the lowest match index of the connected followers that replicate from the log."""
         engine = self._engine
-        if not engine.is_leader:
+        raft = engine.raft
+        if not raft.is_leader:
             return None
         matches = [
-            engine.match_indexes[state.node]
-            for state in engine.peers.values()
+            raft.match_indexes[state.node]
+            for state in engine.members.peers.values()
             if state.connected
             and state.reached
-            and engine.next_indexes[state.node] > engine.log.base_index
+            and raft.next_indexes[state.node] > engine.log.base_index
         ]
         return Index(min(matches)) if matches else None
 
@@ -415,27 +418,26 @@ class RaftCore:
         engine = self._engine
         last = engine.log.last_index
         if (
-            engine.commit_index < last
-            or self._reads.pending
-            or engine.transfer_target is not None
-            or not engine.quorum_view.settled
+            engine.raft.commit_index < last
+            or engine.reads.pending
+            or engine.transfer.target is not None
+            or not engine.members.quorum_view.settled
         ):
             return True
-        for state in engine.peers.values():
-            if engine.next_indexes[state.node] <= last and state.connected:
+        for state in engine.members.peers.values():
+            if engine.raft.next_indexes[state.node] <= last and state.connected:
                 return True
         return False
 
     def sync_may_commit(self) -> bool:
         """Whether the completion of this node's own sync could commit an entry immediately."""
         engine = self._engine
-        if not engine.is_leader:
+        raft = engine.raft
+        if not raft.is_leader:
             return False
-        if engine.quorum_view.quorum == 1:
+        if engine.members.quorum_view.quorum == 1:
             return True
-        return (
-            bool(engine.match_indexes) and max(engine.match_indexes.values()) > engine.commit_index
-        )
+        return bool(raft.match_indexes) and max(raft.match_indexes.values()) > raft.commit_index
 
     # -------------------------------------------------------------------- step
 
@@ -476,32 +478,33 @@ class RaftCore:
                 performing any effect of this step.
         """
         engine = self._engine
+        local, raft = engine.local, engine.raft
         STEP_ENV.now_s, STEP_ENV.source = now_ms / 1000, self._random
-        engine.now_ms = now_ms
-        engine.wall_ms = wall_ms
-        engine.log_time_ms = log_time_ms
+        local.now_ms = now_ms
+        local.wall_ms = wall_ms
+        local.log_time_ms = log_time_ms
         if stalled_ms:
-            engine.excuse_stall(stalled_ms)
+            engine.detector.excuse_stall(stalled_ms)
         led_term = None
-        if engine.is_leader:
-            led_term = engine.term
-            engine.step_down_if_stalled()
+        if raft.is_leader:
+            led_term = raft.term
+            engine.election.step_down_if_stalled()
         for item in inbox:
-            take(engine, item)
+            engine.take(item)
         for proposal in proposals:
-            engine.propose(proposal)
+            engine.proposals.propose(proposal)
         for change in changes:
-            engine.propose_change(change)
-        ready = engine.ready
-        if reads or engine.index_requests:
-            self._register_reads(ready, reads=reads)
-        if asks and not engine.is_leader:
-            ready.asked = engine.ask_read_index()
-        self._lead_or_follow(ready)
+            engine.changes.propose(change)
+        ready = local.ready
+        if reads or engine.reads.index_requests:
+            engine.reads.register(reads=reads)
+        if asks and not raft.is_leader:
+            ready.asked = engine.reads.ask_read_index()
+        engine.advance(self._new_cluster_id)
         self._finish(ready, led_term)
-        engine.ready = Ready(ready.sequence)
-        engine.last_step_ms = now_ms
-        self.is_leader = engine.is_leader
+        local.ready = Ready(ready.sequence)
+        engine.detector.last_step_ms = now_ms
+        self.is_leader = raft.is_leader
         self.serves = self.is_leader and not self.is_witness
         return ready
 
@@ -510,7 +513,7 @@ class RaftCore:
 
         They depend on no write: the term of a leader that has committed an entry is durable.
         """
-        notices = self._engine.commit_notices() if self.has_own_noop else []
+        notices = self._engine.replication.commit_notices() if self.has_own_noop else []
         return [(node_id, encode(message)) for node_id, message in notices]
 
     def allocate_sequence(self) -> WriteSequence:
@@ -520,111 +523,65 @@ class RaftCore:
     def has_backlog(self) -> bool:
         """Whether another call to `step` would have work to do immediately."""
         engine = self._engine
-        return engine.apply_backlog or (engine.is_leader and engine.has_backlog())
+        return engine.proposals.apply_backlog or (
+            engine.raft.is_leader and engine.replication.has_backlog()
+        )
 
     def pace_applying(self, *, slowly: bool) -> None:
         """Limit each Raft step to one committed entry while entries are slow to apply."""
-        self._engine.applies_slowly = slowly
+        self._engine.proposals.applies_slowly = slowly
 
     def next_deadline_ms(self) -> int:
         """Return the time at which `step` must next be called, even if no input arrives."""
         engine = self._engine
-        if engine.is_leader:
-            return engine.heartbeat_due_ms
-        if not engine.may_campaign:
-            return engine.now_ms + engine.settings.heartbeat_ms
-        return engine.election_due_ms()
+        if engine.raft.is_leader:
+            return engine.replication.heartbeat_due_ms
+        if not engine.election.may_campaign:
+            return engine.local.now_ms + engine.local.settings.heartbeat_ms
+        return engine.election.due_ms()
 
     # ---------------------------------------------------------------- internal
 
-    def _register_reads(self, ready: Ready, *, reads: bool) -> None:
-        engine = self._engine
-        if not engine.is_leader:
-            ready.reads_failed = reads
-            return
-        ready.read_ticket = engine.round + 1
-        engine.round_requested = True
-        index = Index(max(engine.commit_index, engine.noop_index))
-        self._reads.register(ready.read_ticket, index)
-        if engine.index_requests:
-            engine.begin_index_round(ready.read_ticket, index)
-
-    def _lead_or_follow(self, ready: Ready) -> None:
-        """Run the duties of this node's role, except those that its state shows to be idle."""
-        engine = self._engine
-        if not engine.admitted and self._new_cluster_id:
-            engine.try_bootstrap()
-        engine.tick()
-        if engine.removed_members or engine.configurations.last_index > engine.commit_index:
-            engine.notify_removed()
-        if engine.is_leader:
-            if not engine.configurations.in_force.cluster_id:
-                engine.bootstrap_cluster(self._new_cluster_id)
-            if engine.commit_index < engine.log.last_index:
-                engine.advance_commit()
-            if not engine.quorum_view.settled:
-                engine.admit_new_disk()
-                engine.record_learner_disk()
-                engine.measure_learners()
-                engine.promote_witness()
-            if engine.has_witnesses:
-                engine.lead_witnesses()
-        if engine.transfer_target is not None:
-            engine.tick_transfer()
-        engine._SyncObj__applyLogEntries()
-        if engine.is_leader:
-            engine.broadcast()
-            if self._reads.pending:
-                confirmed = engine.confirmed_round()
-                ready.reads = self._reads.confirm(confirmed)
-                engine.answer_index_requests(confirmed)
-            if not engine.quorum_view.own:
-                engine.step_down_if_removed()
-
     def _finish(self, ready: Ready, led_term: Term | None) -> None:
         engine = self._engine
-        if led_term is not None and not (engine.is_leader and engine.term == led_term):
-            engine.on_leadership_lost()
-            self._reads.clear()
-            engine.drop_index_requests()
-            ready.reads_failed = True
-            ready.reads = None
-        elif engine.has_undecided_proposals:
-            engine.answer_lost_proposals()
+        raft, members = engine.raft, engine.members
+        if led_term is not None and not (raft.is_leader and raft.term == led_term):
+            engine.proposals.on_leadership_lost()
+            engine.reads.on_leadership_lost()
+        elif engine.proposals.has_undecided:
+            engine.proposals.answer_lost()
         log = engine.log
         if log.records:
             ready.records = log.take_records()
         ready.sequence = log.last_sequence
-        ready.commit_hint = engine.commit_index
-        if log.memory_bytes > engine.settings.log_memory_bytes_max:
-            engine.evict()
-        if engine.loaded:
-            engine.loaded = []
-        if engine.wanted:
-            last, bytes_max = engine.log.evicted_index, engine.settings.append_bytes_max
-            ready.wanted = tuple(
-                WantedEntries(first, min(last, Index(first + APPEND_ENTRIES_MAX - 1)), bytes_max)
-                for first in engine.wanted
-            )
-            engine.wanted = []
-        if engine.is_leader:
-            for node_id, state in engine.peers.items():
-                if state.wants_snapshot and state.connected and engine.may_send_snapshot():
+        ready.commit_hint = raft.commit_index
+        if log.memory_bytes > engine.local.settings.log_memory_bytes_max:
+            engine.replication.evict()
+        if engine.replication.loaded or engine.replication.wanted:
+            engine.replication.finish_reading()
+        if raft.is_leader:
+            for node_id, state in members.peers.items():
+                if (
+                    state.wants_snapshot
+                    and state.connected
+                    and engine.witnesses.may_send_snapshot()
+                ):
                     ready.snapshot_peers += (node_id,)
         else:
-            ready.is_removed = engine.is_removed
-        if engine.term != self._term_seen or engine.leader_id != self._leader_seen:
-            self._term_seen, self._leader_seen = engine.term, engine.leader_id
+            ready.is_removed = members.is_removed
+        if raft.term != self._term_seen or raft.leader_id != self._leader_seen:
+            self._term_seen, self._leader_seen = raft.term, raft.leader_id
             ready.leader_changed = True
-            self.serving_leader_id = self._unless_witness(engine.leader_id)
-        if ready.leader_changed or engine.members_version != self._members_version:
+            self.serving_leader_id = self._unless_witness(raft.leader_id)
+        if ready.leader_changed or members.version != self._members_version:
             self._report_members(ready)
 
     def _report_members(self, ready: Ready) -> None:
         engine = self._engine
-        self._members_version = engine.members_version
-        if engine.configurations.in_force is not self._configuration_seen:
-            self._configuration_seen = engine.configurations.in_force
+        members = engine.members
+        self._members_version = members.version
+        if members.configurations.in_force is not self._configuration_seen:
+            self._configuration_seen = members.configurations.in_force
             ready.configuration = self._configuration_seen
         contacts_key = self._contacts_source()
         if contacts_key != self._contacts_key:

@@ -82,7 +82,6 @@ class RaftLog:
         self.last_sequence = sequence
         self._next_sequence = WriteSequence(sequence + 1)
         self.synced = sequence
-        self._commit: int = base_index
         self.records: list[WalRecord] = []
         self.memory_bytes = memory_bytes(entries)
 
@@ -274,12 +273,7 @@ class RaftLog:
         self.records.append(HardStateRecord(*hard_state))
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        """Store the commit index as a hint for recovery. Called by PySyncObj."""
-        self._commit = raftCommitIndex
-
-    def getRaftCommitIndex(self) -> int:  # noqa: N802
-        """Return the latest commit index. Called by PySyncObj."""
-        return self._commit
+        """Do nothing: `Ready.commit_hint` carries the commit index. Called by PySyncObj."""
 
     def __len__(self) -> int:
         return len(self._entries)

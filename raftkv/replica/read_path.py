@@ -1,6 +1,6 @@
 """Serves reads at every read level, and the tokens that order them.
 
-`engine.syncobj_reads` explains what each read level proves. Here the proof is checked first,
+ADR 23 explains what each read level proves. Here the proof is checked first,
 against a fresh clock reading, and the read is executed afterwards. However long it takes, its
 result is at least as new as the store was at the time of the check.
 """

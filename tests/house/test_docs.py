@@ -14,7 +14,6 @@ from packaging.version import Version
 import raftkv
 from raftkv.cli.main import command
 from raftkv.config.loader import SETTINGS
-from raftkv.engine import syncobj_library
 from raftkv.kv.catalog.table import ROWS
 from raftkv.transport.fd_limit import RESERVED
 from tests.support.repo import PACKAGE, ROOT, project, tracked_files
@@ -160,12 +159,6 @@ def test_pages_and_docstrings_name_files_that_exist() -> None:
         if f"/{name}\n" not in known
     ]
     assert not missing
-
-
-def test_the_engine_page_says_what_becomes_of_every_method_relied_on() -> None:
-    table = (DOCS / "internals" / "engine.md").read_text(encoding="utf-8")
-    for name in syncobj_library.PRIVATE_METHODS:
-        assert f"`{name}`" in table, name
 
 
 def shell_lines(text: str) -> list[str]:

@@ -86,7 +86,7 @@ DOORS = {
     "click": {"raftkv.cli"},
     "prometheus_client": {"raftkv.observe.prometheus_metrics"},
     "prompt_toolkit": {"raftkv.cli"},
-    "pysyncobj": {"raftkv.engine.syncobj_library"},
+    "pysyncobj": {"raftkv.engine.library"},
     "rich": {"raftkv.cli"},
     "psutil": {"raftkv.server.diagnostics.process_memory"},
     "sortedcontainers": {"raftkv.kv", "raftkv.server.blocking.wait_queues"},

@@ -2,7 +2,7 @@
 
 A change is one log entry. Its request succeeds when the entry commits, fails definitely if it is
 rejected, and has an unknown outcome if leadership is lost first. The rules for changes are in
-`engine.syncobj_conf_change`.
+`engine.membership_changes`.
 
 A removed node learns of its removal from the log or, if it was down at the time, from the other
 voters refusing its links. It stops once a majority of the voters that it knows refuse it, but only

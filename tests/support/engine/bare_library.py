@@ -2,7 +2,7 @@
 
     python -m tests.support.engine.bare_library deaf_leader
 
-It needs its own process, because importing raftkv removes `pickle` from the library.
+It needs its own process, because the scenarios replace the library's clock and `os.fsync`.
 """
 
 from __future__ import annotations

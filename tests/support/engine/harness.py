@@ -448,7 +448,7 @@ class Cluster:
     def expire(self, name: str) -> Ready:
         """Expire the election timeout of only this node."""
         self.advance(SETTINGS.election_timeout_min_ms + 1)
-        self.nodes[name].engine._SyncObj__raftElectionDeadline = 0.0
+        self.nodes[name].engine.raft.election_deadline_s = 0.0
         return self.step(name)
 
     def elect(self, name: str, hold: set[tuple[str, str]] | None = None, only: str = "") -> None:

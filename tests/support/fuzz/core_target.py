@@ -10,8 +10,8 @@ import contextlib
 
 from raftkv.engine import messages
 from raftkv.engine.configuration import encode_configuration
+from raftkv.engine.local_node import SafetyViolationError
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, KIND_NOOP, PeerMessage
-from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.types import NodeId
 from tests.support.engine.harness import Cluster, named
 from tests.support.fuzz.target import Script, Target, some

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftkv.engine.messages import Append, Heartbeat
+from raftkv.engine.proposals import APPLY_OVERHEAD_BYTES
 from raftkv.engine.ready import KIND_NOOP, DiskSpace, SnapshotReceived
-from raftkv.engine.syncobj_apply import APPLY_OVERHEAD_BYTES
 from raftkv.types import NodeId
 from tests.support.engine.harness import SETTINGS, Cluster, named, snapshot_meta
 

@@ -169,7 +169,7 @@ HALVES: dict[str, tuple[list[str], list[str]]] = {
 
 
 def play(scenario: str) -> dict[str, Any]:
-    """Run a scenario in a process where the library is not patched."""
+    """Run a scenario in a process of its own."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.support.engine.bare_library", scenario],
         cwd=ROOT, capture_output=True, text=True, check=False, timeout=120,
@@ -343,5 +343,5 @@ def test_both_halves_are_there(finding: str) -> None:
 
 def test_every_finding_has_both_halves() -> None:
     page = (ROOT / "docs/internals/engine.md").read_text()
-    table = page[page.index("## What was found") : page.index("## Which of the library's methods")]
+    table = page[page.index("## What was found") : page.index("## Where this differs")]
     assert set(re.findall(r"^\| ([A-Z]+\d?) \|", table, re.MULTILINE)) == set(HALVES)

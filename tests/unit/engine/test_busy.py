@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.engine import messages
-from raftkv.engine.peer_silence import EXCUSED_MAX
+from raftkv.engine.failure_detector import EXCUSED_MAX
 from raftkv.engine.ready import PeerBusy, PeerMessage
 from raftkv.types import Index, NodeId
 from tests.support.engine.harness import SETTINGS, Cluster
@@ -164,10 +164,10 @@ def test_a_commit_notice_lets_followers_apply_and_confirms_no_later_read(cluster
     cluster.propose("A", b"x")
     cluster.settle()
     assert cluster["B"].applied() == []
-    round_ = cluster["A"].engine.round
+    round_ = cluster["A"].engine.rounds.latest
     notices = dict(cluster["A"].core.commit_notices())
     assert set(notices) == {"B", "C"}
-    assert cluster["A"].engine.round == round_
+    assert cluster["A"].engine.rounds.latest == round_
     cluster.step("B", [PeerMessage(NodeId("A"), notices["B"])])
     assert cluster["B"].applied() == [b"x"]
     cluster.step("A", reads=True)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from raftkv.engine.library import CANDIDATE
+from raftkv.engine.local_node import SafetyViolationError
 from raftkv.engine.messages import Append, Heartbeat, VoteReply, VoteRequest
 from raftkv.engine.ready import PeerMessage, Proposal
-from raftkv.engine.syncobj_library import CANDIDATE
-from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.types import MemberRole, NodeId, Role
 from tests.support.engine.harness import SETTINGS, Cluster, core, named, recovered
 
@@ -26,9 +26,9 @@ def candidate(names: str = "ABCDE") -> Cluster:
     cluster.isolate("A")
     cluster.settle()
     cluster.expire("B")
-    cluster["B"].engine.campaign()
+    cluster["B"].engine.election.campaign()
     cluster.step("B")
-    assert cluster["B"].engine.role == CANDIDATE
+    assert cluster["B"].engine.raft.role == CANDIDATE
     return cluster
 
 
@@ -40,7 +40,7 @@ def test_a_node_that_cannot_win_does_not_raise_the_term() -> None:
     cluster.isolate("C")
     for _ in range(5):
         cluster.beat(only="AB", n=7)
-        cluster["C"].engine._SyncObj__raftElectionDeadline = 0.0
+        cluster["C"].engine.raft.election_deadline_s = 0.0
         cluster.step("C")
     assert cluster["C"].core.term == 1
     cluster.connect("A", "C")
@@ -143,7 +143,7 @@ def test_a_pre_vote_does_not_count_as_a_vote() -> None:
     term = cluster["B"].core.term
     for source in "CDE":
         cluster.inject(source, "B", VoteReply(term, True, True, 0))
-    assert cluster["B"].engine.role == CANDIDATE
+    assert cluster["B"].engine.raft.role == CANDIDATE
     assert cluster["B"].core.term == term
 
 
@@ -159,13 +159,13 @@ def test_a_learner_and_a_stranger_have_no_vote() -> None:
         )
         for member in learner.members
     )
-    engine.configurations.append(engine.log.last_index, type(learner)("c" * 32, members))
-    engine.refresh_members()
+    engine.members.configurations.append(engine.log.last_index, type(learner)("c" * 32, members))
+    engine.members.refresh()
     term = cluster["B"].core.term
     cluster.inject("C", "B", VoteReply(term, True, False, 0))
-    assert engine.votes_received == {"B"}
+    assert engine.election.votes_received == {"B"}
     cluster.step("B", [PeerMessage(NodeId("X"), b"")])
-    assert engine.votes_received == {"B"}
+    assert engine.election.votes_received == {"B"}
 
 
 @pytest.mark.parametrize(("said", "median"), [((5, 10**15), 5), ((0, 7), 7), ((0, 0), 0)])
@@ -259,8 +259,8 @@ def test_a_new_term_forgets_what_was_heard_in_the_last() -> None:
     cluster.elect("B", only="BC")
     cluster.settle(only="BC")
     engine = cluster["B"].engine
-    assert engine.match_indexes[engine.peers["A"].node] == 0
-    assert engine.peers["A"].confirmed_round == 0
+    assert engine.raft.match_indexes[engine.members.peers["A"].node] == 0
+    assert engine.members.peers["A"].confirmed_round == 0
 
 
 def test_a_partial_partition_does_not_churn() -> None:
@@ -290,5 +290,5 @@ def test_the_term_after_a_restart_is_never_below_that_of_the_log() -> None:
 def test_a_voter_that_was_never_linked_has_reported_no_clock() -> None:
     cluster = candidate()
     engine = cluster["B"].core._engine
-    engine.peers.pop(NodeId("C"))
+    engine.members.peers.pop(NodeId("C"))
     assert not cluster["B"].core.all_wall_clocks_known

@@ -7,22 +7,25 @@ time on the unmodified library.
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 
 import pytest
 
 from raftkv.engine.core import RaftCore, join_log
+from raftkv.engine.election import Election
+from raftkv.engine.engine import Engine
+from raftkv.engine.follower import Follower
+from raftkv.engine.library import CANDIDATE
+from raftkv.engine.local_node import SafetyViolationError
 from raftkv.engine.messages import Append, AppendReply, VoteReply, WireEntry
+from raftkv.engine.proposals import Proposals
 from raftkv.engine.ready import (
     KIND_CONFIGURATION,
     KIND_NOOP,
     SnapshotReceived,
     SnapshotTaken,
 )
-from raftkv.engine.syncobj_library import CANDIDATE
-from raftkv.engine.syncobj_snapshot import SnapshotOverrides
-from raftkv.engine.syncobj_state import PeerState, SafetyViolationError
+from raftkv.engine.replication import Replication
 from raftkv.types import Index, NodeId, SnapshotMeta
 from tests.support.engine.harness import (
     SETTINGS,
@@ -33,13 +36,9 @@ from tests.support.engine.harness import (
     recovered,
     snapshot_meta,
 )
+from tests.support.engine.parts import core_with
 
 NOOP = bytes((KIND_NOOP,))
-
-
-def core_of(engine: type[SnapshotOverrides]) -> type[RaftCore]:
-    """Return a `RaftCore` subclass that uses another engine class."""
-    return type("UnmendedCore", (RaftCore,), {"engine_class": engine})
 
 
 def write(payload: bytes) -> bytes:
@@ -49,11 +48,11 @@ def write(payload: bytes) -> bytes:
 # ------------------------------------------------- A: replies of another term
 
 
-class RepliesWithoutTerm(SnapshotOverrides):
+class RepliesWithoutTerm(Replication):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
-        round_ = min(message.round, self.round)
-        reply = AppendReply(self.term, round_, message.success, message.index, message.full)
-        SnapshotOverrides.on_append_reply(self, node_id, reply)
+        round_ = min(message.round, self._rounds.latest)
+        reply = AppendReply(self._raft.term, round_, message.success, message.index, message.full)
+        super().on_append_reply(node_id, reply)
 
 
 def stale_acknowledgement(core_class: type[RaftCore]) -> list[object]:
@@ -94,21 +93,18 @@ def test_a_an_acknowledgement_of_another_term_counts_for_nothing() -> None:
 
 
 def test_a_unfixed_a_write_is_acknowledged_that_two_of_five_hold() -> None:
-    assert stale_acknowledgement(core_of(RepliesWithoutTerm)) == ["precious"]
+    assert stale_acknowledgement(core_with(RepliesWithoutTerm)) == ["precious"]
 
 
 # --------------------------------------- B: truncation without a conflict
 
 
-class TruncatesWithoutConflict(SnapshotOverrides):
+class TruncatesWithoutConflict(Follower):
     def _skip_held(self, entries: list[WireEntry], previous: int) -> tuple[list[WireEntry], int]:
         return entries, previous
 
-    def _add(self, node_id: NodeId, entries: list[WireEntry], previous: int) -> None:
-        commit = self.commit_index
-        self._SyncObj__raftCommitIndex = Index(0)
-        SnapshotOverrides._add(self, node_id, entries, previous)
-        self._SyncObj__raftCommitIndex = commit
+    def _check_uncommitted(self, node_id: NodeId, conflict: int) -> None:
+        pass
 
 
 def repeated_batch(core_class: type[RaftCore]) -> int:
@@ -126,7 +122,7 @@ def test_b_a_late_batch_does_not_truncate_what_is_held() -> None:
 
 
 def test_b_unfixed_acknowledged_entries_are_dropped() -> None:
-    assert repeated_batch(core_of(TruncatesWithoutConflict)) == 4
+    assert repeated_batch(core_with(TruncatesWithoutConflict)) == 4
 
 
 def test_b_the_commit_index_stays_within_what_the_message_proved() -> None:
@@ -185,17 +181,17 @@ def test_n2_a_log_that_covers_the_snapshot_keeps_its_tail() -> None:
 
 def test_n3_a_second_change_waits_until_the_first_is_committed() -> None:
     cluster = Cluster.led_by_first("ABC")
-    assert cluster["A"].engine.propose_configuration(named("ABCD"))
-    assert not cluster["A"].engine.propose_configuration(named("ABCDE"))
+    assert cluster["A"].engine.changes.propose_configuration(named("ABCD"))
+    assert not cluster["A"].engine.changes.propose_configuration(named("ABCDE"))
 
 
 # ----------------------------- N4: rejections of one burst rewind twice
 
 
-class RewindsEveryTime(SnapshotOverrides):
+class RewindsEveryTime(Replication):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
-        self.peers[node_id].rewind_round = -1
-        SnapshotOverrides.on_append_reply(self, node_id, message)
+        self._members.peers[node_id].rewind_round = -1
+        super().on_append_reply(node_id, message)
 
 
 def rewinds_of_a_burst(core_class: type[RaftCore]) -> int:
@@ -208,7 +204,7 @@ def rewinds_of_a_burst(core_class: type[RaftCore]) -> int:
         cluster.propose("A", b"%d" % number * 90)
         cluster.settle(only="AB")
     cluster.connect("A", "C")
-    cluster["A"].engine.next_indexes[cluster["A"].engine.peers["C"].node] = 7
+    cluster["A"].engine.raft.next_indexes[cluster["A"].engine.members.peers["C"].node] = 7
     hello = cluster["A"].inbox[-1]
     cluster["A"].inbox[-1] = hello._replace(hello=hello.hello._replace(last_index=6))  # type: ignore[union-attr]
     for _ in range(4):
@@ -228,7 +224,7 @@ def test_n4_a_burst_of_rejections_rewinds_once() -> None:
 
 
 def test_n4_unfixed_every_rejection_of_the_burst_rewinds() -> None:
-    assert rewinds_of_a_burst(core_of(RewindsEveryTime)) == 4
+    assert rewinds_of_a_burst(core_with(RewindsEveryTime)) == 4
 
 
 def test_n4_a_follower_with_a_divergent_tail_and_batches_behind_catches_up() -> None:
@@ -279,18 +275,17 @@ def test_k_unfixed_it_uses_an_old_quorum() -> None:
 # ----------------------------- AP: applying exactly once
 
 
-class AppliesBeforeAdvancing(SnapshotOverrides):
+class AppliesBeforeAdvancing(Proposals):
     """Uses the library's order: apply, then advance the index. The store fails once."""
 
     failed = False
 
-    def _SyncObj__applyLogEntries(self) -> bool:
-        start = self.applied_index
-        SnapshotOverrides._SyncObj__applyLogEntries(self)
-        if self.applied_index > start and not self.failed:
+    def apply_committed(self) -> None:
+        start = self._raft.applied_index
+        super().apply_committed()
+        if self._raft.applied_index > start and not self.failed:
             self.failed = True
-            self._SyncObj__raftLastApplied = start
-        return False
+            self._raft.applied_index = start
 
 
 def handed_out(core_class: type[RaftCore]) -> list[bytes]:
@@ -311,7 +306,7 @@ def test_ap_every_entry_is_handed_out_once() -> None:
 
 
 def test_ap_unfixed_a_failure_in_the_store_applies_twice() -> None:
-    payloads = handed_out(core_of(AppliesBeforeAdvancing))
+    payloads = handed_out(core_with(AppliesBeforeAdvancing))
     assert len(payloads) > len(set(payloads))
 
 
@@ -347,26 +342,22 @@ def test_c_and_d_no_journal_and_no_dump_of_the_library_is_opened(
         ("_SyncObj__tryLogCompaction", ()),
         ("_onTick", (0.0,)),
         ("doTick", (0.0,)),
-        ("_SyncObj__doApplyCommand", (b"\0x",)),
     ],
 )
 def test_d_what_the_library_would_do_with_its_files_is_refused(
     method: str, arguments: tuple[Any, ...]
 ) -> None:
     with pytest.raises(SafetyViolationError):
-        getattr(core()._engine, method)(*arguments)
+        getattr(core()._engine.raft, method)(*arguments)
 
 
 # ----------------------------- V: votes are counted, not voters
 
 
-class CountsMessages(SnapshotOverrides):
+class CountsMessages(Election):
     def on_vote_reply(self, node_id: NodeId, message: VoteReply) -> None:
         self.votes_received.discard(node_id)
-        SnapshotOverrides.on_vote_reply(self, node_id, message)
-
-    def is_named(self, node_id: NodeId, state: PeerState) -> bool:
-        return True
+        super().on_vote_reply(node_id, message)
 
 
 def candidate_with_one_vote_twice(core_class: type[RaftCore]) -> bool:
@@ -374,8 +365,8 @@ def candidate_with_one_vote_twice(core_class: type[RaftCore]) -> bool:
     cluster.isolate("A")
     cluster.settle()
     cluster.expire("B")
-    cluster["B"].engine.campaign()
-    assert cluster["B"].engine.role == CANDIDATE
+    cluster["B"].engine.election.campaign()
+    assert cluster["B"].engine.raft.role == CANDIDATE
     vote = VoteReply(term=cluster["B"].core.term, granted=True, pre=False, wall_ms=0)
     cluster.inject("C", "B", vote)
     cluster.inject("C", "B", vote)
@@ -387,16 +378,16 @@ def test_v_one_vote_counts_once() -> None:
 
 
 def test_v_unfixed_the_same_vote_twice_makes_a_leader() -> None:
-    assert candidate_with_one_vote_twice(core_of(CountsMessages))
+    assert candidate_with_one_vote_twice(core_with(CountsMessages))
 
 
 # ----------------------------- SN: snapshots that come late
 
 
-class InstallsBackwards(SnapshotOverrides):
+class InstallsBackwards(Engine):
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
-        self._SyncObj__raftCommitIndex = Index(0)
-        SnapshotOverrides.on_snapshot_received(self, node_id, meta)
+        self.raft.commit_index = Index(0)
+        super().on_snapshot_received(node_id, meta)
 
 
 def applied_after_a_late_snapshot(core_class: type[RaftCore]) -> int:
@@ -405,10 +396,10 @@ def applied_after_a_late_snapshot(core_class: type[RaftCore]) -> int:
         cluster.propose("A", b"%d" % number)
     cluster.settle()
     cluster.beat()
-    assert cluster["B"].engine.applied_index == 8
+    assert cluster["B"].engine.raft.applied_index == 8
     meta = snapshot_meta(4, 1, named("ABC"))
     cluster.step("B", [SnapshotReceived(NodeId("A"), meta)])
-    return int(cluster["B"].engine.applied_index)
+    return int(cluster["B"].engine.raft.applied_index)
 
 
 def test_sn_a_late_snapshot_changes_nothing() -> None:
@@ -416,7 +407,7 @@ def test_sn_a_late_snapshot_changes_nothing() -> None:
 
 
 def test_sn_unfixed_it_installs_backwards() -> None:
-    assert applied_after_a_late_snapshot(core_of(InstallsBackwards)) == 4
+    assert applied_after_a_late_snapshot(core_with(InstallsBackwards)) == 4
 
 
 def test_sn_a_snapshot_is_acknowledged_with_its_own_index() -> None:
@@ -431,15 +422,3 @@ def test_sn_a_snapshot_is_acknowledged_with_its_own_index() -> None:
     (reply,) = cluster.pending("B", "A")
     assert reply == AppendReply(term=1, round=0, success=True, index=6, full=False)
     assert cluster["B"].core.log.last_index == 10
-
-
-# ----------------------------- the library's clock and randomness
-
-
-def test_the_library_sees_our_clock_and_our_random_source_only() -> None:
-    library = sys.modules["pysyncobj.syncobj"]
-    from raftkv.engine.syncobj_library import STEP_ENV
-
-    core(now_ms=123_000)
-    assert library.monotonicTime() == STEP_ENV.now_s == 123.0
-    assert library.random is STEP_ENV

@@ -106,8 +106,8 @@ def test_nothing_leaves_before_it_is_handed_out() -> None:
         cluster.queues["B", "A"].popleft()
     cluster.deliver("B", "A")
     core = cluster["A"].core
-    assert core._engine.applied_index < core.commit_index
-    assert core.log.evicted_index <= core._engine.applied_index
+    assert core._engine.raft.applied_index < core.commit_index
+    assert core.log.evicted_index <= core._engine.raft.applied_index
 
 
 def test_a_follower_gets_from_the_disk_what_is_no_longer_in_memory() -> None:
@@ -177,7 +177,7 @@ def test_reading_goes_on_by_itself_within_the_bytes_in_flight() -> None:
     cluster.settle(hold={("C", "A")})
     cluster.deliver("C", "A", count=2)
     cluster.settle(hold={("C", "A")})
-    state = cluster["A"].engine.peers[C]
+    state = cluster["A"].engine.members.peers[C]
     assert 1000 <= state.inflight_bytes <= 1300
     assert not state.reading
     for ready in cluster["A"].readies:
@@ -218,7 +218,7 @@ def test_what_was_read_for_an_ended_term_is_left_aside() -> None:
     cluster.read("A")
     ready = cluster.step("A")
     assert not [message for message in ready.messages if message.node == C]
-    assert leader.engine.peers[C].reading == 0
+    assert leader.engine.members.peers[C].reading == 0
 
 
 def test_what_a_snapshot_covers_meanwhile_is_not_sent() -> None:
@@ -246,7 +246,7 @@ def test_of_what_a_snapshot_covers_in_part_the_rest_is_of_use() -> None:
     cluster.settle()
     meta = snapshot_meta(12, 1, named("ABC"))
     cluster.step("A", [SnapshotTaken(meta, Index(8))])
-    leader.engine.next_indexes[leader.engine.peers[C].node] = 9
+    leader.engine.raft.next_indexes[leader.engine.members.peers[C].node] = 9
     cluster.read("A")
     cluster.step("A")
     sent = appends(cluster, "A", "C")

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from raftkv.engine.core import RaftCore
+from raftkv.engine.membership import Membership, PeerState
 from raftkv.engine.messages import Append, encode
 from raftkv.engine.ready import KIND_NOOP, PeerHello, PeerMessage, PeerUp
-from raftkv.engine.syncobj_snapshot import SnapshotOverrides
-from raftkv.engine.syncobj_state import PeerState
 from raftkv.types import NodeId, Role
 from tests.support.engine.harness import (
     CLUSTER_ID,
@@ -16,6 +15,7 @@ from tests.support.engine.harness import (
     named,
     recovered,
 )
+from tests.support.engine.parts import core_with
 
 NOOP = bytes((KIND_NOOP,))
 BLANK = PeerHello(disk_id="disk-B", term=0, last_index=0, founding=True, admitted=False)
@@ -144,20 +144,16 @@ def test_waiting_for_the_others_does_not_flood_the_links() -> None:
     for other in "AE":
         cluster.connect("B", other)
     cluster.settle()
-    rounds = cluster["A"].engine.round
+    rounds = cluster["A"].engine.rounds.latest
     cluster.beat(only="ABE", n=3)
-    assert cluster["A"].engine.round - rounds < 40
+    assert cluster["A"].engine.rounds.latest - rounds < 40
 
 
-class CountsAtOnce(SnapshotOverrides):
+class CountsAtOnce(Membership):
     """Removes the fix: a disk counts as soon as a configuration in the log names it."""
 
     def counts(self, node_id: NodeId, state: PeerState) -> bool:
         return self.is_named(node_id, state)
-
-
-class CountsAtOnceCore(RaftCore):
-    engine_class = CountsAtOnce
 
 
 def acknowledged_and_overwritten(core_class: type[RaftCore]) -> tuple[bool, bool]:
@@ -177,7 +173,7 @@ def acknowledged_and_overwritten(core_class: type[RaftCore]) -> tuple[bool, bool
         cluster.deliver(other, "C")
     cluster.deliver("C", "B")
     cluster.deliver("B", "C")
-    assert cluster["C"].engine.votes_received == {"C", "B"}
+    assert cluster["C"].engine.election.votes_received == {"C", "B"}
     hold = {(other, "C") for other in "ABDE"} | {("C", other) for other in "ABDE"}
     cluster.settle(hold)
     cluster.restart("B", wipe=True)
@@ -212,7 +208,7 @@ def test_a_new_disk_counts_only_once_the_others_have_committed_it() -> None:
 
 
 def test_counting_a_new_disk_at_once_would_lose_a_write() -> None:
-    assert acknowledged_and_overwritten(CountsAtOnceCore) == (True, True)
+    assert acknowledged_and_overwritten(core_with(CountsAtOnce)) == (True, True)
 
 
 def test_a_new_leader_counts_a_disk_that_shows_by_its_vote_that_it_is_admitted() -> None:
@@ -321,14 +317,14 @@ def test_a_truncation_rolls_the_configuration_back() -> None:
     append |= {"term": 4, "prev_index": 3}
     cluster.inject("B", "A", Append(**append, entries=[(4, NOOP)]))  # type: ignore[arg-type]
     assert [member.id for member in node.configuration.members] == ["A", "B", "C"]
-    assert set(node._engine.peers) == {"B", "C"}
+    assert set(node._engine.members.peers) == {"B", "C"}
 
 
 def test_one_change_at_a_time_and_none_before_the_own_first_entry() -> None:
     cluster = Cluster.led_by_first("ABC")
     engine = cluster["A"].engine
-    assert engine.propose_configuration(named("AB"))
-    assert not engine.propose_configuration(named("ABC"))
+    assert engine.changes.propose_configuration(named("AB"))
+    assert not engine.changes.propose_configuration(named("ABC"))
     cluster.settle()
     cluster = Cluster.led_by_first("ABC")
     cluster.isolate("A")
@@ -337,11 +333,11 @@ def test_one_change_at_a_time_and_none_before_the_own_first_entry() -> None:
     for source, target in (("C", "B"), ("B", "C")) * 2:
         cluster.deliver(source, target)
     leader = cluster["C"].engine
-    assert leader.is_leader
-    assert leader.commit_index < leader.noop_index
-    assert not leader.propose_configuration(named("AB"))
+    assert leader.raft.is_leader
+    assert leader.raft.commit_index < leader.raft.noop_index
+    assert not leader.changes.propose_configuration(named("AB"))
     cluster.settle()
-    assert leader.propose_configuration(named("AB"))
+    assert leader.changes.propose_configuration(named("AB"))
 
 
 def test_messages_of_a_non_member_are_ignored() -> None:

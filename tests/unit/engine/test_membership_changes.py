@@ -9,6 +9,8 @@ import pytest
 from raftkv.engine import messages
 from raftkv.engine.configuration import encode_configuration
 from raftkv.engine.core import RaftCore
+from raftkv.engine.membership import REMOVAL_NOTICE_MS
+from raftkv.engine.membership_changes import changed
 from raftkv.engine.ready import (
     KIND_CONFIGURATION,
     ChangeRequest,
@@ -18,7 +20,6 @@ from raftkv.engine.ready import (
     SnapshotReceived,
     SnapshotTaken,
 )
-from raftkv.engine.syncobj_conf_change import REMOVAL_NOTICE_MS, changed
 from raftkv.types import (
     ChangeKind,
     Configuration,
@@ -291,7 +292,7 @@ class TestNonsense:
         cluster = Cluster.led_by_first("ABC")
         move = MembershipChange(kind=ChangeKind.MOVE, node=NodeId("A"), client="A:1", peer="B:2")
         engine = cluster["A"].engine
-        assert engine.permanent_refusal(move) == "B already has one of these addresses"
+        assert engine.changes.permanent_refusal(move) == "B already has one of these addresses"
 
     def test_a_demoted_learner(self) -> None:
         cluster = added()
@@ -315,7 +316,9 @@ class TestRollback:
         cluster.settle()
         # The engine would reject this for lack of a quorum, so append it directly.
         engine = cluster["A"].engine
-        engine._append_configuration(changed(engine.configurations.in_force, change("add", "D")))
+        engine.changes._append_configuration(
+            changed(engine.members.configurations.in_force, change("add", "D"))
+        )
         assert cluster["A"].core.configuration.member("D") is not None
         cluster.elect("B", only="BC")
         cluster.beat(only="BC")

@@ -17,12 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pysyncobj import SyncObj
 
-from raftkv.engine import messages, syncobj_library
+from raftkv.engine import library, messages
 from raftkv.engine.core import RaftCore
+from raftkv.engine.local_node import SafetyViolationError
 from raftkv.engine.ready import PeerMessage
-from raftkv.engine.syncobj_state import SafetyViolationError
 from raftkv.errors import DamagedDataError, ProtocolError
 from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.snapshot.loader import SnapshotLoader
@@ -166,18 +165,7 @@ def test_a_decoder_of_ours_does_not_unpickle(path: str, mark: Path) -> None:
 # ----------------------------------------------- the library's own paths
 
 
-def test_no_module_of_the_library_that_we_load_can_unpickle() -> None:
-    loaded = [module for name, module in sys.modules.items() if name.startswith("pysyncobj")]
-    for module in loaded:
-        for function in ("load", "loads"):
-            if hasattr(module, function):
-                with pytest.raises(RuntimeError, match="is disabled"):
-                    getattr(module, function)(b"")
-        if hasattr(module, "pickle"):
-            with pytest.raises(RuntimeError, match="is disabled"):
-                module.pickle.loads(b"")
-
-
+SyncObj = library._LIBRARY.SyncObj
 LIBRARY_PATHS: dict[str, Callable[[Any, bytes], object]] = {
     "a version entry": lambda e, b: SyncObj._SyncObj__doApplyCommand(e, b"\3" + b),
     "a membership entry": lambda e, b: SyncObj._SyncObj__parseChangeClusterRequest(e, b"\2" + b),
@@ -187,7 +175,7 @@ LIBRARY_PATHS: dict[str, Callable[[Any, bytes], object]] = {
 }
 
 
-def _large_entry(engine: Any, body: bytes) -> None:
+def _large_entry(raft: Any, body: bytes) -> None:
     message = {
         "type": "append_entries",
         "term": 1,
@@ -195,16 +183,16 @@ def _large_entry(engine: Any, body: bytes) -> None:
         "prevLogIdx": 0,
         "prevLogTerm": 0,
     }
-    node = engine.peers["B"].node
+    node = "B"
     receive = SyncObj._SyncObj__onMessageReceived
-    engine._SyncObj__recvTransmission = b""
-    receive(engine, node, message | {"transmission": "finish", "data": body})
+    raft._SyncObj__recvTransmission = b""
+    receive(raft, node, message | {"transmission": "finish", "data": body})
 
 
 @pytest.mark.parametrize("path", sorted(LIBRARY_PATHS))
 def test_an_unchanged_method_of_the_library_cannot_unpickle(path: str, mark: Path) -> None:
-    engine = core()._engine
-    fire(lambda: LIBRARY_PATHS[path](engine, bomb(mark)), RuntimeError, SafetyViolationError)
+    raft = core()._engine.raft
+    fire(lambda: LIBRARY_PATHS[path](raft, bomb(mark)), SafetyViolationError)
     assert not mark.exists()
 
 
@@ -212,61 +200,19 @@ def test_with_the_librarys_pickle_put_back_the_same_paths_go_off(
     mark: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The paths are real: only the replacement of `pickle` closes them."""
-    monkeypatch.setattr(sys.modules["pysyncobj.syncobj"], "pickle", pickle)
+    monkeypatch.setattr(library._LIBRARY, "pickle", pickle)
     _LOOKED_UP.clear()
-    engine = core()._engine
-    SyncObj._SyncObj__parseChangeClusterRequest(engine, b"\2" + bomb(mark))
+    raft = core()._engine.raft
+    SyncObj._SyncObj__parseChangeClusterRequest(raft, b"\2" + bomb(mark))
     assert mark.is_dir()
     assert _LOOKED_UP
 
 
-def test_the_first_bytes_of_the_librarys_tcp_transport(mark: Path) -> None:
-    connection = sys.modules["pysyncobj.tcp_connection"].TcpConnection(poller=None)
-    body = zlib.compress(bomb(mark), 3)
-    connection._TcpConnection__readBuffer = len(body).to_bytes(4, "little") + body
-    fire(connection._TcpConnection__processParseMessage, RuntimeError)
-    assert not mark.exists()
-
-
 def test_the_engine_opens_no_socket_of_the_library() -> None:
-    engine = core()._engine
-    assert type(engine._SyncObj__transport).__name__ == "_InertTransport"
-    with pytest.raises(SafetyViolationError, match="socket"):
-        engine._poller.subscribe(1, None, 0)
+    raft = core()._engine.raft
+    assert type(raft._SyncObj__transport).__name__ == "_Replies"
+    with pytest.raises(SafetyViolationError, match="poller"):
+        raft._poller.subscribe(1, None, 0)
     # The library's utility commands arrive only through that transport.
     with pytest.raises(SafetyViolationError, match="message of unexpected type"):
-        engine._SyncObj__transport.send(engine.peers["B"].node, {"type": "status"})
-
-
-# ----------------------------------------------- names relied on
-
-
-def test_every_private_name_relied_on_exists() -> None:
-    engine = core()._engine
-    for name in syncobj_library.PRIVATE_METHODS:
-        assert callable(getattr(SyncObj, f"_SyncObj{name}")), name
-    for name in syncobj_library.PRIVATE_ATTRIBUTES:
-        assert hasattr(engine, f"_SyncObj{name}"), name
-
-
-def test_every_private_name_used_is_listed() -> None:
-    import re
-
-    package = Path(syncobj_library.__file__).parent
-    used = {
-        name
-        for path in package.glob("*.py")
-        for name in re.findall(r"_SyncObj(__\w+)", path.read_text(encoding="utf-8"))
-    }
-    listed = {*syncobj_library.PRIVATE_METHODS, *syncobj_library.PRIVATE_ATTRIBUTES}
-    assert used <= listed
-
-
-def test_another_release_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(syncobj_library, "VERSION", "0.3.18")
-    with pytest.raises(ImportError, match=r"0\.3\.17, found 0\.3\.18"):
-        syncobj_library._verify_release()
-    monkeypatch.setattr(syncobj_library, "VERSION", "0.3.17")
-    monkeypatch.setattr(syncobj_library, "PRIVATE_METHODS", ("__onMessageReceived", "__gone"))
-    with pytest.raises(ImportError, match="lacks __gone"):
-        syncobj_library._verify_release()
+        raft._SyncObj__transport.send("B", {"type": "status"})

@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from raftkv.engine.messages import AppendReply, Heartbeat, RoundReply
-from raftkv.engine.read_index import ReadIndex
 from raftkv.engine.ready import PeerDown, ReadsReady
 from raftkv.types import Index, NodeId
 from tests.support.engine.harness import SETTINGS, Cluster
@@ -36,7 +35,7 @@ def test_what_was_refused_for_its_older_term_confirms_no_round() -> None:
     for round_ in (ticket, ticket + 1000):
         refusal = AppendReply(term=1, round=round_, success=False, index=0, full=False)
         assert cluster.inject("B", "A", refusal).reads is None
-    assert cluster["A"].engine.peers["B"].confirmed_round < ticket
+    assert cluster["A"].engine.members.peers["B"].confirmed_round < ticket
     cluster.inject("B", "C", Heartbeat(term=0, round=ticket))
     (answer,) = cluster.pending("C", "B")
     assert answer == replace(refusal, round=0, wall_ms=answer.wall_ms)
@@ -67,15 +66,17 @@ def test_one_member_twice_is_no_quorum() -> None:
 
 
 def test_all_reads_of_a_step_share_a_round_and_the_newest_covers_all() -> None:
-    reads = ReadIndex()
-    reads.register(5, Index(10))
-    reads.register(6, Index(12))
-    reads.register(8, Index(12))
-    assert reads.confirm(4) is None
-    assert reads.confirm(7) == ReadsReady(6, Index(12))
-    assert reads.pending
-    assert reads.clear()
-    assert not reads.clear()
+    cluster = Cluster.led_by_first("ABC")
+    first, second, third = (cluster.step("A", reads=True).read_ticket for _ in range(3))
+    index = cluster["A"].core.commit_index
+
+    def confirm(round_):
+        return cluster.inject("B", "A", RoundReply(term=1, round=round_)).reads
+
+    assert confirm(first - 1) is None
+    assert confirm(second) == ReadsReady(second, index)
+    assert confirm(second) is None
+    assert confirm(third) == ReadsReady(third, index)
 
 
 def test_a_new_leader_makes_reads_wait_for_its_own_first_entry() -> None:
@@ -90,7 +91,7 @@ def test_a_new_leader_makes_reads_wait_for_its_own_first_entry() -> None:
     ticket = cluster.step("B", reads=True).read_ticket
     ready = cluster.inject("C", "B", RoundReply(term=cluster["B"].core.term, round=ticket))
     assert ready.reads is not None
-    assert ready.reads.index == cluster["B"].engine.noop_index > cluster["B"].core.commit_index
+    assert ready.reads.index == cluster["B"].engine.raft.noop_index > cluster["B"].core.commit_index
 
 
 def test_a_deposed_leader_serves_nothing() -> None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from raftkv.engine.core import EngineSettings
+from raftkv.engine.election import REFUSAL_MS
 from raftkv.engine.messages import Freshness, ReadIndexReply, ReadIndexRequest, decode
 from raftkv.engine.ready import PeerHello, PeerUp, ReadsReady, Ready
-from raftkv.engine.syncobj_reads import REFUSAL_MS
 from raftkv.types import Index, NodeId
 from tests.support.engine.harness import SETTINGS, Cluster
 
@@ -36,7 +36,7 @@ def test_a_lease_counts_from_when_the_round_began() -> None:
     cluster.advance(30)
     cluster.settle()
     core = cluster["A"].core
-    end_ms = cluster["A"].engine.lease_end_ms()
+    end_ms = cluster["A"].engine.reads.lease_end_ms()
     assert end_ms == began_ms + LEASE_MS
     assert core.lease_holds(end_ms - 1)
     assert not core.lease_holds(end_ms)
@@ -45,12 +45,12 @@ def test_a_lease_counts_from_when_the_round_began() -> None:
 def test_a_lease_needs_a_quorum_not_one_who_answers() -> None:
     cluster = Cluster.led_by_first("ABCDE")
     cluster.beat(only="AB", n=3)
-    before = cluster["A"].engine.lease_end_ms()
+    before = cluster["A"].engine.reads.lease_end_ms()
     cluster.advance(SETTINGS.heartbeat_ms)
     cluster.beat(only="AB")
-    assert cluster["A"].engine.lease_end_ms() == before
+    assert cluster["A"].engine.reads.lease_end_ms() == before
     cluster.beat()
-    assert cluster["A"].engine.lease_end_ms() > before
+    assert cluster["A"].engine.reads.lease_end_ms() > before
 
 
 def test_a_node_that_promises_nothing_is_not_counted_on() -> None:
@@ -68,7 +68,7 @@ def test_no_promise_is_taken_to_be_longer_than_a_restart_keeps() -> None:
         boastful = cluster[name].core.hello()._replace(refusal_ms=60_000)
         cluster.step("A", [PeerUp(NodeId(name), boastful)])
     cluster.beat()
-    assert cluster["A"].engine.lease_end_ms() <= cluster.now_ms + LEASE_MS
+    assert cluster["A"].engine.reads.lease_end_ms() <= cluster.now_ms + LEASE_MS
 
 
 def test_a_lease_ends_when_a_transfer_begins() -> None:
@@ -108,7 +108,7 @@ def test_only_who_committed_an_entry_of_its_own_has_a_lease() -> None:
     cluster = led()
     core, engine = cluster["A"].core, cluster["A"].engine
     assert core.lease_holds(cluster.now_ms)
-    engine._SyncObj__noopIDx = core.commit_index + 1
+    engine.raft.noop_index = core.commit_index + 1
     assert not core.lease_holds(cluster.now_ms)
 
 
@@ -117,12 +117,12 @@ def test_a_node_that_starts_refuses_votes_whatever_its_timeouts_are() -> None:
     brisk = EngineSettings(heartbeat_ms=10, election_timeout_min_ms=60, election_timeout_max_ms=120)
     cluster = Cluster("ABC", settings=brisk)
     engine = cluster["B"].engine
-    engine.leader_contact_ms = cluster.now_ms - 10_000
-    engine.now_ms = engine.started_ms + REFUSAL_MS - 1
-    assert engine.is_sticky()
-    assert cluster["B"].core.next_deadline_ms() >= engine.started_ms + REFUSAL_MS
-    engine.now_ms += 1
-    assert not engine.is_sticky()
+    engine.detector.leader_contact_ms = cluster.now_ms - 10_000
+    engine.local.now_ms = engine.local.started_ms + REFUSAL_MS - 1
+    assert engine.election.is_sticky()
+    assert cluster["B"].core.next_deadline_ms() >= engine.local.started_ms + REFUSAL_MS
+    engine.local.now_ms += 1
+    assert not engine.election.is_sticky()
 
 
 def test_a_node_that_starts_does_not_stand_before_it_would_vote() -> None:
@@ -133,13 +133,13 @@ def test_a_node_that_starts_does_not_stand_before_it_would_vote() -> None:
     cluster.connect("A", "B")
     cluster.beat()
     cluster.isolate("A")
-    started_ms = cluster["B"].engine.started_ms
+    started_ms = cluster["B"].engine.local.started_ms
     cluster.advance(brisk.election_timeout_max_ms + 1)
     cluster.step("B")
-    assert cluster["B"].engine.prevotes is None
+    assert cluster["B"].engine.election.prevotes is None
     cluster.advance(started_ms + REFUSAL_MS - cluster.now_ms)
     cluster.step("B")
-    assert cluster["B"].engine.prevotes == {NodeId("B")}
+    assert cluster["B"].engine.election.prevotes == {NodeId("B")}
 
 
 def test_a_node_says_how_long_it_refuses() -> None:
@@ -153,7 +153,7 @@ def test_a_node_says_how_long_it_refuses() -> None:
 
 def test_a_follower_is_told_the_index_once_a_later_round_is_confirmed() -> None:
     cluster = led()
-    ticket = cluster["B"].engine._asked + 1
+    ticket = cluster["B"].engine.reads._asked + 1
     ready = cluster["B"].core.step(cluster.now_ms, [], [], asks=True)
     assert ready.asked == ticket
     asked = cluster.inject("B", "A", ReadIndexRequest(term=1, ticket=ticket))
@@ -175,7 +175,7 @@ def test_who_does_not_lead_refuses_to_name_an_index() -> None:
 def test_an_answer_to_an_earlier_process_confirms_nothing() -> None:
     cluster = led()
     cluster["B"].core.step(cluster.now_ms, [], [], asks=True)
-    stale = ReadIndexReply(term=1, ticket=cluster["B"].engine._first_ticket, index=1)
+    stale = ReadIndexReply(term=1, ticket=cluster["B"].engine.reads._first_ticket, index=1)
     assert cluster.inject("A", "B", stale).index_answers == []
 
 
@@ -194,7 +194,7 @@ def test_requests_end_with_the_leadership() -> None:
     cluster.inject("B", "A", ReadIndexRequest(term=1, ticket=1))
     cluster.inject("C", "A", ReadIndexRequest(term=2, ticket=1))
     assert not cluster["A"].core.is_leader
-    assert not cluster["A"].engine._index_rounds
+    assert not cluster["A"].engine.reads._index_rounds
 
 
 # ---------------------------------------------------------------- freshness
@@ -217,23 +217,29 @@ def test_a_follower_counts_its_age_from_a_round_before_the_confirmed_one() -> No
 def test_rounds_of_reads_do_not_put_the_proofs_off() -> None:
     cluster = led()
     cluster.beat(n=4)
-    before = cluster["B"].engine._proofs[-1]
+    before = cluster["B"].engine.staleness._proofs[-1]
     for _ in range(40):
         cluster.advance(SETTINGS.heartbeat_ms // 5)
         cluster.step("A", reads=True)
         cluster.settle()
-    assert cluster["B"].engine._proofs[-1].since_ms >= before.since_ms + 6 * SETTINGS.heartbeat_ms
+    assert (
+        cluster["B"].engine.staleness._proofs[-1].since_ms
+        >= before.since_ms + 6 * SETTINGS.heartbeat_ms
+    )
 
 
 def test_nothing_is_proven_while_no_quorum_confirms() -> None:
     cluster = led()
     cluster.beat(n=4)
     index = cluster["A"].core.commit_index
-    before = cluster["A"].engine._proofs[-1]
+    before = cluster["A"].engine.staleness._proofs[-1]
     for _ in range(4):
         cluster.advance(SETTINGS.heartbeat_ms)
         cluster.step("A")
-    assert cluster["A"].engine._proofs[-1].since_ms <= before.since_ms + 2 * SETTINGS.heartbeat_ms
+    assert (
+        cluster["A"].engine.staleness._proofs[-1].since_ms
+        <= before.since_ms + 2 * SETTINGS.heartbeat_ms
+    )
     assert cluster["A"].core.staleness_ms(cluster.now_ms + LEASE_MS, index)
 
 
@@ -250,19 +256,19 @@ def test_a_round_heard_again_later_is_no_newer() -> None:
     cluster = led()
     cluster.beat(n=3)
     engine = cluster["B"].engine
-    heard = list(engine._heard)
-    engine.now_ms = cluster.now_ms + 500
-    engine.note_round_received(heard[0].round)
-    assert list(engine._heard) == heard
+    heard = list(engine.staleness._heard)
+    engine.local.now_ms = cluster.now_ms + 500
+    engine.staleness.note_round_received(heard[0].round)
+    assert list(engine.staleness._heard) == heard
 
 
 def test_freshness_of_another_leader_or_term_proves_nothing() -> None:
     cluster = led()
     cluster.beat(n=3)
-    proofs = list(cluster["B"].engine._proofs)
+    proofs = list(cluster["B"].engine.staleness._proofs)
     cluster.inject("C", "B", Freshness(term=1, round=10_000, index=1))
     cluster.inject("A", "B", Freshness(term=0, round=10_000, index=1))
-    assert list(cluster["B"].engine._proofs) == proofs
+    assert list(cluster["B"].engine.staleness._proofs) == proofs
 
 
 def test_who_does_not_know_the_message_is_not_sent_it() -> None:

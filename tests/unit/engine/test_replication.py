@@ -186,7 +186,7 @@ def test_one_message_per_peer_and_step_also_while_a_snapshot_is_pending() -> Non
             hello=cluster["A"].inbox[-1].hello._replace(last_index=0)  # type: ignore[union-attr]
         )
     )
-    cluster["A"].engine.match_indexes[cluster["A"].engine.peers["C"].node] = 0
+    cluster["A"].engine.raft.match_indexes[cluster["A"].engine.members.peers["C"].node] = 0
     cluster.advance(SETTINGS.heartbeat_ms)
     # The clock stands still: no loop may wait for it to move.
     ready = cluster.step("A", (), [Proposal(b"x", None)] * 3)
@@ -281,9 +281,9 @@ def test_a_late_rejection_does_not_move_the_next_index_below_what_is_matched() -
     cluster.propose("A", b"x")
     cluster.settle()
     engine = cluster["A"].engine
-    peer = engine.peers["B"]
-    cluster.inject("B", "A", AppendReply(1, engine.round, False, 1, False))
-    assert engine.next_indexes[peer.node] > engine.match_indexes[peer.node] == 3
+    peer = engine.members.peers["B"]
+    cluster.inject("B", "A", AppendReply(1, engine.rounds.latest, False, 1, False))
+    assert engine.raft.next_indexes[peer.node] > engine.raft.match_indexes[peer.node] == 3
 
 
 # ------------------------------------------------------------- full disks
@@ -295,7 +295,7 @@ def test_a_follower_with_a_full_disk_says_so_and_holds_on_to_what_it_has() -> No
     cluster.propose("A", b"x", "token")
     cluster.settle()
     assert cluster["B"].core.log.last_index == 2
-    assert cluster["A"].engine.peers["B"].full
+    assert cluster["A"].engine.members.peers["B"].full
     assert cluster["A"].applied() == [b"x"]
 
 
@@ -321,7 +321,7 @@ def test_space_that_returns_is_used_without_further_notice() -> None:
         cluster.step(name, [DiskSpace(full=False)])
     cluster.beat(n=2)
     assert cluster["A"].applied() == [b"x"]
-    assert not cluster["A"].engine.peers["B"].full
+    assert not cluster["A"].engine.members.peers["B"].full
 
 
 def test_a_full_disk_still_votes_and_confirms_rounds() -> None:
@@ -332,7 +332,7 @@ def test_a_full_disk_still_votes_and_confirms_rounds() -> None:
     cluster.elect("B", only="BC")
     ready = cluster.step("B", reads=True)
     cluster.settle(only="BC")
-    assert cluster["B"].engine.confirmed_round() >= ready.read_ticket
+    assert cluster["B"].engine.rounds.confirmed() >= ready.read_ticket
 
 
 def test_a_report_of_a_sync_never_goes_back() -> None:

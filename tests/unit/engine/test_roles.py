@@ -388,7 +388,7 @@ def test_an_elected_witness_proposes_nothing_and_sends_no_snapshot():
     cluster.beat(only="AW", n=2)
     ready = cluster.propose("W", b"write", "token")
     assert [one.reason for one in ready.outcomes] == ["not leader"]
-    assert cluster["W"].engine.peers["A"].wants_snapshot
+    assert cluster["W"].engine.members.peers["A"].wants_snapshot
     assert ready.snapshot_peers == ()
     assert (cluster["A"].core.leader_id, cluster["A"].core.serving_leader_id) == ("W", None)
 
@@ -409,7 +409,7 @@ def test_a_witness_finds_that_a_follower_has_the_start_of_its_log():
         cluster.deliver("B", "W")
     cluster.queues["W", "B"].clear()
     engine = cluster["W"].engine
-    engine.rewind(engine.peers["B"], 1)
+    engine.replication.rewind(engine.members.peers["B"], 1)
     cluster.beat(only="BW", n=3)
     assert cluster["B"].core.serves
 

@@ -38,7 +38,7 @@ def test_a_snapshot_within_the_log_keeps_the_tail_and_writes_nothing() -> None:
     assert ready.records == []
     assert ready.install is not None
     assert cluster["B"].log == ["4@1"]
-    assert cluster["B"].engine.applied_index == 3
+    assert cluster["B"].engine.raft.applied_index == 3
 
 
 def test_a_snapshot_that_contradicts_the_log_drops_the_whole_tail() -> None:
@@ -70,7 +70,7 @@ def test_the_configuration_of_the_snapshot_is_in_force_after_it() -> None:
 
 def test_compaction_never_drops_what_is_not_applied() -> None:
     cluster = busy()
-    cluster["A"].engine._SyncObj__raftLastApplied = Index(5)
+    cluster["A"].engine.raft.applied_index = Index(5)
     cluster["A"].engine.on_snapshot_taken(Index(100))
     assert cluster["A"].core.log.base_index == 5
 

@@ -128,7 +128,7 @@ class Foresight:
     def _note_configurations(self, node: SimNode) -> None:
         """Record the index and term of each configuration entry that a leader writes."""
         core = node.replica._core
-        history: Any = core._engine.configurations
+        history: Any = core._engine.members.configurations
         known = self._configurations
         if core.is_leader:
             for index, _ in reversed(history._stack):
@@ -144,7 +144,7 @@ class Foresight:
         """A node uses its log's last configuration, else the snapshot's, else the file's."""
         self._checks["the_last_configuration_is_in_force"] += 1
         core = node.replica._core
-        history: Any = core._engine.configurations
+        history: Any = core._engine.members.configurations
         # A snapshot replaces all configurations up to its index.
         last = floor = history._stack[0][0]
         for index in sorted(self._configurations, reverse=True):
@@ -164,7 +164,7 @@ class Foresight:
         """At most one of a leader's own membership changes is uncommitted."""
         self._checks["one_membership_change_at_a_time"] += 1
         core = node.replica._core
-        history: Any = core._engine.configurations
+        history: Any = core._engine.members.configurations
         pending = [
             index
             for index, _ in history._stack
@@ -221,8 +221,8 @@ class Foresight:
         """Every entry that a leader counts as replicated to a follower is durable there."""
         core = node.replica._core
         engine = core._engine
-        for name, state in engine.peers.items():
-            match = engine.match_indexes[state.node]
+        for name, state in engine.members.peers.items():
+            match = engine.raft.match_indexes[state.node]
             place = (node.name, core.term, name)
             if match <= self._matches.get(place, 0):
                 continue
@@ -247,8 +247,8 @@ class Foresight:
         """Only a real reply confirms a round, because reads and leases rely on that."""
         self._checks["a_confirmed_round_was_answered"] += 1
         engine = node.replica._core._engine
-        for name, state in engine.peers.items():
-            if state.confirmed_round > self._answered.get((node.name, name, engine.term), 0):
+        for name, state in engine.members.peers.items():
+            if state.confirmed_round > self._answered.get((node.name, name, engine.raft.term), 0):
                 raise self._broken(
                     "a_confirmed_round_was_answered",
                     f"{node.name} counts on {name} for round {state.confirmed_round}",
@@ -278,7 +278,7 @@ class Foresight:
     def _supporters(self, candidate: SimNode, records: dict[str, DiskRecord]) -> list[str]:
         """Return the voters whose logs are not ahead of a candidate's."""
         core = candidate.replica._core
-        if not core._engine.may_campaign:
+        if not core._engine.election.may_campaign:
             return []
         position = _position(records[candidate.name])
         supporters: list[str] = []

@@ -432,7 +432,7 @@ class Invariants:
     ) -> None:
         """Verify the leader's count of copies against the disks."""
         self.checks["committed_means_durable_on_a_quorum"] += 1
-        history = node.replica._core._engine.configurations
+        history = node.replica._core._engine.members.configurations
         configuration = history.in_force
         if any(type(one) is EntryRecord and one.index == history.last_index for one in written):
             # A leader promotes a witness after it has counted the copies in that step.

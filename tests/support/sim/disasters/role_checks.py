@@ -51,7 +51,7 @@ class RoleChecks:
             type(one) is EntryRecord and one.command[0] == KIND_CONFIGURATION
             for one in ready.records
         ):
-            stack: Any = core._engine.configurations._stack
+            stack: Any = core._engine.members.configurations._stack
             self.configurations_are_valid(node, stack[-2][1], stack[-1][1])
 
     def _applied(self, store: KvStore) -> None:

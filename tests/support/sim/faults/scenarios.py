@@ -613,7 +613,7 @@ def unheard_successor(nemesis: Nemesis) -> Scheme:
     term = leader.replica.status().term
     nemesis.ask_transfer(leader, None)
     engine = leader.replica._core._engine
-    yield from until(nemesis, lambda: engine.timeout_now_term == term, 200, patience=1.0)
+    yield from until(nemesis, lambda: engine.transfer.timeout_now_term == term, 200, patience=1.0)
     hold = nemesis.hold(between(others, {leader.name}))
     try:
         for moment in range(80):

@@ -62,11 +62,26 @@ def stall(
 def _consensus(engine: Any) -> object:
     """Return the engine state that only a step may change, never a busy frame."""
     peers = [
-        (state.confirmed_round, engine.match_indexes[state.node], engine.next_indexes[state.node])
-        for state in engine.peers.values()
+        (
+            state.confirmed_round,
+            engine.raft.match_indexes[state.node],
+            engine.raft.next_indexes[state.node],
+        )
+        for state in engine.members.peers.values()
     ]
-    positions = (engine.round, engine.commit_index, engine.log.last_index, engine.lease_end_ms())
-    return engine.log.hard_state, engine.role, len(engine.ready.messages), positions, peers
+    positions = (
+        engine.rounds.latest,
+        engine.raft.commit_index,
+        engine.log.last_index,
+        engine.reads.lease_end_ms(),
+    )
+    return (
+        engine.log.hard_state,
+        engine.raft.role,
+        len(engine.local.ready.messages),
+        positions,
+        peers,
+    )
 
 
 def _a_tick_changes_nothing(node: SimNode) -> None:
@@ -86,36 +101,40 @@ def _a_tick_changes_nothing(node: SimNode) -> None:
 def _watch_busy_frames(node: SimNode) -> None:
     """Check how each busy frame affects the receiver's timers."""
     engine, invariant = node.replica._core._engine, "a_busy_frame_only_postpones"
-    on_busy = engine.on_busy
+    on_busy = engine.detector.on_busy
 
     def timers() -> object:
-        return engine.election_due_ms(), [state.busy_until_ms for state in engine.peers.values()]
+        return engine.election.due_ms(), [
+            state.busy_until_ms for state in engine.members.peers.values()
+        ]
 
     def watched(item: PeerBusy) -> None:
         node.cluster.invariants.checks[invariant] += 1
-        before, was_sticky = timers(), engine.is_sticky()
+        before, was_sticky = timers(), engine.election.is_sticky()
         on_busy(item)
-        if item.term != engine.term and timers() != before:
-            raise Violation(f"{node.name} in term {engine.term} heeds {item}", invariant=invariant)
-        if was_sticky and not engine.is_sticky():
+        if item.term != engine.raft.term and timers() != before:
+            raise Violation(
+                f"{node.name} in term {engine.raft.term} heeds {item}", invariant=invariant
+            )
+        if was_sticky and not engine.election.is_sticky():
             raise Violation(f"{node.name} would vote at once after {item}", invariant=invariant)
 
-    engine.on_busy = watched
+    engine.detector.on_busy = watched
 
 
 def _watch_own_stalls(node: SimNode) -> None:
     """Check the read lease directly, because reads rarely hit an overlong one."""
     engine, invariant = node.replica._core._engine, "a_stall_extends_no_read_lease"
-    excuse_stall = engine.excuse_stall
+    excuse_stall = engine.detector.excuse_stall
 
     def watched(stalled_ms: int) -> None:
         node.cluster.invariants.checks[invariant] += 1
-        before_ms = engine.lease_end_ms()
+        before_ms = engine.reads.lease_end_ms()
         excuse_stall(stalled_ms)
-        if engine.lease_end_ms() > before_ms:
+        if engine.reads.lease_end_ms() > before_ms:
             raise Violation(f"{node.name} keeps its lease for {stalled_ms} ms", invariant=invariant)
 
-    engine.excuse_stall = watched
+    engine.detector.excuse_stall = watched
 
 
 class StallNemesis:

@@ -17,12 +17,21 @@ from typing import Any
 
 from raftkv.engine import core as core_module
 from raftkv.engine.core import RaftCore, join_log
+from raftkv.engine.election import Election
+from raftkv.engine.engine import Engine
+from raftkv.engine.failure_detector import FailureDetector
+from raftkv.engine.follower import Follower
+from raftkv.engine.library import CANDIDATE, Raft
+from raftkv.engine.local_node import LocalNode
 from raftkv.engine.log import RaftLog
+from raftkv.engine.membership import Membership, PeerState
+from raftkv.engine.membership_changes import MembershipChanges
 from raftkv.engine.messages import Append, AppendReply, Heartbeat, VoteReply, WireEntry
-from raftkv.engine.ready import OutgoingMessage, ProposalOutcome, Ready, RecoveredLog
-from raftkv.engine.syncobj_library import CANDIDATE
-from raftkv.engine.syncobj_snapshot import SnapshotOverrides
-from raftkv.engine.syncobj_state import EngineState, PeerState
+from raftkv.engine.proposals import Proposals
+from raftkv.engine.read_index import ReadIndex
+from raftkv.engine.ready import OutgoingMessage, ProposalOutcome, ReadsReady, Ready, RecoveredLog
+from raftkv.engine.replication import Replication
+from raftkv.engine.rounds import Rounds
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.store import KvStore
@@ -43,6 +52,7 @@ from raftkv.types import (
     SnapshotMeta,
     WriteSequence,
 )
+from tests.support.engine.parts import core_with
 from tests.support.sim.planted import (
     acl,
     chunks,
@@ -86,16 +96,12 @@ def _mutant(name: str, rule: str) -> Callable[[Plant], Plant]:
     return add
 
 
-def _core_of(engine: type[SnapshotOverrides]) -> type[RaftCore]:
-    return type("MutantCore", (RaftCore,), {"engine_class": engine})
+def _engine(name: str, rule: str, *others: type) -> Callable[[type], type]:
+    """Register a subclass of a part of the engine, and any other parts, as a planted bug."""
 
-
-def _engine(name: str, rule: str) -> Callable[[type[SnapshotOverrides]], type[SnapshotOverrides]]:
-    """Register an engine subclass as a planted bug."""
-
-    def add(engine: type[SnapshotOverrides]) -> type[SnapshotOverrides]:
-        _mutant(name, rule)(lambda: contextlib.nullcontext(_core_of(engine)))
-        return engine
+    def add(part: type) -> type:
+        _mutant(name, rule)(lambda: contextlib.nullcontext(core_with(part, *others)))
+        return part
 
     return add
 
@@ -127,72 +133,68 @@ def patched(owner: Any, **replacements: Any) -> Iterator[type[RaftCore]]:
 
 
 @_engine("A", "replies from another term are ignored")
-class _RepliesWithoutTerm(SnapshotOverrides):
+class _RepliesWithoutTerm(Replication):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
-        index = min(message.index, self.log.last_index) if message.success else message.index
-        round_ = min(message.round, self.round)
-        reply = AppendReply(self.term, round_, message.success, index, message.full)
-        SnapshotOverrides.on_append_reply(self, node_id, reply)
+        index = min(message.index, self._log.last_index) if message.success else message.index
+        round_ = min(message.round, self._rounds.latest)
+        reply = AppendReply(self._raft.term, round_, message.success, index, message.full)
+        super().on_append_reply(node_id, reply)
 
 
 @_engine("B", "a follower truncates only from the first real conflict")
-class _TruncatesAlways(SnapshotOverrides):
+class _TruncatesAlways(Follower):
     """Truncates everything after the previous index and lowers the commit index, like PySyncObj."""
 
     def _skip_held(self, entries: list[WireEntry], previous: int) -> tuple[list[WireEntry], int]:
-        if not entries and previous < self.log.last_index:
-            self._SyncObj__deleteEntriesFrom(previous + 1)
+        if not entries and previous < self._log.last_index:
+            self._raft._SyncObj__deleteEntriesFrom(previous + 1)
+            self._members.on_truncated(previous + 1)
         return entries, previous
 
-    def _add(self, node_id: NodeId, entries: list[WireEntry], previous: int) -> None:
-        commit = self.commit_index
-        self._SyncObj__raftCommitIndex = Index(0)
-        SnapshotOverrides._add(self, node_id, entries, previous)
-        self._SyncObj__raftCommitIndex = min(commit, self.log.last_index)
+    def _check_uncommitted(self, node_id: NodeId, conflict: int) -> None:
+        pass
 
 
 # N1's heartbeats carry the commit index in the bits above the round number.
 _COMMIT_SHIFT = 40
 
 
-@_engine("N1", "a message that did not verify the log commits nothing")
-class _CommitsUnverified(SnapshotOverrides):
+class _TrustsHeartbeats(Follower):
+    def on_heartbeat(self, node_id: NodeId, message: Heartbeat) -> None:
+        commit, round_ = divmod(message.round, 1 << _COMMIT_SHIFT)
+        super().on_heartbeat(node_id, Heartbeat(message.term, round_))
+        commit = min(commit, self._log.last_index)
+        if message.term == self._raft.term and commit > self._raft.commit_index:
+            self._members.commit(Index(commit))
+
+
+@_engine("N1", "a message that did not verify the log commits nothing", _TrustsHeartbeats)
+class _CommitsUnverified(LocalNode):
     """Heartbeats carry the commit index, which followers trust even while a snapshot streams in."""
 
     def send(self, node_id: NodeId, message: Any, depends: WriteSequence | None = None) -> None:
-        if type(message) is Heartbeat and self.is_leader:
-            message = Heartbeat(message.term, message.round | self.commit_index << _COMMIT_SHIFT)
-        SnapshotOverrides.send(self, node_id, message, depends)
-
-    def on_heartbeat(self, node_id: NodeId, message: Heartbeat) -> None:
-        commit, round_ = divmod(message.round, 1 << _COMMIT_SHIFT)
-        SnapshotOverrides.on_heartbeat(self, node_id, Heartbeat(message.term, round_))
-        commit = min(commit, self.log.last_index)
-        if message.term == self.term and commit > self.commit_index:
-            self.set_commit(Index(commit))
+        if type(message) is Heartbeat and self.engine.raft.is_leader:
+            message = Heartbeat(
+                message.term, message.round | self.engine.raft.commit_index << _COMMIT_SHIFT
+            )
+        super().send(node_id, message, depends)
 
 
 # Maximum number of messages per burst.
 _BURST = 50
 
 
-@_engine("N4", "a burst of rejections rewinds the next index only once")
-class _RewindsAgain(SnapshotOverrides):
-    """Restores PySyncObj's rejections, its handling of them, and its uninterrupted bursts."""
-
-    def _next_hint(self, previous: int, held_term: int | None) -> int:
-        return self.log.last_index + 1 if held_term is None else previous
-
+class _SendsBursts(Replication):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
-        if self.is_leader and message.term == self.term and not message.success:
-            self.peers[node_id].rewind_round = -1
-        SnapshotOverrides.on_append_reply(self, node_id, message)
+        if self._raft.is_leader and message.term == self._raft.term and not message.success:
+            self._members.peers[node_id].rewind_round = -1
+        super().on_append_reply(node_id, message)
 
     def broadcast(self) -> None:
-        if self.now_ms < self.heartbeat_due_ms and not self.round_requested:
+        if self._local.now_ms < self.heartbeat_due_ms and not self._rounds.requested:
             return
-        SnapshotOverrides.broadcast(self)
-        for node_id, state in self.peers.items():
+        super().broadcast()
+        for node_id, state in self._members.peers.items():
             for _ in range(_BURST):
                 if state.connected and state.reached and not state.wants_snapshot:
                     self._send_to(node_id, state, due=False)
@@ -201,25 +203,34 @@ class _RewindsAgain(SnapshotOverrides):
         return False
 
 
+@_engine("N4", "a burst of rejections rewinds the next index only once", _SendsBursts)
+class _RewindsAgain(Follower):
+    """Restores PySyncObj's rejections, its handling of them, and its uninterrupted bursts."""
+
+    def _next_hint(self, previous: int, held_term: int | None) -> int:
+        return self._log.last_index + 1 if held_term is None else previous
+
+
 @_engine("old terms", "entries of earlier terms are not committed by counting copies")
-class _OldTermCommits(SnapshotOverrides):
+class _OldTermCommits(Replication):
     def advance_commit(self) -> None:
-        matches = [self.match_indexes[state.node] for state in self.counted_peers()]
-        candidate = self.quorum_value(matches, self.log.durable_index())
-        if candidate > self.commit_index:
-            self.set_commit(Index(candidate))
-            self._SyncObj__leaderCommitIndex = candidate
-            self.refresh_admission()
+        matches = [
+            self._raft.match_indexes[state.node] for state in self._members.quorum_view.peers
+        ]
+        candidate = self._members.quorum_value(matches, self._log.durable_index())
+        if candidate > self._raft.commit_index:
+            self._members.commit(Index(candidate))
+            self._raft.leader_commit_index = candidate
 
 
 @_engine("early discard", "a write fails definitely only if no later leader can commit it")
-class _DiscardsEarly(SnapshotOverrides):
-    def answer_lost_proposals(self) -> None:
-        known = len(self.ready.outcomes)
-        SnapshotOverrides.answer_lost_proposals(self)
-        self.ready.outcomes[known:] = [
+class _DiscardsEarly(Proposals):
+    def answer_lost(self) -> None:
+        known = len(self._local.ready.outcomes)
+        super().answer_lost()
+        self._local.ready.outcomes[known:] = [
             ProposalOutcome(one.token, True, "entry discarded")
-            for one in self.ready.outcomes[known:]
+            for one in self._local.ready.outcomes[known:]
         ]
 
 
@@ -238,13 +249,13 @@ _mutant("sent early", "a message is sent only after the state it depends on is s
 
 
 @_engine("sync in flight", "an entry resent while its sync is in flight is not acknowledged")
-class _AcknowledgesWhatIsInFlight(SnapshotOverrides):
+class _AcknowledgesWhatIsInFlight(Follower):
     """An acknowledgement waits only for the writes of the current step."""
 
     def _acknowledge(self, node_id: NodeId, message: Append, index: Index) -> None:
-        depends = self.log.hard_state_sequence
-        if self.log.records:
-            depends = self.log.acknowledgement_depends(index)
+        depends = self._log.hard_state_sequence
+        if self._log.records:
+            depends = self._log.acknowledgement_depends(index)
         self._reply(node_id, message.round, success=True, index=index, depends=depends)
 
 
@@ -278,41 +289,36 @@ _mutant("durable by index", "durability is tracked by write sequence, never by i
 
 
 @_engine("own copy", "a leader counts itself only up to its durable index")
-class _CountsUnsynced(SnapshotOverrides):
+class _CountsUnsynced(Replication):
     def advance_commit(self) -> None:
-        self.log.durable_index = lambda: self.log.last_index  # type: ignore[method-assign]
-        SnapshotOverrides.advance_commit(self)
+        self._log.durable_index = lambda: self._log.last_index  # type: ignore[method-assign]
+        super().advance_commit()
 
 
 # Commit indexes stored outside the logs, by disk id.
 HINTS: dict[str, int] = {}
 
 
-class _BelievesTheHint(SnapshotOverrides):
+class _BelievesTheHint(Proposals):
     """Treats any entry at or below the hint as committed, like PySyncObj's apply loop."""
 
     hint = 0
 
-    def set_commit(self, index: Index) -> None:
-        SnapshotOverrides.set_commit(self, index)
-        HINTS[self.disk_id] = max(index, HINTS.get(self.disk_id, 0))
-
-    def _SyncObj__applyLogEntries(self) -> bool:
-        index = min(self.hint, self.log.last_index)
-        if index > self.commit_index:
-            self.set_commit(Index(index))
-        return SnapshotOverrides._SyncObj__applyLogEntries(self)
+    def apply_committed(self) -> None:
+        index = min(self.hint, self._log.last_index)
+        if index > self._raft.commit_index:
+            self.engine.members.commit(Index(index))
+        HINTS[self._local.disk_id] = max(self._raft.commit_index, HINTS.get(self._local.disk_id, 0))
+        super().apply_committed()
 
 
 @_core("hint", "the commit hint is stored in the log's frames and clamped to its end")
-class _HintBesideLogCore(RaftCore):
+class _HintBesideLogCore(core_with(_BelievesTheHint)):
     """Stores the hint outside the log, like PySyncObj's `.meta` file, and trusts it."""
-
-    engine_class = _BelievesTheHint
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._engine.hint = HINTS.get(arguments["disk_id"], 0)
+        self._engine.proposals.hint = HINTS.get(arguments["disk_id"], 0)
 
 
 # ----------------------------------------------------------- restart, snapshots
@@ -340,44 +346,44 @@ _mutant("N2", "a log that covers the snapshot keeps its tail at restart")(
 
 
 @_engine("SN back", "a snapshot older than the current state is never installed")
-class _InstallsBackwards(SnapshotOverrides):
+class _InstallsBackwards(Engine):
     def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
-        if meta.index < self.commit_index:
-            self._SyncObj__raftCommitIndex = Index(0)
+        if meta.index < self.raft.commit_index:
+            self.raft.commit_index = Index(0)
             self.log.restart(meta.index, meta.term)
-        SnapshotOverrides.on_snapshot_received(self, node_id, meta)
+        super().on_snapshot_received(node_id, meta)
 
 
-@_engine("SN tail", "a snapshot is acknowledged with its own index, whatever tail is kept")
-class _AcknowledgesTheTail(SnapshotOverrides):
-    _whole_tail = False
-
-    def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
-        self._whole_tail = True
-        SnapshotOverrides.on_snapshot_received(self, node_id, meta)
-        self._whole_tail = False
-
-    def send(self, node_id: NodeId, message: Any, depends: WriteSequence | None = None) -> None:
-        if self._whole_tail:
-            message = AppendReply(self.term, 0, True, self.log.last_index, self.disk_full)
-            depends = self.log.acknowledgement_depends(self.log.last_index)
-        SnapshotOverrides.send(self, node_id, message, depends)
-
+class _ClampsAcknowledgements(Replication):
     def on_append_reply(self, node_id: NodeId, message: AppendReply) -> None:
-        if message.success and message.index > self.log.last_index:
+        if message.success and message.index > self._log.last_index:
             message = AppendReply(
-                message.term, message.round, True, self.log.last_index, message.full
+                message.term, message.round, True, self._log.last_index, message.full
             )
-        SnapshotOverrides.on_append_reply(self, node_id, message)
+        super().on_append_reply(node_id, message)
+
+
+@_engine(
+    "SN tail",
+    "a snapshot is acknowledged with its own index, whatever tail is kept",
+    _ClampsAcknowledgements,
+)
+class _AcknowledgesTheTail(Engine):
+    def on_snapshot_received(self, node_id: NodeId, meta: SnapshotMeta) -> None:
+        super().on_snapshot_received(node_id, meta)
+        if node_id in self.members.peers:
+            self.local.ready.messages.pop()
+            reply = AppendReply(self.raft.term, 0, True, self.log.last_index, self.local.disk_full)
+            self.local.send(node_id, reply, self.log.acknowledgement_depends(self.log.last_index))
 
 
 # ------------------------------------------------------------------- membership
 
 
 @_engine("N3", "one membership change at a time")
-class _ManyChanges(SnapshotOverrides):
+class _ManyChanges(MembershipChanges):
     def temporary_refusal(self, change: MembershipChange) -> str:
-        refusal = SnapshotOverrides.temporary_refusal(self, change)
+        refusal = super().temporary_refusal(change)
         if refusal != "another membership change is not committed yet":
             return refusal
         if change.kind is ChangeKind.PROMOTE:
@@ -387,56 +393,56 @@ class _ManyChanges(SnapshotOverrides):
         return self._quorum_refusal(change)
 
     def propose_configuration(self, configuration: Configuration) -> bool:
-        if not self.is_leader or self.commit_index < self.noop_index:
+        if not self._raft.is_leader or self._raft.commit_index < self._raft.noop_index:
             return False
         self._append_configuration(configuration)
         return True
 
 
-class _ConfigurationsOnceApplied(SnapshotOverrides):
+class _ConfigurationsOnceApplied(Proposals):
     unapplied: tuple[tuple[Index, Configuration], ...] = ()
 
-    def _SyncObj__applyLogEntries(self) -> bool:
-        backlog = SnapshotOverrides._SyncObj__applyLogEntries(self)
-        while self.unapplied and self.unapplied[0][0] <= self.applied_index:
+    def apply_committed(self) -> None:
+        super().apply_committed()
+        while self.unapplied and self.unapplied[0][0] <= self._raft.applied_index:
             index, configuration = self.unapplied[0]
             self.unapplied = self.unapplied[1:]
-            if index > self.configurations.last_index:
-                self.configurations.append(index, configuration)
-                self.refresh_members()
-        return backlog
+            if index > self.engine.members.configurations.last_index:
+                self.engine.members.configurations.append(index, configuration)
+                self.engine.members.refresh()
 
+
+class _TruncatesUnapplied(Raft):
     def _SyncObj__deleteEntriesFrom(self, fromIDx: int) -> None:
-        SnapshotOverrides._SyncObj__deleteEntriesFrom(self, fromIDx)
-        self.unapplied = tuple(one for one in self.unapplied if one[0] < fromIDx)
+        super()._SyncObj__deleteEntriesFrom(fromIDx)
+        part = self.engine.proposals
+        part.unapplied = tuple(one for one in part.unapplied if one[0] < fromIDx)
 
 
 @_core("K", "after a restart the configuration is the last one in the log")
-class _ConfigurationOnceAppliedCore(RaftCore):
-    engine_class = _ConfigurationsOnceApplied
-
+class _ConfigurationOnceAppliedCore(core_with(_ConfigurationsOnceApplied, _TruncatesUnapplied)):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         engine: Any = self._engine
-        history = engine.configurations
-        known = [one for one in history._stack if one[0] <= engine.applied_index]
-        engine.unapplied = tuple(history._stack[len(known) :])
+        history = engine.members.configurations
+        known = [one for one in history._stack if one[0] <= engine.raft.applied_index]
+        engine.proposals.unapplied = tuple(history._stack[len(known) :])
         history._stack = known or history._stack[:1]
         history.last_index, history.in_force = history._stack[-1]
-        engine.refresh_members()
+        engine.members.refresh()
 
 
 @_engine("no rollback", "a truncation rolls back the active configuration")
-class _KeepsTruncatedConfigurations(SnapshotOverrides):
-    def _SyncObj__deleteEntriesFrom(self, fromIDx: int) -> None:
-        EngineState._SyncObj__deleteEntriesFrom(self, fromIDx)
+class _KeepsTruncatedConfigurations(Membership):
+    def on_truncated(self, first: int) -> None:
+        pass
 
 
 @_engine("wiped votes", "a node whose disk was wiped neither votes nor counts toward a quorum")
-class _AnyDisk(SnapshotOverrides):
+class _AnyDisk(Membership):
     @property
     def may_vote(self) -> bool:
-        return self.member is not None and self.member.voter
+        return self.own is not None and self.own.voter
 
     def is_named(self, node_id: NodeId, state: PeerState) -> bool:
         member = self.configurations.in_force.member(node_id)
@@ -452,25 +458,27 @@ class _AnyDisk(SnapshotOverrides):
 # -------------------------------------------------------------------- elections
 
 
-@_engine("V", "each voting member is counted once, and no other node")
-class _CountsVotes(SnapshotOverrides):
-    """Asks every node for a vote and counts every reply, like PySyncObj."""
-
-    def is_named(self, node_id: NodeId, state: PeerState) -> bool:
-        if self.role == CANDIDATE or self.prevotes is not None:
-            return True
-        return SnapshotOverrides.is_named(self, node_id, state)
-
+class _CountsEveryReply(Election):
     def _may_answer(self, message: Any) -> bool:
         return True
 
     def on_vote_reply(self, node_id: NodeId, message: VoteReply) -> None:
         self.votes_received.discard(node_id)
-        SnapshotOverrides.on_vote_reply(self, node_id, message)
+        super().on_vote_reply(node_id, message)
+
+
+@_engine("V", "each voting member is counted once, and no other node", _CountsEveryReply)
+class _CountsVotes(Membership):
+    """Asks every node for a vote and counts every reply, like PySyncObj."""
+
+    def is_named(self, node_id: NodeId, state: PeerState) -> bool:
+        if self._raft.role == CANDIDATE or self.engine.election.prevotes is not None:
+            return True
+        return super().is_named(node_id, state)
 
 
 @_engine("any log", "a vote is granted only to a candidate whose log is up to date")
-class _AnyLogWins(SnapshotOverrides):
+class _AnyLogWins(Election):
     def on_vote_request(self, node_id: NodeId, message: Any) -> None:
         longest = type(message)(
             term=message.term,
@@ -479,29 +487,29 @@ class _AnyLogWins(SnapshotOverrides):
             pre=message.pre,
             transfer=message.transfer,
         )
-        SnapshotOverrides.on_vote_request(self, node_id, longest)
+        super().on_vote_request(node_id, longest)
 
 
-class _NoPreVote(SnapshotOverrides):
+class _NoPreVote(Election):
     def _ask_for_prevotes(self) -> None:
         self.campaign()
 
 
-class _NoStickiness(SnapshotOverrides):
+class _NoStickiness(Election):
     def is_sticky(self) -> bool:
         return False
 
 
-class _NoCheckQuorum(SnapshotOverrides):
-    def _hears_quorum(self) -> bool:
+class _NoCheckQuorum(FailureDetector):
+    def hears_quorum(self) -> bool:
         return True
 
 
-class _LibraryElections(_NoPreVote, _NoStickiness, _NoCheckQuorum):
+class _LibraryElections(_NoPreVote, _NoStickiness):
     pass
 
 
-_engine("E", "pre-vote, stickiness and check-quorum together")(_LibraryElections)
+_engine("E", "pre-vote, stickiness and check-quorum together", _NoCheckQuorum)(_LibraryElections)
 _engine("E pre-vote", "a node that cannot win does not raise the term")(_NoPreVote)
 _engine("E stickiness", "a node with a live leader grants no vote")(_NoStickiness)
 _engine("E check-quorum", "a leader steps down without replies from a quorum")(_NoCheckQuorum)
@@ -510,28 +518,26 @@ _engine("E check-quorum", "a leader steps down without replies from a quorum")(_
 # ------------------------------------------------------------------------ reads
 
 
-@_core("read without no-op", "a read waits until the leader's own no-op is committed")
-class _ReadsBeforeNoop(RaftCore):
-    def _register_reads(self, ready: Ready, *, reads: bool) -> None:
-        super()._register_reads(ready, reads=reads)
-        waiting = self._reads.pending
-        if reads and waiting:
-            last = waiting.pop()
-            self._reads.register(last.ticket, self._engine.commit_index)
+@_engine("read without no-op", "a read waits until the leader's own no-op is committed")
+class _ReadsBeforeNoop(ReadIndex):
+    def register(self, *, reads: bool) -> None:
+        super().register(reads=reads)
+        if reads and self.pending:
+            self.pending[-1] = ReadsReady(self.pending[-1].ticket, self._raft.commit_index)
 
 
 @_engine("read rounds", "a read needs replies to a round begun after it arrived")
-class _AnyRoundConfirms(SnapshotOverrides):
+class _AnyRoundConfirms(Rounds):
     """Any reply that arrives after a read confirms it, even one from an earlier round."""
 
-    def _note_round(self, state: PeerState, round_: int) -> None:
-        SnapshotOverrides._note_round(self, state, self.round)
+    def note_reply(self, state: PeerState, round_: int) -> None:
+        super().note_reply(state, self.latest)
 
 
 @_engine("read without round", "a leader confirms its leadership with a quorum before a read")
-class _ReadsWithoutRound(SnapshotOverrides):
-    def confirmed_round(self) -> int:
-        return self.round
+class _ReadsWithoutRound(Rounds):
+    def confirmed(self) -> int:
+        return self.latest
 
 
 # ------------------------------------------------------------------------ apply
@@ -539,7 +545,7 @@ class _ReadsWithoutRound(SnapshotOverrides):
 
 def _apply_again(applier: Any, store: Any) -> None:
     """Mark the entry that was being applied as not applied."""
-    applier._core._engine._SyncObj__raftLastApplied = Index(store.applied_index)
+    applier._core._engine.raft.applied_index = Index(store.applied_index)
 
 
 def _resolve_uncontained(batches: InFlight, batch: Batch, results: Any) -> None:

@@ -14,13 +14,17 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
+from msgspec import structs
+
 from raftkv.backup import follow, restore
 from raftkv.backup.archive_writer import ArchiveWriter
-from raftkv.engine import syncobj_conf_change
+from raftkv.engine import membership_changes
 from raftkv.engine.core import RaftCore
-from raftkv.engine.messages import AppendReply, RoundReply
-from raftkv.engine.ready import KIND_CONFIGURATION
-from raftkv.engine.syncobj_snapshot import SnapshotOverrides
+from raftkv.engine.engine import Engine
+from raftkv.engine.follower import Follower
+from raftkv.engine.membership import Membership
+from raftkv.engine.messages import Append, Heartbeat
+from raftkv.engine.witnesses import Witnesses
 from raftkv.kv.acl.users import Users
 from raftkv.kv.catalog.opcodes import USER_OPCODES, Opcode
 from raftkv.kv.state.history import History
@@ -74,10 +78,6 @@ def _in(owner: Any, **replacements: Any) -> Plant:
     return partial(_replaced, owner, **replacements)
 
 
-def _engine(**replacements: Any) -> Plant:
-    return _in(SnapshotOverrides, **replacements)
-
-
 def _both(one: Plant, other: Plant) -> Plant:
     @contextlib.contextmanager
     def plant() -> Iterator[None]:
@@ -89,33 +89,36 @@ def _both(one: Plant, other: Plant) -> Plant:
 
 # ------------------------------------------------------------------ witnesses
 
-_APPEND_ENTRY = SnapshotOverrides.append_entry
-_ON_APPEND = SnapshotOverrides.on_append
+_ON_APPENDED = Membership.on_appended
+_ON_APPEND = Follower.on_append
 _KEEPS = WitnessStore.keeps
-_CHANGED = syncobj_conf_change.changed
+_CHANGED = membership_changes.changed
 
 
-def _drop_on_arrival(engine: Any, node_id: Any, message: Any) -> None:
-    _ON_APPEND(engine, node_id, message)
-    if engine.is_witness and engine.log.last_index > engine.commit_index > 20:
-        engine.log.restart(engine.log.last_index, engine.log.term_at(engine.log.last_index))
+def _drop_on_arrival(follower: Any, node_id: Any, message: Any) -> None:
+    _ON_APPEND(follower, node_id, message)
+    if follower._local.is_witness and follower._log.last_index > follower._raft.commit_index > 20:
+        follower._log.restart(
+            follower._log.last_index, follower._log.term_at(follower._log.last_index)
+        )
 
 
-def _ignore_later_configurations(engine: Any, command: bytes, index: int, term: int) -> None:
-    is_later = command[0] == KIND_CONFIGURATION and engine.configurations.last_index > 0
-    if engine.is_witness and is_later:
-        engine.log.add(command, index, term)
-    else:
-        _APPEND_ENTRY(engine, command, index, term)
+def _ignore_later_configurations(members: Any, command: bytes, index: int) -> None:
+    if not (members._local.is_witness and members.configurations.last_index > 0):
+        _ON_APPENDED(members, command, index)
 
 
-def _acknowledge_without_space(engine: Any, node_id: Any, message: Any) -> None:
+def _acknowledge_without_space(follower: Any, node_id: Any, message: Any) -> None:
     """Confirm the entries as if only their index and term mattered."""
-    if engine.is_witness and engine.disk_full and message.term == engine.term:
+    if (
+        follower._local.is_witness
+        and follower._local.disk_full
+        and message.term == follower._raft.term
+    ):
         index = Index(message.prev_index + len(message.entries))
-        engine._reply(node_id, message.round, success=True, index=index)
+        follower._reply(node_id, message.round, success=True, index=index)
     else:
-        _ON_APPEND(engine, node_id, message)
+        _ON_APPEND(follower, node_id, message)
 
 
 def _keeps_without(*opcodes: int) -> Plant:
@@ -134,37 +137,34 @@ def _demote_to_learner(configuration: Configuration, change: Any) -> Configurati
 
 
 def _refusal_except(role: MemberRole) -> Callable[..., str]:
-    refusal = syncobj_conf_change.role_refusal
+    refusal = membership_changes.role_refusal
     return lambda member, kind: "" if member.role is role else refusal(member, kind)
 
 
 # ------------------------------------------------------------------ observers
 
 _CONTACTS = RaftCore.contacts.fget
-_SEND = SnapshotOverrides.send
-_IS_NAMED = SnapshotOverrides.is_named
+_RECEIVE = Engine._receive
+_IS_NAMED = Membership.is_named
 
 
 def _only_data_voters(core: Any) -> Any:
     contacts = _CONTACTS(core)
-    if not core._engine.is_observer:
+    if not core._engine.members.is_observer:
         return contacts
     return tuple(one for one in contacts if one.role is MemberRole.VOTER or one.id == core.node_id)
 
 
-def _without_rounds(engine: Any, node_id: Any, message: Any, *rest: Any) -> None:
-    if engine.is_observer and type(message) is AppendReply and message.success:
-        message = AppendReply(
-            term=message.term, round=0, success=True, index=message.index, full=message.full
-        )
-    if not (engine.is_observer and type(message) is RoundReply):
-        _SEND(engine, node_id, message, *rest)
+def _without_rounds(engine: Any, node_id: Any, message: Any) -> None:
+    if engine.members.is_observer and type(message) in (Append, Heartbeat):
+        message = structs.replace(message, round=0)
+    _RECEIVE(engine, node_id, message)
 
 
-def _observers_count(engine: Any, node_id: Any, state: Any) -> bool:
-    member = engine.configurations.in_force.member(node_id)
+def _observers_count(members: Any, node_id: Any, state: Any) -> bool:
+    member = members.configurations.in_force.member(node_id)
     is_observer = member is not None and member.role is MemberRole.OBSERVER
-    return is_observer or _IS_NAMED(engine, node_id, state)
+    return is_observer or _IS_NAMED(members, node_id, state)
 
 
 def _add_as_observer(configuration: Configuration, change: Any) -> Configuration:
@@ -277,32 +277,32 @@ _WHOLE = "committed_entries_are_whole_on_enough_disks"
 BUGS = {
     "witness drops early": Bug(
         "a witness keeps an entry whole until a quorum's number of data voters hold it",
-        _engine(strippable_index=lambda engine: engine.commit_index),
+        _in(Witnesses, strippable_index=lambda part: part._raft.commit_index),
         situations.leader_lost_beside_a_witness, 0, _WHOLE,
     ),
     "witness drops uncommitted": Bug(
         "a witness drops only committed entries",
-        _engine(on_append=_drop_on_arrival),
+        _in(Follower, on_append=_drop_on_arrival),
         _ONE_DISK, 1, "a_witness_drops_only_committed_entries",
     ),
     "witness never drops": Bug(
         "a witness drops what enough data voters hold",
-        _engine(strippable_index=lambda _engine: Index(0)),
+        _in(Witnesses, strippable_index=lambda _part: Index(0)),
         situations.observer_beside_a_witness, 0, "a_witness_drops_what_data_voters_hold",
     ),
     "witness skips": Bug(
         "a witness skips by snapshot only to an index that enough data voters hold",
-        _engine(may_skip_to=lambda _engine, _node, _index: True),
+        _in(Witnesses, may_skip_to=lambda _part, _node, _index: True),
         situations.witness_needs_a_snapshot, 0, _WHOLE,
     ),
     "witness configurations": Bug(
         "a witness keeps every configuration",
-        _engine(append_entry=_ignore_later_configurations),
+        _in(Membership, on_appended=_ignore_later_configurations),
         _ROLES, 0, "the_last_configuration_is_in_force",
     ),
     "witness full": Bug(
         "a witness with a full disk acknowledges nothing",
-        _engine(on_append=_acknowledge_without_space),
+        _in(Follower, on_append=_acknowledge_without_space),
         situations.witness_fills_up, 0, "committed_means_durable_on_a_quorum",
     ),
     "witness users": Bug(
@@ -318,7 +318,7 @@ BUGS = {
     "witness demoted": Bug(
         "a witness changes its role only by removal",
         _in(
-            syncobj_conf_change,
+            membership_changes,
             role_refusal=_refusal_except(MemberRole.WITNESS), changed=_demote_to_learner,
         ),
         situations.member_commands, 0, "roles_change_only_by_promotion",
@@ -327,13 +327,13 @@ BUGS = {
         "the data voters alone are enough for a quorum",
         _both(
             _in(Configuration, shortage=""),
-            _engine(stripped_entries_refusal=lambda _engine, _result, _node: ""),
+            _in(Witnesses, stripped_entries_refusal=lambda _part, _result, _node: ""),
         ),
         situations.member_commands, 0, "data_voters_form_a_quorum",
     ),
     "holders removed": Bug(
         "the data voters that hold what a witness has dropped are not all removed",
-        _engine(stripped_entries_refusal=lambda _engine, _result, _node: ""),
+        _in(Witnesses, stripped_entries_refusal=lambda _part, _result, _node: ""),
         situations.shrinking_past_a_laggard, 0, _WHOLE,
     ),
     "witness serves": Bug(
@@ -343,7 +343,7 @@ BUGS = {
     ),
     "witness stays leader": Bug(
         "an elected witness brings a data voter up to date and hands over",
-        _engine(hand_over=lambda _engine: None),
+        _in(Witnesses, hand_over=lambda _part: None),
         situations.leader_lost_beside_a_witness, 0, "a_quorum_serves",
     ),
     "observer links": Bug(
@@ -353,17 +353,17 @@ BUGS = {
     ),
     "observer rounds": Bug(
         "an observer answers rounds, which bounded reads need",
-        _engine(send=_without_rounds),
+        _in(Engine, _receive=_without_rounds),
         situations.observer_beside_a_witness, 0, "an_observer_serves_reads",
     ),
     "observer counts": Bug(
         "an observer never counts towards a quorum",
-        _engine(is_named=_observers_count),
+        _in(Membership, is_named=_observers_count),
         situations.observer_beside_a_witness, 0, "committed_means_durable_on_a_quorum",
     ),
     "observer demoted": Bug(
         "an observer changes its role only by removal",
-        _in(syncobj_conf_change, role_refusal=_refusal_except(MemberRole.OBSERVER)),
+        _in(membership_changes, role_refusal=_refusal_except(MemberRole.OBSERVER)),
         situations.member_commands, 0, "roles_change_only_by_promotion",
     ),
     "sixteen members": Bug(
@@ -373,7 +373,7 @@ BUGS = {
     ),
     "added as observer": Bug(
         "a member that is added without a role is a learner",
-        _in(syncobj_conf_change, changed=_add_as_observer),
+        _in(membership_changes, changed=_add_as_observer),
         situations.member_commands, 0, "member_commands_keep_their_meaning",
     ),
     "recover longest": Bug(

@@ -6,42 +6,43 @@ from collections.abc import Callable
 from typing import Any
 
 from raftkv.engine.core import RaftCore
+from raftkv.engine.election import Election
+from raftkv.engine.membership import PeerState
 from raftkv.engine.messages import Freshness
-from raftkv.engine.syncobj_snapshot import SnapshotOverrides
-from raftkv.engine.syncobj_state import PeerState
+from raftkv.engine.read_index import ReadIndex
+from raftkv.engine.rounds import Rounds
+from raftkv.engine.staleness import Staleness
 from raftkv.replica.read_path import ReadPath, _TokenCompletion
 from raftkv.types import Index, NodeId
 
-Engine = type[SnapshotOverrides]
 
-
-class _LeaseOutlivesTransfer(SnapshotOverrides):
+class _LeaseOutlivesTransfer(ReadIndex):
     def lease_end_ms(self) -> int:
-        if not self.is_leader:
+        if not self._raft.is_leader:
             return 0
-        ends = [self._refuses_until_ms(state) for state in self.counted_peers()]
-        return self.quorum_value(ends, 1 << 62)
+        ends = [self._refuses_until_ms(state) for state in self._members.quorum_view.peers]
+        return self._members.quorum_value(ends, 1 << 62)
 
 
-class _VotesAfterStart(SnapshotOverrides):
+class _VotesAfterStart(Election):
     @property
     def start_refusal_ms(self) -> int:
         return 0
 
 
-class _LeaseFromArrival(SnapshotOverrides):
+class _LeaseFromArrival(Rounds):
     """The lease counts from the arrival of a reply, not from the start of its round."""
 
-    def _note_round(self, state: PeerState, round_: int) -> None:
-        SnapshotOverrides._note_round(self, state, round_)
-        self.round_begun_ms[round_ % len(self.round_begun_ms)] = self.now_ms
+    def note_reply(self, state: PeerState, round_: int) -> None:
+        super().note_reply(state, round_)
+        self.begun_ms[round_ % len(self.begun_ms)] = self._local.now_ms
 
 
-class _LeaseWithoutVotes(SnapshotOverrides):
+class _LeaseWithoutVotes(ReadIndex):
     """A leader trusts its lease as long as it leads."""
 
     def lease_end_ms(self) -> int:
-        return 1 << 62 if self.is_leader else 0
+        return 1 << 62 if self._raft.is_leader else 0
 
 
 class _LeaseBeforeNoop(RaftCore):
@@ -50,30 +51,30 @@ class _LeaseBeforeNoop(RaftCore):
         return self.is_leader
 
 
-class _IndexWithoutRound(SnapshotOverrides):
+class _IndexWithoutRound(ReadIndex):
     """A leader returns a read index without confirming its leadership."""
 
-    def begin_index_round(self, round_: int, index: Index) -> None:
-        SnapshotOverrides.begin_index_round(self, round_, index)
-        self.answer_index_requests(round_)
+    def _begin_index_round(self, round_: int, index: Index) -> None:
+        super()._begin_index_round(round_, index)
+        self._answer_index_requests(round_)
 
 
-class _FreshSinceHeard(SnapshotOverrides):
+class _FreshSinceHeard(Staleness):
     """Staleness counts from the arrival of the freshness proof."""
 
     def on_freshness(self, node_id: NodeId, message: Freshness) -> None:
-        self._heard.append(self._heard[-1]._replace(round=0, at_ms=self.now_ms))
-        SnapshotOverrides.on_freshness(self, node_id, message)
+        self._heard.append(self._heard[-1]._replace(round=0, at_ms=self._local.now_ms))
+        super().on_freshness(node_id, message)
 
 
-class _FreshUnconfirmed(SnapshotOverrides):
+class _FreshUnconfirmed(Staleness):
     """A leader sends freshness proofs without a confirming round."""
 
     def prove_freshness(self) -> None:
-        kept = self.confirmed_round
-        self.confirmed_round = lambda: self.round  # type: ignore[method-assign]
-        SnapshotOverrides.prove_freshness(self)
-        self.confirmed_round = kept  # type: ignore[method-assign]
+        kept = self._rounds.confirmed
+        self._rounds.confirmed = lambda: self._rounds.latest  # type: ignore[method-assign]
+        super().prove_freshness()
+        self._rounds.confirmed = kept  # type: ignore[method-assign]
 
 
 def _read_unguarded(levels: Any, command: Any, _bound_ms: Any, _floor_index: Any) -> object:
@@ -92,7 +93,7 @@ def _take_own_token(levels: Any, slot: Any, *, ask: bool) -> None:
 
 
 def plant_all(
-    engine: Callable[[str, str], Callable[[Engine], Engine]],
+    engine: Callable[[str, str], Callable[[type], type]],
     core: Callable[[str, str], Callable[[type[RaftCore]], type[RaftCore]]],
     mutant: Callable[[str, str], Callable[[Any], Any]],
     patched: Callable[..., Any],

@@ -7,15 +7,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from raftkv.engine.failure_detector import FailureDetector
 from raftkv.engine.messages import Append
 from raftkv.engine.ready import PeerBusy
-from raftkv.engine.syncobj_snapshot import SnapshotOverrides
+from raftkv.engine.replication import Replication
 from raftkv.replica.runtime.stalls import Stalls
 from raftkv.replica.writes.proposals import Batches
 from raftkv.seams import READ_TIMEOUT
 from raftkv.types import NodeId
 
-Engine = type[SnapshotOverrides]
 _TICK = Stalls.tick
 
 
@@ -25,54 +25,62 @@ def _tick_and_raise(stalls: Any) -> None:
         raise stalls.current.failure
 
 
-class _NoticeBroadcasts(SnapshotOverrides):
+class _NoticeBroadcasts(Replication):
     """A tick sends the commit index with a full broadcast, as a step would."""
 
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
-        self.broadcast_requested = True
+        self._raft.broadcast_requested = True
         self.broadcast()
         return []
 
 
-class _BusyInAnyTerm(SnapshotOverrides):
+class _BusyInAnyTerm(FailureDetector):
     def on_busy(self, item: PeerBusy) -> None:
-        SnapshotOverrides.on_busy(self, item._replace(term=self.term))
+        super().on_busy(item._replace(term=self._raft.term))
 
 
-class _BusyConfirms(SnapshotOverrides):
+class _BusyConfirms(FailureDetector):
     """A follower's busy frame counts as a reply to the current round."""
 
     def on_busy(self, item: PeerBusy) -> None:
-        SnapshotOverrides.on_busy(self, item)
-        if self.is_leader and item.term == self.term and item.node in self.peers:
-            self._note_round(self.peers[item.node], self.round)
+        super().on_busy(item)
+        if (
+            self._raft.is_leader
+            and item.term == self._raft.term
+            and item.node in self._members.peers
+        ):
+            self.engine.rounds.note_reply(self._members.peers[item.node], self.engine.rounds.latest)
 
 
-class _EndOfHoldFreesTheVote(SnapshotOverrides):
+class _EndOfHoldFreesTheVote(FailureDetector):
     def hold(self, node_id: NodeId, hold_ms: int) -> None:
-        SnapshotOverrides.hold(self, node_id, hold_ms)
-        if not hold_ms and node_id == self.leader_id:
-            self.leader_contact_ms -= self.settings.election_timeout_min_ms
-            self.peers[node_id].busy_until_ms = self.leader_contact_ms
+        super().hold(node_id, hold_ms)
+        if not hold_ms and node_id == self._raft.leader_id:
+            self.leader_contact_ms -= self._settings.election_timeout_min_ms
+            self._members.peers[node_id].busy_until_ms = self.leader_contact_ms
 
 
-class _StallExtendsLease(SnapshotOverrides):
+class _StallExtendsLease(FailureDetector):
     def excuse_stall(self, stalled_ms: int) -> None:
-        SnapshotOverrides.excuse_stall(self, stalled_ms)
-        self.round_begun_ms = [begun_ms + stalled_ms for begun_ms in self.round_begun_ms]
+        super().excuse_stall(stalled_ms)
+        self.engine.rounds.begun_ms = [
+            begun_ms + stalled_ms for begun_ms in self.engine.rounds.begun_ms
+        ]
 
 
-class _StallKeepsFresh(SnapshotOverrides):
+class _StallKeepsFresh(FailureDetector):
     def excuse_stall(self, stalled_ms: int) -> None:
-        SnapshotOverrides.excuse_stall(self, stalled_ms)
-        for place, proof in enumerate(list(self._proofs)):
-            self._proofs[place] = proof._replace(since_ms=proof.since_ms + stalled_ms)
+        super().excuse_stall(stalled_ms)
+        for place, proof in enumerate(list(self.engine.staleness._proofs)):
+            self.engine.staleness._proofs[place] = proof._replace(
+                since_ms=proof.since_ms + stalled_ms
+            )
 
 
-class _NoticeOfNextRound(SnapshotOverrides):
+class _NoticeOfNextRound(Replication):
     def commit_notices(self) -> list[tuple[NodeId, Append]]:
-        notices = SnapshotOverrides.commit_notices(self)
-        return [(node, replace(append, round=self.round + 1)) for node, append in notices]
+        notices = super().commit_notices()
+        return [(node, replace(append, round=self._rounds.latest + 1)) for node, append in notices]
 
 
 def _refuse_what_waits(batches: Any, _stalled_ms: int) -> None:
@@ -81,7 +89,7 @@ def _refuse_what_waits(batches: Any, _stalled_ms: int) -> None:
 
 
 def plant_all(
-    engine: Callable[[str, str], Callable[[Engine], Engine]],
+    engine: Callable[[str, str], Callable[[type], type]],
     mutant: Callable[[str, str], Callable[[Any], Any]],
     patched: Callable[..., Any],
 ) -> None:

@@ -197,12 +197,12 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
     cluster, leader, follower = led(limits)
     compactor = leader.replica.snapshots.compactor
     engine = leader.replica._core._engine
-    state = engine.peers[follower.name]
+    state = engine.members.peers[follower.name]
     write(cluster, leader, 20)
     applied = Index(leader.replica.store.applied_index)
-    engine.match_indexes[state.node] = applied - 10
+    engine.raft.match_indexes[state.node] = applied - 10
     assert compactor.keep_from(applied) == applied - 9
-    engine.match_indexes[state.node] = 0
+    engine.raft.match_indexes[state.node] = 0
     bound = leader.replica._core.log.first_within(applied, 2 * limits.snapshot_log_bytes)
     assert compactor.keep_from(applied) == bound
     state.connected = False
@@ -217,7 +217,7 @@ def test_a_read_for_entries_that_a_snapshot_covers_meanwhile_is_harmless() -> No
     leader.slow_disk = 50.0
     follower.start()
     engine = leader.replica._core._engine
-    cluster.run_until(lambda: engine.peers[follower.name].reading > 0)
+    cluster.run_until(lambda: engine.members.peers[follower.name].reading > 0)
     answers: list[Any] = []
     leader.replica.snapshots.take(
         SimSlot(lambda results, failure: answers.append(results or failure))

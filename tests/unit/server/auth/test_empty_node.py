@@ -83,7 +83,9 @@ def test_no_moment_of_the_replay_is_open(restarts):
         cluster.run(20)
     # One entry for each round trip.
     engine = leader.replica._core._engine
-    engine.settings = replace(engine.settings, append_bytes_max=1, inflight_bytes_max=1)
+    engine.replication._settings = replace(
+        engine.local.settings, append_bytes_max=1, inflight_bytes_max=1
+    )
     node = next(one for one in cluster.nodes.values() if one is not leader)
     node.crash(power_cut=True)
     node.wipe()

@@ -13,7 +13,7 @@
 * The leader keeps sending to a removed node until the entry is committed and for a bounded time
   afterwards, so that the node learns of its removal.
 
-A configuration entry lists all members, and a truncation rolls it back (see `syncobj_membership`).
+A configuration entry lists all members, and a truncation rolls it back (see `engine.membership`).
 PySyncObj's own membership commands are never used.
 """
 
@@ -21,13 +21,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from raftkv.engine.ready import ChangeRequest, ProposalOutcome
-from raftkv.engine.syncobj_membership import with_disk
-from raftkv.engine.syncobj_witness import WitnessOverrides
+from raftkv.engine.configuration import encode_configuration
+from raftkv.engine.election import Election
+from raftkv.engine.failure_detector import FailureDetector
+from raftkv.engine.leader_transfer import LeaderTransfer
+from raftkv.engine.library import Raft, Waiter
+from raftkv.engine.local_node import LocalNode
+from raftkv.engine.membership import Membership
+from raftkv.engine.ready import KIND_CONFIGURATION, ChangeRequest, ProposalOutcome
+from raftkv.engine.witnesses import Witnesses
 from raftkv.types import ChangeKind, Configuration, Member, MemberRole, MembershipChange, NodeId
-
-# How long the leader keeps sending to a removed node after the removal is committed.
-REMOVAL_NOTICE_MS = 10_000
 
 
 @dataclass(slots=True)
@@ -45,29 +48,49 @@ class _CatchUp:
     kept_up: bool = False
 
 
-class ConfChangeOverrides(WitnessOverrides):
-    """Validates membership changes on the leader, and follows up on learners and removals."""
+class MembershipChanges:
+    """Validates and appends membership changes on the leader, and follows up on them."""
 
-    _catch_ups_term = -1
-    _leave_term = -1
+    def __init__(
+        self,
+        local: LocalNode,
+        raft: Raft,
+        members: Membership,
+        detector: FailureDetector,
+        election: Election,
+        transfer: LeaderTransfer,
+        witnesses: Witnesses,
+    ) -> None:
+        self._local = local
+        self._raft = raft
+        self._members = members
+        self._detector = detector
+        self._election = election
+        self._transfer = transfer
+        self._witnesses = witnesses
+        self._log = local.log
+        self._settings = local.settings
+        self._catch_ups_of_term: dict[NodeId, _CatchUp] = {}
+        self._catch_ups_term = self._leave_term = -1
 
-    # ---------------------------------------------------------------- requests
+    # ----------------------------------------------------------------- requests
 
-    def propose_change(self, request: ChangeRequest) -> None:
+    def propose(self, request: ChangeRequest) -> None:
         """Append the resulting configuration, or report that the change was definitely not made."""
         change = request.change
-        lasting = self.permanent_refusal(change) if self.is_leader else ""
+        lasting = self.permanent_refusal(change) if self._raft.is_leader else ""
         refusal = lasting or self.temporary_refusal(change)
         if refusal:
-            self.ready.outcomes.append(ProposalOutcome(request.token, True, refusal, bool(lasting)))
+            self._local.ready.outcomes.append(
+                ProposalOutcome(request.token, True, refusal, bool(lasting))
+            )
             return
-        self._append_configuration(changed(self.configurations.in_force, change))
-        waiting = self._SyncObj__commandsWaitingCommit
-        waiting[self.log.last_index].append((self.term, request.token))
+        result = changed(self._members.configurations.in_force, change)
+        self._append_configuration(result, Waiter(self._local, request.token))
 
     def permanent_refusal(self, change: MembershipChange) -> str:
         """Return the reason why a change is invalid for the current members, or "" if valid."""
-        configuration = self.configurations.in_force
+        configuration = self._members.configurations.in_force
         member = configuration.member(change.node)
         if change.kind is ChangeKind.ADD:
             if member is not None:
@@ -88,44 +111,46 @@ class ConfChangeOverrides(WitnessOverrides):
 
     def temporary_refusal(self, change: MembershipChange) -> str:
         """Return the reason why a change cannot be made yet, or "" if it can."""
-        if not self.is_leader or self.is_witness:
+        if not self._raft.is_leader or self._local.is_witness:
             return "not leader"
-        if self.transfer_target is not None:
-            return f"leadership is being transferred to {self.transfer_target}"
-        if not self.quorum_takes_entries():
+        if self._transfer.target is not None:
+            return f"leadership is being transferred to {self._transfer.target}"
+        if not self._detector.quorum_takes_entries():
             return "disk full"
-        if self.commit_index < self.noop_index:
+        if self._raft.commit_index < self._raft.noop_index:
             return "the leader is new and has not committed anything yet"
-        if self.configurations.last_index > self.commit_index:
+        if self._members.configurations.last_index > self._raft.commit_index:
             return "another membership change is not committed yet"
         if change.kind is ChangeKind.PROMOTE:
             refusal = self._promotion_refusal(change.node)
             if refusal:
                 return refusal
-        result = changed(self.configurations.in_force, change)
-        return self._quorum_refusal(change) or self.stripped_entries_refusal(result, change.node)
+        result = changed(self._members.configurations.in_force, change)
+        return self._quorum_refusal(change) or self._witnesses.stripped_entries_refusal(
+            result, change.node
+        )
 
     def _promotion_refusal(self, node_id: NodeId) -> str:
-        member = self.configurations.in_force.member(node_id)
-        state = self.peers.get(node_id)
+        member = self._members.configurations.in_force.member(node_id)
+        state = self._members.peers.get(node_id)
         if member is None or state is None or not state.connected or state.hello is None:
             return f"{node_id} is not connected"
-        if not self.fits_role(node_id, state):
+        if not self._members.fits_role(node_id, state):
             return f"the data directory of {node_id} was not created for a {member.role}"
         # The current configuration is committed at this point, and so is this disk.
         if member.disk_id != state.hello.disk_id:
             return f"the disk of {node_id} has not been admitted yet"
         catch_up = self._catch_ups.get(node_id)
         if catch_up is None or not catch_up.kept_up:
-            behind = self.log.last_index - self.match_indexes[state.node]
+            behind = self._log.last_index - self._raft.match_indexes[state.node]
             return f"{node_id} has not caught up yet: {behind} entries to go"
         return ""
 
     def _quorum_refusal(self, change: MembershipChange) -> str:
         """Reject a change that would leave no reachable quorum."""
-        configuration = changed(self.configurations.in_force, change)
+        configuration = changed(self._members.configurations.in_force, change)
         voters = configuration.voters
-        if len(voters) == len(self.configurations.in_force.voters):
+        if len(voters) == len(self._members.configurations.in_force.voters):
             return ""
         silent = [voter.id for voter in voters if not self._answers(voter.id, change.node)]
         if len(voters) - len(silent) >= configuration.quorum:
@@ -133,123 +158,150 @@ class ConfChangeOverrides(WitnessOverrides):
         return f"no quorum would be left while {', '.join(silent)} does not answer"
 
     def _answers(self, node_id: NodeId, changing: NodeId) -> bool:
-        if node_id == self.node_id:
+        if node_id == self._local.node_id:
             return True
-        state = self.peers.get(node_id)
+        state = self._members.peers.get(node_id)
         if state is None or not state.connected:
             return False
-        return node_id == changing or self.counts(node_id, state)
+        return node_id == changing or self._members.counts(node_id, state)
 
-    # ---------------------------------------------------------------- learners
+    # ------------------------------------------------------------------ entries
+
+    def propose_configuration(self, configuration: Configuration) -> bool:
+        """Append a configuration entry: one at a time, and only after the leader's no-op commits.
+
+        Returns:
+            False, without changing anything, if that is not allowed now.
+        """
+        if (
+            not self._raft.is_leader
+            or self._local.is_witness
+            or self._raft.commit_index < self._raft.noop_index
+        ):
+            return False
+        if self._members.configurations.last_index > self._raft.commit_index:
+            return False
+        self._append_configuration(configuration)
+        return True
+
+    def _append_configuration(
+        self, configuration: Configuration, waiter: Waiter | None = None
+    ) -> None:
+        command = bytes((KIND_CONFIGURATION,)) + encode_configuration(configuration)
+        self._raft.propose(command, waiter)
+        self._members.on_appended(command, self._log.last_index)
+        self._raft.broadcast_requested = True
+
+    def bootstrap_cluster(self, cluster_id: str) -> None:
+        """Append the first configuration, with the cluster id and every member's disk id."""
+        configuration = self._members.configurations.in_force
+        members = tuple(
+            replace(member, disk_id=self._disk_of(member)) for member in configuration.members
+        )
+        self._append_configuration(Configuration(cluster_id, members))
+
+    def _disk_of(self, member: Member) -> str:
+        if member.id == self._local.node_id:
+            return self._local.disk_id
+        hello = self._members.peers[member.id].hello
+        return member.disk_id if hello is None else hello.disk_id
+
+    def admit_new_disk(self) -> None:
+        """Propose a configuration with the new disk id of a wiped member that has caught up.
+
+        The entry commits without that disk (see `counts`), and every node that receives it stops
+        counting the old disk.
+        """
+        for node_id, state in self._members.peers.items():
+            member = self._members.configurations.in_force.member(node_id)
+            if member is None or state.hello is None or not state.connected:
+                continue
+            if member.disk_id in ("", state.hello.disk_id) or state.hello.admitted:
+                continue
+            if self._raft.match_indexes[state.node] < self._raft.commit_index:
+                continue
+            if not self._members.fits_role(node_id, state):
+                continue
+            self.propose_configuration(
+                with_disk(self._members.configurations.in_force, node_id, state.hello.disk_id)
+            )
+            return
+
+    # ----------------------------------------------------------------- learners
 
     @property
     def _catch_ups(self) -> dict[NodeId, _CatchUp]:
         """Catch-up progress of each learner in this term."""
-        if self._catch_ups_term != self.term:
-            self._catch_ups_term = self.term
-            self._catch_ups_of_term: dict[NodeId, _CatchUp] = {}
+        if self._catch_ups_term != self._raft.term:
+            self._catch_ups_term = self._raft.term
+            self._catch_ups_of_term = {}
         return self._catch_ups_of_term
 
     def measure_learners(self) -> None:
         """Track which learners reach the end of the log within an election timeout."""
         catch_ups = self._catch_ups
-        for member in self.configurations.in_force.members:
-            if member.voter or member.id == self.node_id:
+        for member in self._members.configurations.in_force.members:
+            if member.voter or member.id == self._local.node_id:
                 continue
-            state = self.peers[member.id]
+            state = self._members.peers[member.id]
             if not state.connected:
                 catch_ups.pop(member.id, None)
                 continue
-            catch_up = catch_ups.setdefault(member.id, _CatchUp(self.log.last_index, self.now_ms))
-            in_time = self.now_ms - catch_up.since_ms <= self.settings.election_timeout_max_ms
-            if self.match_indexes[state.node] >= catch_up.goal:
-                catch_ups[member.id] = _CatchUp(self.log.last_index, self.now_ms, kept_up=in_time)
+            catch_up = catch_ups.setdefault(
+                member.id, _CatchUp(self._log.last_index, self._local.now_ms)
+            )
+            in_time = (
+                self._local.now_ms - catch_up.since_ms <= self._settings.election_timeout_max_ms
+            )
+            if self._raft.match_indexes[state.node] >= catch_up.goal:
+                catch_ups[member.id] = _CatchUp(
+                    self._log.last_index, self._local.now_ms, kept_up=in_time
+                )
             elif not in_time:
                 catch_up.kept_up = False
 
     def record_learner_disk(self) -> None:
         """Add a new learner's disk id to the configuration once the learner has connected."""
-        configuration = self.configurations.in_force
+        configuration = self._members.configurations.in_force
         for member in configuration.members:
-            if member.voter or member.disk_id or member.id == self.node_id:
+            if member.voter or member.disk_id or member.id == self._local.node_id:
                 continue
-            state = self.peers[member.id]
-            if state.connected and state.hello is not None and self.fits_role(member.id, state):
+            state = self._members.peers[member.id]
+            if (
+                state.connected
+                and state.hello is not None
+                and self._members.fits_role(member.id, state)
+            ):
                 self.propose_configuration(with_disk(configuration, member.id, state.hello.disk_id))
                 return
 
     def promote_witness(self) -> None:
         """Make a new witness vote, under the same conditions as a learner that is promoted."""
-        configuration = self.configurations.in_force
+        configuration = self._members.configurations.in_force
         for member in configuration.witnesses:
             change = MembershipChange(kind=ChangeKind.PROMOTE, node=member.id)
             if member.joining and not self.temporary_refusal(change):
                 self._append_configuration(changed(configuration, change))
                 return
 
-    # --------------------------------------------------------- removed members
-
-    def notify_removed(self) -> None:
-        """Keep sending to nodes that may not have learned of their removal."""
-        if not self.is_leader:
-            self._forget_removed(list(self.removed_members))
-            return
-        if self.configurations.last_index > self.commit_index:
-            in_force = self.configurations.in_force
-            for member in self.configurations.at(self.commit_index).members:
-                if in_force.member(member.id) is None and member.id != self.node_id:
-                    self.removed_members[member.id] = (member, self.now_ms + REMOVAL_NOTICE_MS)
-                    self.members_changed()
-                    if member.id in self.peers:
-                        self.peers[member.id].reached = True
-        self._forget_removed(
-            [node for node, (_, until_ms) in self.removed_members.items() if until_ms < self.now_ms]
-        )
-
-    def _forget_removed(self, nodes: list[NodeId]) -> None:
-        for node_id in nodes:
-            self.members_changed()
-            del self.removed_members[node_id]
-            if node_id in self.peers:
-                self.forget_non_member(node_id)
-
-    # ----------------------------------------------------------------- leaving
+    # ------------------------------------------------------------------ leaving
 
     def step_down_if_removed(self) -> None:
         """Transfer leadership and step down once this leader's removal or demotion commits."""
-        if self.configurations.last_index > self.commit_index:
+        if self._members.configurations.last_index > self._raft.commit_index:
             return
-        mine = self.member
+        mine = self._members.own
         if mine is not None and mine.voter:
             return
-        if self._leave_term != self.term and not self.transfer_refusal(None):
-            self._leave_term = self.term
-            self.begin_transfer(None)
+        if self._leave_term != self._raft.term and not self._transfer.refusal(None):
+            self._leave_term = self._raft.term
+            self._transfer.begin(None)
             return
-        target = self.transfer_target
-        # `tick_transfer` sends TimeoutNow to a target that has the whole log. The target will not
+        target = self._transfer.target
+        # The transfer sends TimeoutNow to a target that has the whole log. The target will not
         # ask this node for a vote, so there is nothing left to wait for.
-        if target is None or self.match_indexes[self.peers[target].node] == self.log.last_index:
-            self.step_down()
-
-    @property
-    def is_removed(self) -> bool:
-        """Whether this node knows that it was removed from the cluster.
-
-        Only an admitted node can be removed: a node that has not been added yet replays
-        configurations that do not include it. The node must also have reached the leader's commit
-        index, because a later entry may override an old one.
-        """
-        if self.is_leader or not self.admitted or self.quorum_view.own:
-            return False
-        if (self._SyncObj__leaderCommitIndex or 0) > self.commit_index:
-            return False
-        committed = self.configurations.at(self.commit_index)
-        return (
-            bool(committed.cluster_id)
-            and committed.member(self.node_id) is None
-            and self.member is None
-        )
+        if target is None or self._raft.match_indexes[target] == self._log.last_index:
+            self._election.step_down()
 
 
 def changed(configuration: Configuration, change: MembershipChange) -> Configuration:
@@ -274,6 +326,17 @@ def changed(configuration: Configuration, change: MembershipChange) -> Configura
         members[change.node] = replace(members[change.node], role=role)
     return Configuration(
         configuration.cluster_id, tuple(members[node_id] for node_id in sorted(members))
+    )
+
+
+def with_disk(configuration: Configuration, node_id: NodeId, disk_id: str) -> Configuration:
+    """Return a copy of the configuration with one member's disk id set."""
+    return Configuration(
+        configuration.cluster_id,
+        tuple(
+            replace(member, disk_id=disk_id) if member.id == node_id else member
+            for member in configuration.members
+        ),
     )
 
 

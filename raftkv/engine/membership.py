@@ -1,0 +1,436 @@
+"""Decides which nodes count towards a quorum, from the configuration and their disk ids.
+
+Fixes finding K (after a restart, PySyncObj's configuration entries take effect only once applied),
+and replaces the library's membership commands, which contain pickles. The current configuration is
+read from the log, also at startup, and is rolled back with it.
+
+A vote or an acknowledgement counts only if it comes from the disk that the configuration names,
+because a node whose directory was wiped has forgotten its promises:
+
+* At bootstrap, a node with an empty log may vote once *every* initial member has connected and
+  reported an empty log too.
+* A wiped node follows the log without being counted, until a quorum without it has committed a
+  configuration that names its new disk (ADR 13).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import NamedTuple
+
+from raftkv.engine.configuration import ConfigurationHistory, decode_configuration
+from raftkv.engine.library import Raft
+from raftkv.engine.local_node import LocalNode
+from raftkv.engine.ready import PeerHello
+from raftkv.types import Index, Member, MemberRole, NodeId
+
+# How long the leader keeps sending to a removed node after the removal is committed.
+REMOVAL_NOTICE_MS = 10_000
+
+
+@dataclass(slots=True)
+class PeerState:
+    """State of one peer, in addition to PySyncObj's own tables.
+
+    Attributes:
+        reached: The leader sends to it: it is a member, or is being notified of its removal. Any
+            other peer is only linked, but may be our leader.
+        hello: Its latest handshake; kept after the link is lost.
+        admitted: Its disk is known to be admitted: it said so, or granted or requested a vote, or a
+            committed configuration names the disk.
+        confirmed_round: Latest round of this term that it has replied to.
+        rewind_round: Rejections of this round or an earlier one are stale.
+        inflight: (last index, bytes) of each unacknowledged append.
+        full: Its disk has no room for entries.
+        wants_snapshot: Its next entry is no longer in the log.
+        reading: First index being read from the WAL for it, or 0.
+        wall_offset_ms: Its last reported wall clock minus this node's boot clock, or None.
+        busy_until_ms: End of the time that it announced as busy; its silence counts from here.
+        applied_index: What it last reported as applied over the current link, or 0.
+        keeps_up: That index was close to the commit index.
+    """
+
+    node: NodeId
+    reached: bool = True
+    connected: bool = False
+    hello: PeerHello | None = None
+    admitted: bool = False
+    confirmed_round: int = 0
+    rewind_round: int = 0
+    inflight: deque[tuple[int, int]] = field(default_factory=deque)
+    inflight_bytes: int = 0
+    full: bool = False
+    wants_snapshot: bool = False
+    reading: int = 0
+    wall_offset_ms: int | None = None
+    busy_until_ms: int = -(1 << 62)
+    applied_index: Index = Index(0)
+    keeps_up: bool = False
+
+    @property
+    def supports_reads(self) -> bool:
+        """Whether it supports the read index and freshness messages."""
+        return self.hello is not None and self.hello.refusal_ms > 0
+
+    def forget_inflight(self) -> None:
+        self.inflight.clear()
+        self.inflight_bytes = 0
+
+
+class QuorumView(NamedTuple):
+    """The nodes that count towards a quorum, cached until `Membership.invalidate`.
+
+    Attributes:
+        peers: Peers whose acknowledgements and round replies count, connected or not.
+        own: This node counts itself.
+        quorum: Quorum size of the current configuration.
+        settled: No member is catching up to vote, and no disk is waiting for admission.
+    """
+
+    peers: list[PeerState]
+    own: bool
+    quorum: int
+    settled: bool
+
+
+class Membership:
+    """Owns the configurations and the peers, and knows which nodes count towards a quorum.
+
+    Attributes:
+        admitted: This node's own votes and acknowledgements count.
+        removed: Removed members, and the time until which the leader keeps notifying each.
+        version: Rises with every call to `invalidate`.
+    """
+
+    def __init__(
+        self, local: LocalNode, raft: Raft, configurations: ConfigurationHistory, *, admitted: bool
+    ) -> None:
+        self._local = local
+        self._raft = raft
+        self._log = local.log
+        self.configurations = configurations
+        self.admitted = admitted
+        self.peers: dict[NodeId, PeerState] = {}
+        self.removed: dict[NodeId, tuple[Member, int]] = {}
+        self.has_witnesses = False
+        self.version = 0
+        self.refresh()
+
+    @property
+    def own(self) -> Member | None:
+        """This node's entry in the current configuration."""
+        return self.configurations.in_force.member(self._local.node_id)
+
+    @property
+    def is_observer(self) -> bool:
+        """Whether this node is an observer, which unlike a learner never votes or campaigns."""
+        mine = self.own
+        return (
+            mine is not None
+            and mine.role is MemberRole.OBSERVER
+            and mine.disk_id == self._local.disk_id
+        )
+
+    def is_member(self, node_id: NodeId) -> bool:
+        """Whether the current configuration lists a node; any other may run an older release."""
+        return self.configurations.in_force.member(node_id) is not None
+
+    def invalidate(self) -> None:
+        """Invalidate the cached set of nodes that count towards a quorum.
+
+        Call this whenever that set may have changed: a membership change is appended or committed,
+        a node gains or loses the right to vote, a peer connects or disconnects, or a vote arrives.
+        """
+        self.__dict__.pop("quorum_view", None)
+        self.version += 1
+
+    def refresh(self) -> None:
+        """Update PySyncObj's tables and the peer states to match the current configuration."""
+        self.invalidate()
+        configuration = self.configurations.in_force
+        self.has_witnesses = bool(configuration.witnesses)
+        others = [member for member in configuration.members if member.id != self._local.node_id]
+        kept = {member.id for member in others}
+        for node_id in [node_id for node_id in self.peers if node_id not in kept]:
+            self.forget_non_member(node_id)
+        for member in others:
+            self.removed.pop(member.id, None)
+            self.ensure_peer(member.id).reached = True
+        self.peers = {node_id: self.peers[node_id] for node_id in sorted(self.peers)}
+        self._raft.other_voters = {member.id for member in others if member.voter}
+        self.refresh_admission()
+
+    def ensure_peer(self, node_id: NodeId) -> PeerState:
+        """Return a node's peer state, creating it if necessary, even for a non-member."""
+        state = self.peers.get(node_id)
+        if state is None:
+            self.invalidate()
+            state = PeerState(node_id, reached=False)
+            self.peers[node_id] = state
+            self._raft.next_indexes[node_id] = self._log.last_index + 1
+            self._raft.match_indexes[node_id] = 0
+            self._raft.heard_s[node_id] = self._local.now_ms / 1000
+        return state
+
+    def forget_non_member(self, node_id: NodeId) -> None:
+        """Drop a non-member. If it is still linked, keep its state but send it nothing.
+
+        It may be the leader, and a member through an entry that this node lacks and that no other
+        node would send (Raft thesis, 4.1).
+        """
+        self.invalidate()
+        state = self.peers[node_id]
+        state.reached = node_id in self.removed
+        state.wants_snapshot = state.wants_snapshot and state.reached
+        if state.connected:
+            return
+        del self.peers[node_id]
+        self._raft.next_indexes.pop(node_id, None)
+        self._raft.match_indexes.pop(node_id, None)
+        self._raft.heard_s.pop(node_id, None)
+
+    def on_peer_up(self, node_id: NodeId, hello: PeerHello) -> PeerState:
+        """Record a new link. What another disk has acknowledged no longer counts."""
+        state = self.ensure_peer(node_id)
+        state.reached = state.reached or node_id in self.removed
+        if state.hello is None or state.hello.disk_id != hello.disk_id:
+            self._raft.match_indexes[node_id] = 0
+            state.admitted = False
+        state.connected = True
+        state.hello = hello
+        state.admitted = state.admitted or hello.admitted
+        state.full = False
+        state.applied_index, state.keeps_up = Index(0), False
+        return state
+
+    def on_peer_down(self, state: PeerState) -> None:
+        """Record a lost link."""
+        state.connected = state.wants_snapshot = False
+        state.forget_inflight()
+        if not state.reached:
+            self.forget_non_member(state.node)
+
+    def note_voting(self, state: PeerState) -> None:
+        """Record that a peer requested or granted a vote, which only an admitted disk does."""
+        state.admitted = True
+        self.invalidate()
+
+    def refresh_admission(self) -> None:
+        """Decide whether this node's own votes and acknowledgements count."""
+        mine = self.own
+        if mine is None or not mine.disk_id:
+            return
+        # A configuration that names another disk revokes admission immediately. One that names this
+        # disk grants it only once committed.
+        if mine.disk_id != self._local.disk_id:
+            self._set_admitted(False)
+        elif not self.admitted:
+            committed = self.configurations.at(self._raft.commit_index).member(self._local.node_id)
+            if committed is not None and committed.disk_id == self._local.disk_id:
+                self._set_admitted(True)
+
+    def _set_admitted(self, admitted: bool) -> None:
+        if self.admitted != admitted:
+            self.admitted = admitted
+            self._local.ready.admission_changed = True
+            self.invalidate()
+
+    # ---------------------------------------------------------------------- log
+
+    def on_appended(self, command: bytes, index: int) -> None:
+        """Put a configuration entry that was just appended into effect."""
+        self.configurations.append(Index(index), decode_configuration(memoryview(command)[1:]))
+        self.refresh()
+
+    def on_truncated(self, first: int) -> None:
+        """Roll the configuration back, because the entries from `first` on were removed."""
+        if self.configurations.truncate(Index(first)):
+            self.refresh()
+
+    def commit(self, index: int) -> None:
+        """Raise the commit index. Committing a configuration may admit this node's disk."""
+        if self.configurations.last_index > self._raft.commit_index:
+            self.invalidate()
+        self._raft.commit_index = Index(index)
+        if not self.admitted:
+            self.refresh_admission()
+
+    # ------------------------------------------------------------------ quorums
+
+    @property
+    def may_vote(self) -> bool:
+        """Whether this node may vote, campaign and count itself towards a quorum."""
+        mine = self.own
+        if not self.admitted or mine is None:
+            return False
+        return mine.voter and mine.is_witness == self._local.is_witness
+
+    def is_named(self, node_id: NodeId, state: PeerState) -> bool:
+        """Whether the current configuration lists this peer as a voter with its current disk id.
+
+        This is enough to count a vote, because a disk that is not admitted never votes.
+        """
+        member = self.configurations.in_force.member(node_id)
+        if member is None or not member.voter or state.hello is None:
+            return False
+        return member.disk_id in ("", state.hello.disk_id) and self.fits_role(node_id, state)
+
+    def fits_role(self, node_id: NodeId, state: PeerState) -> bool:
+        """Whether a peer's data directory is a witness's exactly if its role says so."""
+        member = self.configurations.in_force.member(node_id)
+        hello = state.hello
+        return member is not None and hello is not None and member.is_witness == hello.witness
+
+    @property
+    def has_wrong_role(self) -> bool:
+        """Whether the cluster and the data directory disagree on whether this node is a witness.
+
+        Only the present counts: an earlier member of the same name may have had another role.
+        """
+        mine, commit = self.own, self._raft.commit_index
+        return (
+            mine is not None
+            and mine.is_witness != self._local.is_witness
+            and self.configurations.last_index <= commit
+            and self._raft.leader_commit_index == commit
+            and self._log.term_at(commit) == self._raft.term
+        )
+
+    def is_other_disk(self, node_id: NodeId, state: PeerState) -> bool:
+        """Whether the current configuration lists this peer with a different disk id."""
+        member = self.configurations.in_force.member(node_id)
+        if member is None or not member.disk_id or state.hello is None:
+            return False
+        return member.disk_id != state.hello.disk_id
+
+    def counts(self, node_id: NodeId, state: PeerState) -> bool:
+        """Whether a peer's append and heartbeat replies count towards a quorum."""
+        # The current configuration is not enough. A candidate may hold the lost disk's vote in a
+        # newer term, and win once its requests reach a node that lacks this configuration. So the
+        # other nodes must commit it first. See tests/unit/engine/test_membership.py.
+        if not self.is_named(node_id, state):
+            return False
+        if not state.admitted and state.hello is not None:
+            committed = self.configurations.at(self._raft.commit_index).member(node_id)
+            state.admitted = committed is not None and committed.disk_id == state.hello.disk_id
+        return state.admitted
+
+    @cached_property
+    def quorum_view(self) -> QuorumView:
+        """The nodes that count towards a quorum; cached until `invalidate`."""
+        return QuorumView(
+            [state for node_id, state in self.peers.items() if self.counts(node_id, state)],
+            self.may_vote,
+            self.configurations.in_force.quorum,
+            self._is_settled(),
+        )
+
+    def _is_settled(self) -> bool:
+        """Whether no member is catching up to vote, or waits for its disk to be admitted."""
+        for member in self.configurations.in_force.members:
+            state = self.peers.get(member.id)
+            if not member.disk_id or not (member.voter or member.role is MemberRole.OBSERVER):
+                return False
+            if state is not None and self.is_other_disk(member.id, state):
+                return False
+        return True
+
+    def quorum_value(self, values: list[int], own: int) -> int:
+        """Return the highest value that a quorum has reached.
+
+        Args:
+            values: One value per counted peer.
+            own: This node's value, used only if it counts itself.
+        """
+        _, own_counts, quorum, _ = self.quorum_view
+        if own_counts:
+            values.append(own)
+        if len(values) < quorum:
+            return 0
+        values.sort()
+        return values[-quorum]
+
+    # ---------------------------------------------------------------- bootstrap
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the log has never held an entry."""
+        return self._log.last_index == 0
+
+    def waiting_for(self) -> tuple[NodeId, ...]:
+        """Return the members that must still connect before this node can bootstrap."""
+        if self.admitted or not self.is_blank or self.configurations.last_index > 0:
+            return ()
+        return tuple(
+            node_id
+            for node_id, state in self.peers.items()
+            if state.reached and not (state.connected and self.fits_role(node_id, state))
+        )
+
+    def try_bootstrap(self) -> None:
+        """Join the first election once every member is known to have an empty log."""
+        if not self.is_blank or self.own is None:
+            return
+        hellos: list[PeerHello] = []
+        for node_id, state in self.peers.items():
+            if state.reached:
+                if not state.connected or state.hello is None or not state.hello.founding:
+                    return
+                if not self.fits_role(node_id, state):
+                    return
+                hellos.append(state.hello)
+        # This node may have voted and then lost its disk. The candidate that got such a vote knows
+        # its term, so the vote is at most in the highest term among the peers. Treat this node's
+        # vote in that term as used.
+        term = max([self._raft.term, *(hello.term for hello in hellos)])
+        voted = term == self._raft.term and self._log.hard_state.vote is not None
+        if term > 0 and not voted:
+            self._raft.set_term(term, self._local.node_id)
+        self._set_admitted(True)
+
+    # ------------------------------------------------------------------ removal
+
+    def notify_removed(self) -> None:
+        """Keep sending to nodes that may not have learned of their removal."""
+        if not self._raft.is_leader:
+            self._forget_removed(list(self.removed))
+            return
+        if self.configurations.last_index > self._raft.commit_index:
+            in_force = self.configurations.in_force
+            for member in self.configurations.at(self._raft.commit_index).members:
+                if in_force.member(member.id) is None and member.id != self._local.node_id:
+                    self.removed[member.id] = (member, self._local.now_ms + REMOVAL_NOTICE_MS)
+                    self.invalidate()
+                    if member.id in self.peers:
+                        self.peers[member.id].reached = True
+        self._forget_removed(
+            [node for node, (_, until_ms) in self.removed.items() if until_ms < self._local.now_ms]
+        )
+
+    def _forget_removed(self, nodes: list[NodeId]) -> None:
+        for node_id in nodes:
+            self.invalidate()
+            del self.removed[node_id]
+            if node_id in self.peers:
+                self.forget_non_member(node_id)
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether this node knows that it was removed from the cluster.
+
+        Only an admitted node can be removed: a node that has not been added yet replays
+        configurations that do not include it. The node must also have reached the leader's commit
+        index, because a later entry may override an old one.
+        """
+        if self._raft.is_leader or not self.admitted or self.quorum_view.own:
+            return False
+        if (self._raft.leader_commit_index or 0) > self._raft.commit_index:
+            return False
+        committed = self.configurations.at(self._raft.commit_index)
+        return (
+            bool(committed.cluster_id)
+            and committed.member(self._local.node_id) is None
+            and self.own is None
+        )
