@@ -6,13 +6,12 @@ Only this connection uses the gateway's credentials; client traffic is never sen
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
-import ssl
 import time
 from collections.abc import Sequence
 from typing import Any, Final
 
+from raftkv.client._async.connection import open_streams
 from raftkv.client.cluster_check import ASK_CLUSTER_ID, ClusterCheck, cluster_in
 from raftkv.client.protocol import (
     NOT_READY,
@@ -23,9 +22,10 @@ from raftkv.client.protocol import (
     split_address,
 )
 from raftkv.client.status import members_from_reply, status_from_reply
-from raftkv.client.tls import Tls, explained, server_name
+from raftkv.client.tls import Tls
 from raftkv.errors import NoLeaderError, ProtocolError
 from raftkv.gateway.routing import ProbeAnswer
+from raftkv.resolver import SocketAddress
 
 CONNECT_S: Final = 1.0
 REPLY_S: Final = 10.0
@@ -80,26 +80,18 @@ class Probe:
 
     async def _connect(self) -> None:
         host, port = split_address(self._address)
+        # Not cached: clients are sent to the address that is found here.
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         failure: OSError = ConnectionError("the host name resolves to no address")
-        for *_, target in found:
+        for family, *_, target in found:
             self._endpoint = (str(target[0]), port)
             try:
                 async with asyncio.timeout(CONNECT_S):
-                    self._streams = await asyncio.open_connection(*self._endpoint)
-                if self._tls is not None:
-                    await self._streams[1].start_tls(
-                        self._tls.context(),
-                        server_hostname=server_name(self._address),
-                        ssl_handshake_timeout=REPLY_S,
-                    )
+                    connected = await SocketAddress(family, target).connect()
+                self._streams = await open_streams(connected, self._address, self._tls, REPLY_S)
                 return
-            except ssl.SSLError as error:
-                failure = explained(error)
             except OSError as error:
-                # asyncio's message gives the address instead of the reason.
-                failure = OSError(error.errno, os.strerror(error.errno)) if error.errno else error
-            self.close()
+                failure = error
         try:
             raise failure
         finally:

@@ -12,15 +12,14 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import socket
 import ssl
 from collections.abc import Callable
 from typing import Any, Final
 
 from raftkv.config.schema import split_address
+from raftkv.resolver import HOST_CACHE, LOOKUP_S_MAX, SocketAddress
 from raftkv.transport.handshake import HandshakeState, RefusalReason
 from raftkv.transport.link import HANDSHAKE_TIMED_OUT, PeerLink
-from raftkv.transport.resolver import CachedResolver
 
 _TLS_HANDSHAKE_TIMEOUT_S: Final = 5.0
 # A link that closes sooner than this does not reset the backoff.
@@ -97,7 +96,7 @@ class Dialer:
         self._is_plain_next = False
         self._is_resolving = False
         self._is_in_tls_handshake = False
-        self._resolver: CachedResolver | None = None
+        self._host = ""
         self._link: PeerLink | None = None
         self._up_since_s = 0.0
         self._link_ended = asyncio.Event()
@@ -162,8 +161,6 @@ class Dialer:
         self._link_ended.set()
         for task in self._running:
             task.cancel()
-        if self._resolver is not None:
-            self._resolver.close()
 
     async def wait_stopped(self) -> None:
         """Wait for the task to end after `stop`."""
@@ -190,19 +187,17 @@ class Dialer:
                 return
             # Also after a working link: the peer may have moved, and another service taken its
             # address.
-            if self._resolver is not None:
-                self._resolver.refresh()
+            HOST_CACHE.refresh(self._host)
             refused = link.handshake.state is HandshakeState.REFUSED
             await asyncio.sleep(self._backoff.next_delay_s(refused=refused))
 
     async def _connect(self, link: PeerLink) -> None:
         """Try each resolved address in turn; raise the last error if all fail."""
         host, port = split_address(self.address)
-        if self._resolver is None:
-            self._resolver = CachedResolver(self._ip_address or host, port)
+        self._host = self._ip_address or host
         self._is_resolving, self._is_in_tls_handshake = True, False
         try:
-            endpoints = await self._resolver.addresses()
+            endpoints = await _resolve(self._host, port)
         finally:
             self._is_resolving = False
         options: dict[str, Any] = {}
@@ -221,9 +216,9 @@ class Dialer:
                 # with the connection.
                 async with asyncio.timeout(self._connect_timeout_s / len(endpoints)):
                     if not options:
-                        await loop.create_connection(lambda: link, *endpoint)
+                        await loop.create_connection(lambda: link, *endpoint.address[:2])
                         return
-                    connected = await _connect_socket(endpoint)
+                    connected = await endpoint.connect()
                 # The TLS handshake is CPU-bound, so the connect timeout does not apply to it.
                 self._is_in_tls_handshake = True
                 try:
@@ -255,14 +250,11 @@ def _error_text(error: Exception) -> str:
     return str(error) or "closed by the peer"
 
 
-async def _connect_socket(endpoint: tuple[str, int]) -> socket.socket:
-    """Return a non-blocking socket connected to `endpoint`."""
-    family = socket.AF_INET6 if ":" in endpoint[0] else socket.AF_INET
-    connected = socket.socket(family, socket.SOCK_STREAM)
+async def _resolve(host: str, port: int) -> list[SocketAddress]:
+    """Only the first lookup of a name waits, so a slow name server does not delay reconnects."""
     try:
-        connected.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(connected, endpoint)
-    except BaseException:
-        connected.close()
-        raise
-    return connected
+        async with asyncio.timeout(LOOKUP_S_MAX):
+            return await HOST_CACHE.wait_for(host, port)
+    except (OSError, UnicodeError) as error:
+        reason = getattr(error, "strerror", None) or str(error) or "DNS lookup timed out"
+        raise OSError(f"name not resolved: {host}: {reason}") from None

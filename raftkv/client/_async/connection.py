@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import select
 import socket
 import ssl
@@ -20,11 +19,11 @@ import time
 from collections.abc import Iterable
 from typing import Any, cast
 
-from raftkv.client.protocol import NOT_READY, ReplyReader
-from raftkv.client.resolver import HOST_CACHE, SocketAddress
+from raftkv.client.protocol import NOT_READY, ReplyReader, split_address
 from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
+from raftkv.resolver import HOST_CACHE
 
 _RECEIVE_BYTES = 256 * 1024
 
@@ -38,24 +37,14 @@ async def _open_socket(address: str, connect_s_max: float) -> socket.socket:
     failure: OSError | None = None
     try:
         async with asyncio.timeout(connect_s_max):
-            for target in await _socket_addresses(address):
-                connected = socket.socket(target.family, socket.SOCK_STREAM)
+            for target in await HOST_CACHE.wait_for(*split_address(address)):
                 try:
-                    connected.setblocking(False)
-                    await asyncio.get_running_loop().sock_connect(connected, target.address)
-                    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    return connected
+                    return await target.connect()
                 except OSError as error:
-                    connected.close()
-                    # asyncio's message gives the address instead of the reason.
-                    number = error.errno
-                    failure = OSError(number, os.strerror(number)) if number else error
-                except BaseException:
-                    connected.close()
-                    raise
+                    failure = error
     except TimeoutError as error:
         failure = failure or error
-    HOST_CACHE.invalidate(address)
+    HOST_CACHE.invalidate(split_address(address)[0])
     raise failure or ConnectionError("the host name resolves to no address")
 
 
@@ -67,21 +56,6 @@ def _tls_options(address: str, tls: Tls | None, left_s: float) -> dict[str, Any]
         "server_hostname": server_name(address),
         "ssl_handshake_timeout": max(0.001, left_s),
     }
-
-
-async def _socket_addresses(address: str) -> list[SocketAddress]:
-    """Resolve an address, waiting for the lookup if necessary."""
-    loop, known = asyncio.get_running_loop(), asyncio.Event()
-
-    def notify() -> None:
-        # The loop may be closed by now.
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(known.set)
-
-    while not (addresses := HOST_CACHE.addresses(address, notify)):
-        await known.wait()
-        known.clear()
-    return addresses
 
 
 class AsyncChannel:
@@ -135,9 +109,17 @@ async def open_channel(
     """
     end_s = time.monotonic() + connect_s_max
     connected = await _open_socket(address, connect_s_max)
-    options = _tls_options(address, tls, end_s - time.monotonic())
+    return AsyncChannel(*await open_streams(connected, address, tls, end_s - time.monotonic()))
+
+
+async def open_streams(
+    connected: socket.socket, address: str, tls: Tls | None, handshake_s_max: float
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Wrap a socket that is connected to the node at `address`."""
     try:
-        return AsyncChannel(*await asyncio.open_connection(sock=connected, **options))
+        return await asyncio.open_connection(
+            sock=connected, **_tls_options(address, tls, handshake_s_max)
+        )
     except ssl.SSLError as error:
         raise explained(error) from None
 

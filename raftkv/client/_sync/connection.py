@@ -19,10 +19,10 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from raftkv.client._sync.waiting import Wakeup
-from raftkv.client.protocol import NOT_READY, ReplyReader, unreachable
-from raftkv.client.resolver import HOST_CACHE, SocketAddress
+from raftkv.client.protocol import NOT_READY, ReplyReader, split_address, unreachable
 from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.errors import ProtocolError
+from raftkv.resolver import HOST_CACHE, SocketAddress
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
@@ -133,14 +133,14 @@ def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) 
         except BaseException:
             connected.close()
             raise
-    HOST_CACHE.invalidate(address)
+    HOST_CACHE.invalidate(split_address(address)[0])
     raise failure or TimeoutError("timed out resolving the host name")
 
 
 def _socket_addresses(address: str, end_s: float) -> list[SocketAddress]:
     """Resolve an address; return an empty list on timeout."""
     wakeup = Wakeup()
-    while not (addresses := HOST_CACHE.addresses(address, wakeup.notify)):
+    while not (addresses := HOST_CACHE.addresses(*split_address(address), wakeup.notify)):
         left_s = end_s - time.monotonic()
         if left_s <= 0:
             break

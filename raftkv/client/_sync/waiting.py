@@ -18,8 +18,8 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, TypeVar, cast
 
-from raftkv.client.threads import reset_after_fork as reset_after_fork
-from raftkv.client.threads import start_thread
+from raftkv.threads import reset_after_fork as reset_after_fork
+from raftkv.threads import start_thread
 
 T = TypeVar("T")
 S = TypeVar("S")

@@ -13,8 +13,8 @@ import pytest
 from click.testing import Result
 
 import raftkv
-from raftkv.client.resolver import HOST_CACHE
 from raftkv.deploy.ca import write_certificates
+from raftkv.resolver import HOST_CACHE
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
 from tests.support.cluster.processes import Cluster

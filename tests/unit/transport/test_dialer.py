@@ -7,13 +7,11 @@ import contextlib
 import random
 import statistics
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
-from raftkv.transport.dialer import Backoff
+from raftkv.transport.dialer import Backoff, _resolve
 from raftkv.transport.handshake import Refusal, RefusalReason
-from raftkv.transport.resolver import CachedResolver
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
 from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, member, run
@@ -68,22 +66,11 @@ def test_an_unreachable_peer_is_tried_until_it_is_there() -> None:
     run(scenario())
 
 
-def test_a_name_server_that_is_slow_or_gone_costs_its_time_once() -> None:
+def test_a_name_server_that_is_slow_or_gone_costs_its_time_once(name_server) -> None:
     async def scenario() -> None:
-        loop: Any = asyncio.get_running_loop()
-        look_up = loop.getaddrinfo
-        asked: list[str] = []
-
-        async def getaddrinfo(host: str, port: int, **options: Any) -> Any:
-            if host != "peer.test":
-                return await look_up(host, port, **options)
-            asked.append(host)
-            # Longer than a connection may take; and then it answers nobody any more.
-            await asyncio.sleep(5 * timing.connect_timeout_s if len(asked) == 1 else 1000)
-            return await look_up("127.0.0.1", port, **options)
-
-        loop.getaddrinfo = getaddrinfo
         timing = replace(TIMING, connect_timeout_s=0.1)
+        name_server.delay_s = 5 * timing.connect_timeout_s
+        name_server.free.set()
         port = free_port()
         peer = replace(member("n1", port), peer=f"peer.test:{port}")
         dialing = Node("n2", free_port(), timing=timing)
@@ -94,28 +81,24 @@ def test_a_name_server_that_is_slow_or_gone_costs_its_time_once() -> None:
             listening.mesh.set_members([member("n1", port), member("n2", dialing.port)])
             await listening.mesh.start()
             await until(lambda: dialing.linked() == {"n1"})
+            name_server.free.clear()
             await listening.mesh.stop()
             await until(lambda: not dialing.linked())
-        await until(lambda: len(asked) == 2)
+        await until(lambda: len(name_server.asked) == 2)
         await dialing.mesh.stop()
 
-    run(scenario(), asyncio.new_event_loop)
+    run(scenario())
 
 
-def test_a_peer_that_moved_is_found_although_another_service_has_its_old_address() -> None:
+def test_a_peer_that_moved_is_found_although_another_service_has_its_old_address(
+    name_server,
+) -> None:
     async def scenario() -> None:
-        loop: Any = asyncio.get_running_loop()
-        look_up = loop.getaddrinfo
-        place = "127.0.0.1"
-
-        async def getaddrinfo(host: str, port: int, **options: Any) -> Any:
-            return await look_up(place if host == "peer.test" else host, port, **options)
-
         async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             RawPeer(reader, writer)
             writer.write(b"-ERR unknown command\r\n")
 
-        loop.getaddrinfo = getaddrinfo
+        name_server.free.set()
         server = await asyncio.start_server(accept, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
         dialing = Node("n2", free_port())
@@ -123,7 +106,7 @@ def test_a_peer_that_moved_is_found_although_another_service_has_its_old_address
         dialing.mesh.set_members([peer, member("n2", dialing.port)])
         await dialing.mesh.start()
         await until(lambda: dialing.refusals)
-        place = "127.0.0.2"
+        place = name_server.answers["peer.test"] = "127.0.0.2"
         moved = Node("n1", port, host=place)
         moved.mesh.set_members([member("n1", port), member("n2", dialing.port)])
         await moved.mesh.start()
@@ -132,13 +115,15 @@ def test_a_peer_that_moved_is_found_although_another_service_has_its_old_address
         await moved.mesh.stop()
         server.close()
 
-    run(scenario(), asyncio.new_event_loop)
+    run(scenario())
 
 
-def test_a_name_that_nobody_knows_is_told() -> None:
+def test_a_name_that_nobody_knows_is_told(name_server) -> None:
     async def scenario() -> None:
+        name_server.answers["no-such-host.invalid"] = OSError("unknown")
+        name_server.free.set()
         with pytest.raises(OSError, match=r"^name not resolved: no-such-host\.invalid: "):
-            await CachedResolver("no-such-host.invalid", 1).addresses()
+            await _resolve("no-such-host.invalid", 1)
 
     run(scenario())
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 from dataclasses import replace
 
 import pytest
@@ -19,14 +18,11 @@ QUICK = replace(TIMING, tick_s=0.01, dead_ticks=1000, knock_ticks=1)
 
 
 @pytest.mark.parametrize("moved", [0, 1], ids=["lower id", "greater id"])
-def test_a_node_on_a_new_address_links_while_its_name_resolves_to_the_old(moved: int) -> None:
+def test_a_node_on_a_new_address_links_while_its_name_resolves_to_the_old(moved, name_server):
     ports = {"n1.invalid": free_port(), "n2.invalid": free_port()}
-    members = [replace(member(name[:2], 1), peer=f"{name}:1") for name in ports]
+    members = [replace(member(name[:2], 1), peer=f"{name}:{ports[name]}") for name in ports]
 
-    class Loop(asyncio.SelectorEventLoop):
-        async def getaddrinfo(self, host, port, **options):
-            address = ("127.0.0.1", ports.get(host, port))
-            return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", address)]
+    name_server.free.set()
 
     async def scenario() -> None:
         cluster = Cluster(*(Node(name[:2], port, timing=QUICK) for name, port in ports.items()))
@@ -43,7 +39,7 @@ def test_a_node_on_a_new_address_links_while_its_name_resolves_to_the_old(moved:
             await until(lambda: new.received(stayed.id) == [(1, b"found")])
             assert (len(new.ups), len(stayed.ups)) == (1, 2)
 
-    run(scenario(), Loop)
+    run(scenario())
 
 
 @pytest.mark.parametrize("lead", range(-8, 9))

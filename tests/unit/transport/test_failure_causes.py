@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import ssl
 import sys
@@ -49,18 +48,17 @@ def test_timeout() -> None:
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-def test_name_not_resolved(hangs) -> None:
-    class Loop(asyncio.SelectorEventLoop):
-        async def getaddrinfo(self, host, *arguments, **options):
-            if host != "n1.invalid":
-                return await super().getaddrinfo(host, *arguments, **options)
-            await asyncio.sleep(20 if hangs else 0)
-            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+def test_name_not_resolved(hangs, name_server) -> None:
+    name_server.answers["n1.invalid"] = socket.gaierror(
+        socket.EAI_NONAME, "Name or service not known"
+    )
+    if not hangs:
+        name_server.free.set()
 
     peer = replace(member("n1", 1), peer="n1.invalid:1")
     cause = "the name server does not answer" if hangs else "n1.invalid: Name or service not known"
     node = Node("n2", free_port(), timing=HASTY)
-    run(expect(f"name not resolved: {cause}", node, peers=(peer,)), Loop)
+    run(expect(f"name not resolved: {cause}", node, peers=(peer,)))
 
 
 def test_wrong_secret() -> None:

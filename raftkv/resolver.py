@@ -5,11 +5,13 @@ own deadline; the lookup continues and serves the next caller. A cached result i
 refresh replaces it. Refreshes start after `FRESH_S` and after a failed connection. Numeric
 addresses bypass the cache.
 
-Both clients share `HOST_CACHE`, which, like their other shared state, takes no lock.
+The clients and a node's peer links share `HOST_CACHE`. Like the clients' other shared state, it
+takes no lock.
 """
 
 from __future__ import annotations
 
+import os
 import socket
 import time
 from collections import deque
@@ -18,13 +20,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftkv.client.protocol import split_address
-from raftkv.client.threads import reset_after_fork, start_thread
+from raftkv.threads import reset_after_fork, start_thread
 
 # Age at which a cached result is refreshed in the background.
 FRESH_S: Final = 30.0
 # How long a failed lookup is cached.
 REFUSED_S: Final = 0.5
+# A lookup that takes longer no longer prevents another. The system resolver has its own timeouts,
+# usually 5 s per server and attempt.
+LOOKUP_S_MAX: Final = 30.0
 
 Resolver = Callable[..., list[tuple[Any, ...]]]
 
@@ -40,11 +44,29 @@ class SocketAddress(NamedTuple):
     family: int
     address: tuple[Any, ...]
 
+    async def connect(self) -> socket.socket:
+        """Return a non-blocking socket that is connected to this address."""
+        import asyncio  # The blocking client starts faster without it.
+
+        connected = socket.socket(self.family, socket.SOCK_STREAM)
+        try:
+            connected.setblocking(False)
+            await asyncio.get_running_loop().sock_connect(connected, self.address)
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        except BaseException as error:
+            connected.close()
+            if isinstance(error, OSError) and error.errno:
+                # asyncio's message gives the address instead of the reason.
+                raise OSError(error.errno, os.strerror(error.errno)) from None
+            raise
+        return connected
+
 
 class _Lookup:
-    """Tracks whether a lookup is still running."""
+    """Counts as running until `end_s`."""
 
-    has_ended = False
+    def __init__(self, end_s: float) -> None:
+        self.end_s = end_s
 
 
 class _CacheEntry:
@@ -55,8 +77,7 @@ class _CacheEntry:
         self.error: OSError | None = None
         self.resolved_s = float("-inf")
         self.waiting: deque[Callable[[], object]] = deque()
-        self.lookup = _Lookup()
-        self.lookup.has_ended = True
+        self.lookup = _Lookup(float("-inf"))
 
 
 class HostCache:
@@ -75,17 +96,14 @@ class HostCache:
         """Clear the cache: a parent's lookup threads do not survive a fork."""
         self._names: dict[str, _CacheEntry] = {}
 
-    def addresses(self, address: str, notify: Callable[[], object]) -> list[SocketAddress]:
+    def addresses(self, host: str, port: int, notify: Callable[[], object]) -> list[SocketAddress]:
         """Return the socket addresses of a node, or an empty list while the lookup is pending.
 
-        Args:
-            address: `host:port`.
-            notify: Called, in any thread, when a pending lookup ends.
+        `notify` is called, in any thread, when a pending lookup ends.
 
         Raises:
             OSError: The host name does not resolve.
         """
-        host, port = split_address(address)
         with suppress(OSError):
             return _socket_addresses(_numeric(host), port)
         name = self._names.setdefault(host, _CacheEntry())
@@ -94,17 +112,48 @@ class HostCache:
             raise type(name.error)(*name.error.args)
         if not name.found:
             name.waiting.append(notify)
-        if age_s >= (FRESH_S if name.found else 0.0) and name.lookup.has_ended:
-            lookup = _Lookup()
-            start_thread(partial(self._run_lookup, host, name, lookup), f"raftkv name {host}")
-            name.lookup = lookup
+        if age_s >= (FRESH_S if name.found else 0.0):
+            self._start_lookup(host, name)
         return _socket_addresses(name.found, port)
 
-    def invalidate(self, address: str) -> None:
+    async def wait_for(self, host: str, port: int) -> list[SocketAddress]:
+        """Like `addresses`, but wait for a pending lookup."""
+        import asyncio
+
+        loop, known = asyncio.get_running_loop(), asyncio.Event()
+
+        def notify() -> None:
+            # The loop may be closed by now.
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(known.set)
+
+        while not (addresses := self.addresses(host, port, notify)):
+            await known.wait()
+            known.clear()
+        return addresses
+
+    def invalidate(self, host: str) -> None:
         """Refresh a host name at its next use, because connecting to it failed."""
-        name = self._names.get(split_address(address)[0])
-        if name is not None:
+        if name := self._names.get(host):
             name.resolved_s = float("-inf")
+
+    def refresh(self, host: str) -> None:
+        """Refresh a host name now, so that its next use finds the result."""
+        if name := self._names.get(host):
+            self._start_lookup(host, name)
+
+    def _start_lookup(self, host: str, name: _CacheEntry) -> None:
+        now_s = time.monotonic()
+        if now_s >= name.lookup.end_s:
+            lookup = _Lookup(now_s + LOOKUP_S_MAX)
+            try:
+                start_thread(partial(self._run_lookup, host, name, lookup), f"raftkv name {host}")
+            except RuntimeError as error:
+                # A process that is out of threads goes on with the cached addresses.
+                if "new thread" not in str(error):
+                    raise
+            else:
+                name.lookup = lookup
 
     def _run_lookup(self, host: str, name: _CacheEntry, lookup: _Lookup) -> None:
         try:
@@ -113,7 +162,7 @@ class HostCache:
         except (OSError, UnicodeError) as error:
             name.error = error if isinstance(error, OSError) else OSError(str(error))
         name.resolved_s = time.monotonic()
-        lookup.has_ended = True
+        lookup.end_s = float("-inf")
         with suppress(IndexError):
             while True:
                 name.waiting.popleft()()
@@ -126,7 +175,8 @@ def _numeric(host: str) -> list[tuple[Any, ...]]:
 
 
 def _socket_addresses(found: list[tuple[Any, ...]], port: int) -> list[SocketAddress]:
-    return [SocketAddress(family, (where[0], port, *where[2:])) for family, *_, where in found]
+    every = [SocketAddress(family, (where[0], port, *where[2:])) for family, *_, where in found]
+    return list(dict.fromkeys(every))
 
 
 HOST_CACHE: Final = HostCache()
