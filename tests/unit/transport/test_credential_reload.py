@@ -15,7 +15,7 @@ from raftkv.transport.peer_secret import PeerSecrets
 from raftkv.types import Member, NodeId
 from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import SECRET, Cluster, Node, make_nodes, run
+from tests.support.transport.wiring import SECRET, Cluster, Node, make_nodes
 from tests.support.waiting import until
 
 NOW = datetime.now(UTC)
@@ -27,33 +27,27 @@ def proven(node: Node) -> set[bytes]:
     return {link.handshake.secret for link in node.mesh._up.values()}
 
 
-def test_a_secret_is_changed_node_by_node_in_either_order() -> None:
-    async def scenario() -> None:
-        nodes = make_nodes(3)
-        async with Cluster(*nodes) as cluster:
-            await cluster.linked()
-            for known in ((SECRET, NEW), (NEW,)):
-                for node in nodes:
-                    node.mesh.set_secrets(PeerSecrets(known))
-                    await until(lambda node=node, known=known: proven(node) <= set(known))
-                    await cluster.linked()
-            assert all(proven(node) == {NEW} for node in nodes)
-            # It tries its other secret before it complains; n1 never dials.
-            assert not nodes[2].observer.named("peer_link_refused")
-
-    run(scenario())
+async def test_a_secret_is_changed_node_by_node_in_either_order() -> None:
+    nodes = make_nodes(3)
+    async with Cluster(*nodes) as cluster:
+        await cluster.linked()
+        for known in ((SECRET, NEW), (NEW,)):
+            for node in nodes:
+                node.mesh.set_secrets(PeerSecrets(known))
+                await until(lambda node=node, known=known: proven(node) <= set(known))
+                await cluster.linked()
+        assert all(proven(node) == {NEW} for node in nodes)
+        # It tries its other secret before it complains; n1 never dials.
+        assert not nodes[2].observer.named("peer_link_refused")
 
 
-def test_who_knows_the_old_secret_only_is_refused() -> None:
-    async def scenario() -> None:
-        node, late = Node("n1", free_port()), Node("n2", free_port())
-        node.mesh.set_secrets(PeerSecrets((NEW,)))
-        async with Cluster(node, late):
-            await until(lambda: late.observer.named("peer_link_refused"))
-            assert not node.linked()
-            assert late.observer.named("peer_link_refused")[0]["reason"] == "wrong secret"
-
-    run(scenario())
+async def test_who_knows_the_old_secret_only_is_refused() -> None:
+    node, late = Node("n1", free_port()), Node("n2", free_port())
+    node.mesh.set_secrets(PeerSecrets((NEW,)))
+    async with Cluster(node, late):
+        await until(lambda: late.observer.named("peer_link_refused"))
+        assert not node.linked()
+        assert late.observer.named("peer_link_refused")[0]["reason"] == "wrong secret"
 
 
 class Files:

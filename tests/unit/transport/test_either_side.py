@@ -11,62 +11,55 @@ import pytest
 from raftkv.transport.handshake import Handshake, HandshakeState, RefusalReason
 from raftkv.transport.link import KIND_PING, KIND_PONG
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, make_nodes, member, run
+from tests.support.transport.wiring import TIMING, Cluster, Node, RawPeer, make_nodes, member
 from tests.support.waiting import until
 
 QUICK = replace(TIMING, tick_s=0.01, dead_ticks=1000, knock_ticks=1)
 
 
 @pytest.mark.parametrize("moved", [0, 1], ids=["lower id", "greater id"])
-def test_a_node_on_a_new_address_links_while_its_name_resolves_to_the_old(moved, name_server):
+async def test_a_node_on_a_new_address_links_while_its_name_resolves_to_the_old(moved, name_server):
     ports = {"n1.invalid": free_port(), "n2.invalid": free_port()}
     members = [replace(member(name[:2], 1), peer=f"{name}:{ports[name]}") for name in ports]
 
     name_server.free.set()
 
-    async def scenario() -> None:
-        cluster = Cluster(*(Node(name[:2], port, timing=QUICK) for name, port in ports.items()))
-        cluster.members = members
-        async with cluster:
-            await cluster.linked()
-            old, stayed = cluster.nodes[moved], cluster.nodes[1 - moved]
-            await old.mesh.stop()
-            new = cluster.nodes[moved] = Node(old.id, free_port(), timing=QUICK)
-            new.mesh.set_members(members)
-            await new.mesh.start()
-            await cluster.linked()
-            stayed.send(new.id, 1, b"found")
-            await until(lambda: new.received(stayed.id) == [(1, b"found")])
-            assert (len(new.ups), len(stayed.ups)) == (1, 2)
-
-    run(scenario())
+    cluster = Cluster(*(Node(name[:2], port, timing=QUICK) for name, port in ports.items()))
+    cluster.members = members
+    async with cluster:
+        await cluster.linked()
+        old, stayed = cluster.nodes[moved], cluster.nodes[1 - moved]
+        await old.mesh.stop()
+        new = cluster.nodes[moved] = Node(old.id, free_port(), timing=QUICK)
+        new.mesh.set_members(members)
+        await new.mesh.start()
+        await cluster.linked()
+        stayed.send(new.id, 1, b"found")
+        await until(lambda: new.received(stayed.id) == [(1, b"found")])
+        assert (len(new.ups), len(stayed.ups)) == (1, 2)
 
 
 @pytest.mark.parametrize("lead", range(-8, 9))
-def test_dials_that_cross_leave_one_link_and_log_nothing_else(lead: int) -> None:
+async def test_dials_that_cross_leave_one_link_and_log_nothing_else(lead: int) -> None:
     """One node begins `lead` passes of the event loop before the other."""
-
-    async def scenario() -> None:
-        nodes = make_nodes(2, timing=replace(TIMING, knock_ticks=0))
-        cluster = Cluster(*nodes)
-        async with cluster:
-            for node in nodes:
-                node.mesh._dialers.get("n1" if node.id == "n2" else "n2").pause()
-            for node in nodes if lead < 0 else nodes[::-1]:
-                node.mesh._dialers.resume()
-                for _ in range(abs(lead)):
-                    await asyncio.sleep(0)
-            # A link and its side link.
-            await until(
-                lambda: all(
-                    [one.is_up for one in n.mesh._connections.open] == [True] * 2 for n in nodes
-                )
+    nodes = make_nodes(2, timing=replace(TIMING, knock_ticks=0))
+    cluster = Cluster(*nodes)
+    async with cluster:
+        for node in nodes:
+            node.mesh._dialers.get("n1" if node.id == "n2" else "n2").pause()
+        for node in nodes if lead < 0 else nodes[::-1]:
+            node.mesh._dialers.resume()
+            for _ in range(abs(lead)):
+                await asyncio.sleep(0)
+        # A link and its side link.
+        await until(
+            lambda: all(
+                [one.is_up for one in n.mesh._connections.open] == [True] * 2 for n in nodes
             )
-            for node in nodes:
-                assert [name for name, _ in node.observer.events] == ["peer_link_up"]
-                assert node.mesh.counters()["links_refused_total"] == 0
-
-    run(scenario())
+        )
+        for node in nodes:
+            assert [name for name, _ in node.observer.events] == ["peer_link_up"]
+            assert node.mesh.counters()["links_refused_total"] == 0
 
 
 @contextlib.asynccontextmanager
@@ -91,15 +84,12 @@ async def dialed_by_n2(probe_ticks: int):
 
 
 @pytest.mark.parametrize("incarnation", [b"i" * 16, b"j" * 16], ids=["same process", "restarted"])
-def test_a_dial_of_the_lower_id_replaces_a_half_open_link(incarnation: bytes) -> None:
-    async def scenario() -> None:
-        async with dialed_by_n2(probe_ticks=2) as (node, _silent):
-            new = await RawPeer.connect(node.port)
-            handshake = await new.shake_hands("n1", "n2", incarnation=incarnation)
-            assert handshake.state is HandshakeState.ESTABLISHED
-            assert (len(node.ups), len(node.downs)) == (2, 1)
-
-    run(scenario())
+async def test_a_dial_of_the_lower_id_replaces_a_half_open_link(incarnation: bytes) -> None:
+    async with dialed_by_n2(probe_ticks=2) as (node, _silent):
+        new = await RawPeer.connect(node.port)
+        handshake = await new.shake_hands("n1", "n2", incarnation=incarnation)
+        assert handshake.state is HandshakeState.ESTABLISHED
+        assert (len(node.ups), len(node.downs)) == (2, 1)
 
 
 @pytest.mark.parametrize(
@@ -110,18 +100,15 @@ def test_a_dial_of_the_lower_id_replaces_a_half_open_link(incarnation: bytes) ->
         ({"secret": b"x" * 32}, RefusalReason.WRONG_SECRET),
     ],
 )
-def test_a_dial_of_the_lower_id_leaves_a_live_link_alone(claims, reason: RefusalReason) -> None:
+async def test_a_dial_of_the_lower_id_leaves_a_live_link_alone(claims, reason: RefusalReason):
     async def answer_pings(raw: RawPeer) -> None:
         while frame := await raw.next_frame():
             if frame[0] == KIND_PING:
                 raw.send(KIND_PONG, frame[1])
 
-    async def scenario() -> None:
-        async with dialed_by_n2(probe_ticks=1000) as (node, live):
-            answering = asyncio.create_task(answer_pings(live))
-            late = await RawPeer.connect(node.port)
-            assert (await late.shake_hands("n1", "n2", **claims)).refusal.reason is reason
-            assert not node.downs
-            answering.cancel()
-
-    run(scenario())
+    async with dialed_by_n2(probe_ticks=1000) as (node, live):
+        answering = asyncio.create_task(answer_pings(live))
+        late = await RawPeer.connect(node.port)
+        assert (await late.shake_hands("n1", "n2", **claims)).refusal.reason is reason
+        assert not node.downs
+        answering.cancel()

@@ -65,19 +65,16 @@ def test_wrong_secret() -> None:
     run(expect("wrong secret", Node("n2", free_port(), secret=b"x" * 32), Node("n1", free_port())))
 
 
-def test_an_older_peer_that_cannot_dial_this_node() -> None:
-    async def scenario():
-        first, second = Node("n1", free_port(), timing=HASTY), Node("n2", free_port())
-        # Up to 0.3.0, a node refuses every dial of a lower id.
-        second.mesh.link_proven = lambda link: link.refuse(RefusalReason.WRONG_DIRECTION)
-        async with Cluster(first, others=(member("n2", second.port),)):
-            async with Cluster(second, others=(member("n1", free_port()),)):
-                await until(lambda: "has not connected to this" in first.mesh.failure(second.id))
-        # It also happens at an ordinary start, so only the lasting case is logged, by the node.
-        assert not first.observer.named("peer_link_refused")
-        assert not second.observer.named("peer_link_refused")
-
-    run(scenario())
+async def test_an_older_peer_that_cannot_dial_this_node() -> None:
+    first, second = Node("n1", free_port(), timing=HASTY), Node("n2", free_port())
+    # Up to 0.3.0, a node refuses every dial of a lower id.
+    second.mesh.link_proven = lambda link: link.refuse(RefusalReason.WRONG_DIRECTION)
+    async with Cluster(first, others=(member("n2", second.port),)):
+        async with Cluster(second, others=(member("n1", free_port()),)):
+            await until(lambda: "has not connected to this" in first.mesh.failure(second.id))
+    # It also happens at an ordinary start, so only the lasting case is logged, by the node.
+    assert not first.observer.named("peer_link_refused")
+    assert not second.observer.named("peer_link_refused")
 
 
 def contexts(own, trusted):

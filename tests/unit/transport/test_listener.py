@@ -17,7 +17,7 @@ from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import HANDSHAKES_MAX, SocketListener
 from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
-from tests.support.transport.wiring import RawPeer, run
+from tests.support.transport.wiring import RawPeer
 from tests.support.waiting import until
 
 
@@ -43,85 +43,73 @@ def make_listener(address: str) -> tuple[SocketListener, list[Greeter], FakeObse
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0"])
-def test_it_accepts_and_counts(host: str) -> None:
-    async def scenario() -> None:
-        port = free_port()
-        listener, greeters, observer = make_listener(f"{host}:{port}")
-        await listener.start()
-        peers = [await RawPeer.connect(port) for _ in range(40)]
-        for peer in peers:
-            assert await peer.reader.read() == b"hello"
-        assert listener.accepted_count == len(greeters) == 40
-        assert all(greeter.no_delay for greeter in greeters)
-        assert not observer.events
-        listener.stop()
-        with pytest.raises(OSError):
-            await RawPeer.connect(port)
-
-    run(scenario())
+async def test_it_accepts_and_counts(host: str) -> None:
+    port = free_port()
+    listener, greeters, observer = make_listener(f"{host}:{port}")
+    await listener.start()
+    peers = [await RawPeer.connect(port) for _ in range(40)]
+    for peer in peers:
+        assert await peer.reader.read() == b"hello"
+    assert listener.accepted_count == len(greeters) == 40
+    assert all(greeter.no_delay for greeter in greeters)
+    assert not observer.events
+    listener.stop()
+    with pytest.raises(OSError):
+        await RawPeer.connect(port)
 
 
-def test_ipv6() -> None:
+async def test_ipv6() -> None:
     with socket.socket(socket.AF_INET6) as trial:
         try:
             trial.bind(("::1", 0))
         except OSError:
             pytest.skip("no IPv6 loopback on this machine")
 
-    async def scenario() -> None:
-        port = free_port()
-        listener, _, _ = make_listener(f"[::1]:{port}")
-        await listener.start()
-        reader, writer = await asyncio.open_connection("::1", port)
-        assert await RawPeer(reader, writer).reader.read() == b"hello"
-        listener.stop()
-
-    run(scenario())
+    port = free_port()
+    listener, _, _ = make_listener(f"[::1]:{port}")
+    await listener.start()
+    reader, writer = await asyncio.open_connection("::1", port)
+    assert await RawPeer(reader, writer).reader.read() == b"hello"
+    listener.stop()
 
 
-def test_a_failed_start_leaves_nothing_bound() -> None:
-    async def scenario() -> None:
-        port = free_port()
-        first, _, _ = make_listener(f"127.0.0.1:{port}")
-        second, _, _ = make_listener(f"127.0.0.1:{port}")
-        await first.start()
-        with pytest.raises(OSError, match="in use"):
-            await second.start()
-        assert not second._sockets
-        first.stop()
+async def test_a_failed_start_leaves_nothing_bound() -> None:
+    port = free_port()
+    first, _, _ = make_listener(f"127.0.0.1:{port}")
+    second, _, _ = make_listener(f"127.0.0.1:{port}")
+    await first.start()
+    with pytest.raises(OSError, match="in use"):
         await second.start()
-        second.stop()
+    assert not second._sockets
+    first.stop()
+    await second.start()
+    second.stop()
 
-    run(scenario())
 
-
-def test_stop_during_a_pause_after_a_failure() -> None:
+async def test_stop_during_a_pause_after_a_failure() -> None:
     """The end of the pause must not listen on a closed socket."""
 
     class Failing(socket.socket):
         def accept(self):
             raise OSError(24, "Too many open files")
 
-    async def scenario() -> None:
-        port = free_port()
-        listener, greeters, observer = make_listener(f"127.0.0.1:{port}")
-        await listener.start()
-        healthy = listener._sockets[0]
-        failing = Failing(fileno=healthy.fileno())
-        listener._accept(failing)
-        assert observer.events == [
-            ("client_accept_failed", {"error": "[Errno 24] Too many open files"})
-        ]
-        assert listener.failed_count == 1
-        listener._resume(failing)
-        failing.detach()
-        peer = await RawPeer.connect(port)
-        listener.stop()
-        listener._resume(healthy)
-        assert not greeters
-        await until(lambda: peer.reader.at_eof() or peer.reader.exception() is not None)
-
-    run(scenario())
+    port = free_port()
+    listener, greeters, observer = make_listener(f"127.0.0.1:{port}")
+    await listener.start()
+    healthy = listener._sockets[0]
+    failing = Failing(fileno=healthy.fileno())
+    listener._accept(failing)
+    assert observer.events == [
+        ("client_accept_failed", {"error": "[Errno 24] Too many open files"})
+    ]
+    assert listener.failed_count == 1
+    listener._resume(failing)
+    failing.detach()
+    peer = await RawPeer.connect(port)
+    listener.stop()
+    listener._resume(healthy)
+    assert not greeters
+    await until(lambda: peer.reader.at_eof() or peer.reader.exception() is not None)
 
 
 # ----------------------------------------------------------------------- TLS
@@ -161,75 +149,60 @@ async def greeting(port: int, certificates: Path) -> bytes:
     return said
 
 
-def test_whoever_does_not_end_a_handshake_keeps_nobody_out(certificates: Path) -> None:
-    async def scenario() -> None:
-        async with encrypted(certificates) as (_, port, _observer):
-            # Silent, in the middle of the header, and in the middle of the first message.
-            starts = (b"", b"\x16\x03", b"\x16\x03\x01\x01\x00half")
-            for number in range(HANDSHAKES_MAX + 50):
-                peer = await RawPeer.connect(port)
-                peer.writer.write(starts[number % 3])
-            assert await greeting(port, certificates) == b"hello"
-
-    run(scenario())
+async def test_whoever_does_not_end_a_handshake_keeps_nobody_out(certificates: Path) -> None:
+    async with encrypted(certificates) as (_, port, _observer):
+        # Silent, in the middle of the header, and in the middle of the first message.
+        starts = (b"", b"\x16\x03", b"\x16\x03\x01\x01\x00half")
+        for number in range(HANDSHAKES_MAX + 50):
+            peer = await RawPeer.connect(port)
+            peer.writer.write(starts[number % 3])
+        assert await greeting(port, certificates) == b"hello"
 
 
 @pytest.mark.slow
-def test_many_who_come_at_once_are_all_served(certificates: Path) -> None:
-    async def scenario() -> None:
-        async with encrypted(certificates) as (listener, port, observer):
-            said = await asyncio.gather(*[greeting(port, certificates) for _ in range(60)])
-            assert said == [b"hello"] * 60
-            assert listener.handshakes_failed_count == 0
-            assert not observer.events
-
-    run(scenario())
+async def test_many_who_come_at_once_are_all_served(certificates: Path) -> None:
+    async with encrypted(certificates) as (listener, port, observer):
+        said = await asyncio.gather(*[greeting(port, certificates) for _ in range(60)])
+        assert said == [b"hello"] * 60
+        assert listener.handshakes_failed_count == 0
+        assert not observer.events
 
 
 @pytest.mark.parametrize("start", [b"", b"\x16", b"\x16\x03\x01\x01\x00half"])
-def test_who_leaves_early_is_counted_and_not_told(certificates: Path, start: bytes) -> None:
-    async def scenario() -> None:
-        async with encrypted(certificates) as (listener, port, observer):
-            peer = await RawPeer.connect(port)
-            peer.writer.write(start)
-            await peer.writer.drain()
-            peer.writer.close()
-            await until(lambda: listener.handshakes_failed_count == 1)
-            assert not observer.events
-
-    run(scenario())
+async def test_who_leaves_early_is_counted_and_not_told(certificates: Path, start: bytes) -> None:
+    async with encrypted(certificates) as (listener, port, observer):
+        peer = await RawPeer.connect(port)
+        peer.writer.write(start)
+        await peer.writer.drain()
+        peer.writer.close()
+        await until(lambda: listener.handshakes_failed_count == 1)
+        assert not observer.events
 
 
-def test_one_who_speaks_no_tls_is_named_once_or_let_in(certificates: Path) -> None:
-    async def scenario() -> None:
-        for allows_plain in (False, True):
-            async with encrypted(certificates, allows_plain=allows_plain) as (_, port, observer):
-                for _ in range(2):
-                    peer = await RawPeer.connect(port)
-                    peer.writer.write(b"PING\r\n")
-                    with contextlib.suppress(ConnectionError):
-                        assert await peer.reader.read() == (b"hello" if allows_plain else b"")
-                reasons = [fields["reason"] for _, fields in observer.events]
-                expected = [] if allows_plain else ["this port requires TLS"]
-                assert reasons == expected
-
-    run(scenario())
+async def test_one_who_speaks_no_tls_is_named_once_or_let_in(certificates: Path) -> None:
+    for allows_plain in (False, True):
+        async with encrypted(certificates, allows_plain=allows_plain) as (_, port, observer):
+            for _ in range(2):
+                peer = await RawPeer.connect(port)
+                peer.writer.write(b"PING\r\n")
+                with contextlib.suppress(ConnectionError):
+                    assert await peer.reader.read() == (b"hello" if allows_plain else b"")
+            reasons = [fields["reason"] for _, fields in observer.events]
+            expected = [] if allows_plain else ["this port requires TLS"]
+            assert reasons == expected
 
 
-def test_clients_that_gave_up_waiting_cost_no_handshake(certificates: Path) -> None:
+async def test_clients_that_gave_up_waiting_cost_no_handshake(certificates: Path) -> None:
     outgoing = ssl.MemoryBIO()
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), outgoing, False, "n")
     with pytest.raises(ssl.SSLWantReadError):
         client.do_handshake()
     hello = outgoing.read()
 
-    async def scenario() -> None:
-        async with encrypted(certificates) as (listener, port, _observer):
-            for _ in range(20):
-                with socket.create_connection(("127.0.0.1", port)) as impatient:
-                    impatient.sendall(hello)
-            assert await greeting(port, certificates) == b"hello"
-            await until(lambda: listener.handshakes_failed_count == 20)
-            assert listener._tls().session_stats()["accept"] == 1
-
-    run(scenario())
+    async with encrypted(certificates) as (listener, port, _observer):
+        for _ in range(20):
+            with socket.create_connection(("127.0.0.1", port)) as impatient:
+                impatient.sendall(hello)
+        assert await greeting(port, certificates) == b"hello"
+        await until(lambda: listener.handshakes_failed_count == 20)
+        assert listener._tls().session_stats()["accept"] == 1

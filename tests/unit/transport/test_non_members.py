@@ -7,7 +7,7 @@ import dataclasses
 from raftkv.engine.ready import PeerHello
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Member
-from tests.support.transport.wiring import TIMING, Cluster, Node, make_nodes, run
+from tests.support.transport.wiring import TIMING, Cluster, Node, make_nodes
 from tests.support.waiting import until
 
 KNOCKING = dataclasses.replace(TIMING, tick_s=0.02, knock_ticks=5)
@@ -17,57 +17,48 @@ def without(cluster: Cluster, node: Node) -> list[Member]:
     return [each for each in cluster.members if each.id != node.id]
 
 
-def test_who_is_dialed_by_nobody_any_more_asks_and_hears_why() -> None:
-    async def scenario() -> None:
-        first, second = make_nodes(2, timing=KNOCKING)
-        cluster = Cluster(first, second)
-        second_members = without(cluster, first)
-        async with cluster:
-            second.mesh.set_members(second_members)
-            await until(lambda: first.refusals)
-            peer, refusal = first.refusals[0]
-            assert peer == second.id
-            assert refusal.reason is RefusalReason.UNKNOWN_NODE
-            assert refusal.by_peer
-            assert refusal.proven
-
-    run(scenario())
+async def test_who_is_dialed_by_nobody_any_more_asks_and_hears_why() -> None:
+    first, second = make_nodes(2, timing=KNOCKING)
+    cluster = Cluster(first, second)
+    second_members = without(cluster, first)
+    async with cluster:
+        second.mesh.set_members(second_members)
+        await until(lambda: first.refusals)
+        peer, refusal = first.refusals[0]
+        assert peer == second.id
+        assert refusal.reason is RefusalReason.UNKNOWN_NODE
+        assert refusal.by_peer
+        assert refusal.proven
 
 
 def knows_more(hello: PeerHello) -> bool:
     return hello.last_index > 5
 
 
-def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
-    async def scenario() -> None:
-        first, second = make_nodes(2, timing=KNOCKING)
-        for node in (first, second):
-            node.mesh._credentials.local = node.mesh._credentials.local._replace(
-                may_be_new_member=knows_more
-            )
-        for stranger, host in ((second, first), (first, second)):
-            cluster = Cluster(first, second)
-            await first.mesh.start()
-            await second.mesh.start()
-            host.mesh.set_members(without(cluster, stranger))
-            stranger.mesh.set_members(cluster.members)
-            await cluster.linked()
-            await first.mesh.stop()
-            await second.mesh.stop()
-
-    run(scenario())
-
-
-def test_a_stranger_that_knows_no_more_is_refused() -> None:
-    async def scenario() -> None:
-        first, second = make_nodes(2)
-        first.mesh._credentials.local = first.mesh._credentials.local._replace(
-            may_be_new_member=lambda hello: hello.last_index > 9
+async def test_a_stranger_that_knows_more_is_let_in_from_either_side() -> None:
+    first, second = make_nodes(2, timing=KNOCKING)
+    for node in (first, second):
+        node.mesh._credentials.local = node.mesh._credentials.local._replace(
+            may_be_new_member=knows_more
         )
+    for stranger, host in ((second, first), (first, second)):
         cluster = Cluster(first, second)
-        async with cluster:
-            first.mesh.set_members(without(cluster, second))
-            await until(lambda: second.refusals)
-            assert second.refusals[0][1].reason is RefusalReason.UNKNOWN_NODE
+        await first.mesh.start()
+        await second.mesh.start()
+        host.mesh.set_members(without(cluster, stranger))
+        stranger.mesh.set_members(cluster.members)
+        await cluster.linked()
+        await first.mesh.stop()
+        await second.mesh.stop()
 
-    run(scenario())
+
+async def test_a_stranger_that_knows_no_more_is_refused() -> None:
+    first, second = make_nodes(2)
+    first.mesh._credentials.local = first.mesh._credentials.local._replace(
+        may_be_new_member=lambda hello: hello.last_index > 9
+    )
+    cluster = Cluster(first, second)
+    async with cluster:
+        first.mesh.set_members(without(cluster, second))
+        await until(lambda: second.refusals)
+        assert second.refusals[0][1].reason is RefusalReason.UNKNOWN_NODE
