@@ -11,16 +11,14 @@ from raftkv.backup.archive import Block
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import Origin, write_backup
 from raftkv.backup.nodes import Nodes
-from raftkv.config.schema import Limits
 from raftkv.engine.ready import KIND_COMMANDS, KIND_NOOP, LogEntry
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Configuration, Index, Member, NodeId, SnapshotMeta, Term
-from tests.support.kv.driver import words
+from tests.support.kv.commands import parsed
 from tests.support.storage.crashing_disk import CrashingDisk
 
 CLUSTER_ID = "0123456789abcdef" * 2
@@ -32,11 +30,6 @@ _MEMBER = Member(id=NodeId("n1"), client="127.0.0.1:7001", peer="127.0.0.1:7101"
 def sample_keys() -> KeyRing:
     """Return keys whose salts and nonces are reproducible."""
     return KeyRing([KEY], random_bytes=random.Random(1).randbytes)
-
-
-def command_of(line: str) -> Command:
-    arguments = words(line)
-    return PARSERS[arguments[0].upper()](arguments, Limits())
 
 
 class LoggedStore:
@@ -56,8 +49,8 @@ class LoggedStore:
 
     def write(self, *commands: str | Command) -> None:
         """Apply one entry."""
-        parsed = [command_of(one) if isinstance(one, str) else one for one in commands]
-        payload = encode_batch(self.time_ms + 1000, 0, 0, parsed)
+        batch = [parsed(one) if isinstance(one, str) else one for one in commands]
+        payload = encode_batch(self.time_ms + 1000, 0, 0, batch)
         index = self.store.applied_index + 1
         self.store.apply(index, payload)
         self.entries.append((bytes((KIND_COMMANDS,)) + payload, index, self.term))

@@ -22,11 +22,11 @@ from raftkv.replica.offline.replay import Moment
 from raftkv.replica.offline.skip_entry import record_skip
 from raftkv.storage.encryption_keys import NO_KEYS, add_data_key, load_data_keys
 from raftkv.testing import LocalCluster
-from tests.support.backups import command_of
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
 from tests.support.cluster.wire import Wire
+from tests.support.kv.commands import parsed
 from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
@@ -154,7 +154,7 @@ def test_only_an_administrator_who_may_read_all_keys_gets_anything(cluster, clie
         assert process.wait(WAIT_S) == 1
     assert "NOPERM" in archive.with_suffix(".log").read_text()
     store = state_at(open_backups(str(archive), NO_KEYS)).store
-    assert store.execute(command_of("MGET before after")) == [b"1", None]
+    assert store.execute(parsed("MGET before after")) == [b"1", None]
 
 
 def test_a_user_who_is_switched_off_gets_nothing_more(cluster, client):

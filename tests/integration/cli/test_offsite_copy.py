@@ -12,10 +12,11 @@ import pytest
 from raftkv.backup.source import open_backups
 from raftkv.replica.offline.data_dir_reader import read_data_dir
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
-from tests.support.backups import command_of, sample, write_sample_archive
+from tests.support.backups import sample, write_sample_archive
 from tests.support.cluster.machines import Machines
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.guides import blocks
+from tests.support.kv.commands import parsed
 from tests.support.programs import require_tool
 
 pytestmark = pytest.mark.slow
@@ -106,6 +107,6 @@ def test_a_copy_of_a_live_archive_outlasts_its_damaged_emptied_and_replaced_sour
 
     vault.type(fetch, {"CLUSTER_ID/2031-05": str(month)})
     store = read_data_dir(str(vault.root / "rehearsal/data/n1")).store
-    assert int(store.execute(command_of("GET count"))) > archived
+    assert int(store.execute(parsed("GET count"))) > archived
     earlier = f"raftkv restore fetched --key-file /etc/raftkv/backup.keys --at {archived} --dir x"
     assert "1 key" in vault.type(f"rm fetched/archive.manifest; {earlier} --dry-run")

@@ -13,6 +13,7 @@ from raftkv.kv.rdb import dump_restore
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from tests.support.fuzz.target import Script, Target, chunks
+from tests.support.kv.driver import load_snapshot
 from tests.support.kv.redis_payloads import PAYLOADS
 from tests.support.repo import GOLDEN_KV
 
@@ -57,9 +58,7 @@ def run_batch(data: bytes) -> None:
     assert one.state_hash == other.state_hash
     content, image_hash = _image(one)
     assert (content, image_hash) == _image(other)
-    loader = SnapshotLoader()
-    loader.feed(content)
-    assert _image(loader.finish()) == (content, image_hash)
+    assert _image(load_snapshot(content)) == (content, image_hash)
 
 
 def batch_seeds() -> list[bytes]:
@@ -101,9 +100,7 @@ def run_image(data: bytes) -> None:
             loader.feed(chunk)
         store = loader.finish()
         written, image_hash = _image(store)
-        again = SnapshotLoader()
-        again.feed(written)
-        assert _image(again.finish()) == (written, image_hash)
+        assert _image(load_snapshot(written)) == (written, image_hash)
         # The log must be able to continue after the snapshot.
         store.apply(store.applied_index + 1, encode_batch(0, 0, 0, [(Opcode.SET, b"k", b"v")]))
 

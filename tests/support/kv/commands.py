@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Sequence
 from typing import Any
 
 from raftkv.config.schema import Limits
@@ -17,8 +19,23 @@ def command(*words: str | bytes | int) -> tuple[Any, ...]:
     return PARSERS[encoded[0].upper()](encoded, LIMITS)
 
 
-def multi(*commands):
-    return (int(Opcode.EXEC), 0, len(commands), *(w for c in commands for w in (len(c), *c)))
+def parsed(line: str) -> Command:
+    """Parse a request whose words are quoted as in a shell."""
+    return command(*shlex.split(line))
+
+
+def counted(commands: Sequence[Command]) -> Command:
+    """Flatten commands as a transaction holds them."""
+    return (len(commands), *(word for one in commands for word in (len(one), *one)))
+
+
+def multi(*commands: Command, watched: dict[bytes, int] | None = None) -> Command:
+    pairs = [word for pair in (watched or {}).items() for word in pair]
+    return (int(Opcode.EXEC), len(pairs) // 2, *pairs, *counted(commands))
+
+
+def set_to(value: bytes, key: bytes = b"k") -> Command:
+    return (int(Opcode.SET), key, value)
 
 
 LEASES_MAX, KEYS_MAX = 1000, 2000

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from itertools import compress
 from typing import Any
 
@@ -12,7 +12,7 @@ from raftkv.kv.algorithms import persistent_list, persistent_map
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import database_of
-from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.snapshot.loader import SnapshotLoader
@@ -61,12 +61,16 @@ def apply_scripts(
     return [answers.get(place, result) for place, result in enumerate(results)]
 
 
-def reload(store: KvStore) -> KvStore:
-    """Return a copy of the store, made by writing and loading a snapshot."""
+def load_snapshot(*pieces: bytes) -> KvStore:
     loader = SnapshotLoader()
-    for piece in store.start_snapshot().slices():
+    for piece in pieces:
         loader.feed(piece)
     return loader.finish()
+
+
+def reload(store: KvStore) -> KvStore:
+    """Return a copy of the store, made by writing and loading a snapshot."""
+    return load_snapshot(*store.start_snapshot().slices())
 
 
 def check_invariants(store: KvStore) -> None:
@@ -198,3 +202,19 @@ def snapshot_bytes(store: KvStore) -> bytes:
 
 def snapshot_slices(store: KvStore) -> list[bytes]:
     return list(store.start_snapshot().slices())
+
+
+def store_at(level: int = cluster_version.NEWEST) -> KvStore:
+    """Return an empty store at a cluster version."""
+    store = KvStore()
+    apply(store, [(int(Opcode.SET_LEVEL), level)])
+    return store
+
+
+def finish(steps: Generator[None, None, Any]) -> Any:
+    """Run a sliced read to its end."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            return stop.value

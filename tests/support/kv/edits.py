@@ -6,8 +6,7 @@ from collections.abc import Generator, Iterable, Sequence
 from typing import Any, TypeVar
 
 from raftkv.kv.algorithms import persistent_map
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands import mvcc_reads
 from raftkv.kv.state.edits import Edits, type_name
 from raftkv.kv.state.entries import Entry, value_bytes
@@ -16,13 +15,6 @@ from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply
 
 T = TypeVar("T")
-
-
-def store_at(level: int = cluster_version.NEWEST) -> KvStore:
-    """Return an empty store at a cluster version."""
-    store = KvStore()
-    apply(store, [(int(Opcode.SET_LEVEL), level)])
-    return store
 
 
 def finished(steps: Generator[None, None, T]) -> T:

@@ -9,7 +9,8 @@ from raftkv.backup.restore import state_at
 from raftkv.backup.source import open_backups
 from raftkv.backup.verification import verify_history
 from raftkv.replica.offline.replay import check_state, replay
-from tests.support.backups import CLUSTER_ID, KEY, START_MS, command_of, sample_keys
+from tests.support.backups import CLUSTER_ID, KEY, START_MS, sample_keys
+from tests.support.kv.commands import parsed
 from tests.support.repo import GOLDEN
 
 FILES = GOLDEN / "backup-v1"
@@ -24,8 +25,8 @@ def test_a_backup_opens(name):
     assert (header.cluster_id, header.origin.node) == (CLUSTER_ID, "n1")
     assert (header.meta.index, header.meta.revision, header.time_ms) == (3, 5, START_MS + 3000)
     store = backup.load()
-    assert store.execute(command_of("LRANGE queue 0 -1")) == [b"a", b"b", b"c"]
-    assert store.execute(command_of("TTL soon")) == 3599
+    assert store.execute(parsed("LRANGE queue 0 -1")) == [b"a", b"b", b"c"]
+    assert store.execute(parsed("TTL soon")) == 3599
     assert not list(backup.blocks())
 
 
@@ -38,7 +39,7 @@ def test_an_archive_replays_to_the_recorded_state_hashes(name):
             replay(store, entries)
             check_state(store, state_hash)
         assert (store.revision, store.log_time_ms) == (backup.until_revision, backup.until_ms)
-        values = store.execute(command_of("MGET a b missed"))
+        values = store.execute(parsed("MGET a b missed"))
         found.append((backup.header.meta.index, store.applied_index, values))
     assert found == [(3, 7, [None, b"2", None]), (9, 10, [None, None, b"2"])]
 

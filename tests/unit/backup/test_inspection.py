@@ -17,7 +17,8 @@ from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.offline.replay import Moment
 from raftkv.storage.encryption_keys import NO_KEYS
-from tests.support.backups import command_of, sample
+from tests.support.backups import sample
+from tests.support.kv.commands import parsed
 
 FLUSHALL = (int(Opcode.FLUSH),)
 
@@ -41,18 +42,18 @@ def found_in(backups, key=None, shown="GET n"):
     """Return each finding's command and effect, and a reply after restoring to just before it."""
     findings = replay_findings(backups[0].load(), backups[0], key)
     return [
-        (command, effect, state_at(backups, Moment(revision)).store.execute(command_of(shown)))
+        (command, effect, state_at(backups, Moment(revision)).store.execute(parsed(shown)))
         for _, revision, command, effect, _ in findings
     ]
 
 
 def test_flushes_are_found_within_an_entry_and_only_if_they_removed_keys(tmp_path):
-    large = multi(command_of("SET filler " + "x" * 100), FLUSHALL)
+    large = multi(parsed("SET filler " + "x" * 100), FLUSHALL)
     backups = archived(
         tmp_path,
         ["SET n 1", FLUSHALL, FLUSHALL, "SET n 2"],
         [multi(FLUSHALL, watched=(b"n", 1)), (int(Opcode.FLUSH), 5)],
-        [multi(command_of("SET n lost"), FLUSHALL, command_of("SET n 3"))],
+        [multi(parsed("SET n lost"), FLUSHALL, parsed("SET n 3"))],
         [(int(Opcode.SET), prefix_of(5) + b"k", b"v"), (int(Opcode.FLUSH), 5), "SET n 4"],
         *([part] for part in cut(large, 7, lambda: 50)),
         [(int(Opcode.WHOLE), 7)],
@@ -69,7 +70,7 @@ def test_every_change_of_a_key_is_found(tmp_path):
     backups = archived(
         tmp_path,
         ["SET n 1", "GET n", "SET other n", "INCR n", "SET n 9 NX"],
-        [multi(command_of("SET other 7"), command_of("RENAME other n"))],
+        [multi(parsed("SET other 7"), parsed("RENAME other n"))],
         ["PEXPIRE n 500"],
         [],
         ["SET n 8 EX 100", "DEL n", "SET n 5", FLUSHALL],

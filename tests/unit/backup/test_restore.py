@@ -15,7 +15,8 @@ from raftkv.deploy.cluster_files import local_members
 from raftkv.replica.offline.new_cluster import new_token
 from raftkv.replica.offline.replay import Moment
 from raftkv.storage.encryption_keys import NO_KEYS
-from tests.support.backups import START_MS, command_of, flip_bit, sample, write_sample_archive
+from tests.support.backups import START_MS, flip_bit, sample, write_sample_archive
+from tests.support.kv.commands import parsed
 
 RANGES = (
     "These can be restored:\n"
@@ -33,7 +34,7 @@ def backups(tmp_path_factory):
 
 
 def read(store, line):
-    return store.execute(command_of(line))
+    return store.execute(parsed(line))
 
 
 @pytest.mark.parametrize(

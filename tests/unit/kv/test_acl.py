@@ -16,9 +16,8 @@ from raftkv.kv.acl.users import DEFAULT, User, Users
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands import acl
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply
+from tests.support.kv.driver import apply, load_snapshot
 
 SALT = bytes(16)
 
@@ -180,10 +179,7 @@ class TestInTheStore:
         self.run(int(Opcode.ACL_SETUSER), b"ann", b"on", b"~a", b"(%R~b +@read)", b"&c")
         self.run(int(Opcode.ACL_SETUSER), b"bob", b"$" + derive(redis_hash(b"x"), SALT))
         self.run(int(Opcode.ACL_DELUSER), b"bob")
-        loader = SnapshotLoader()
-        for piece in self.store.start_snapshot().slices():
-            loader.feed(piece)
-        restored = loader.finish()
+        restored = load_snapshot(*self.store.start_snapshot().slices())
         assert restored.users == self.store.users
         assert apply(restored, [(int(Opcode.ACL_LIST),)]) == apply(
             self.store, [(int(Opcode.ACL_LIST),)]

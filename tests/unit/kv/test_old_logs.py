@@ -13,9 +13,8 @@ from raftkv.kv.apply.batch_codec import decode_batch, encode_batch
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import reload
+from tests.support.kv.driver import load_snapshot, reload
 from tests.support.repo import GOLDEN_KV
 
 RELEASED = range(cluster_version.VERSION_1, cluster_version.LAST_RELEASED + 1)
@@ -90,9 +89,7 @@ def test_every_command_of_a_release_has_the_effects_it_had_there(level, name):
 @pytest.mark.parametrize(("level", "name"), NAMES)
 def test_a_snapshot_of_a_release_and_the_rest_of_its_log_give_the_same_state(level, name):
     entries, image_hash, (index, snapshot) = COMMAND_LOGS[level][name]
-    loader = SnapshotLoader()
-    loader.feed(snapshot)
-    store = loader.finish()
+    store = load_snapshot(snapshot)
     assert (store.applied_index, store.cluster_version) == (index, level)
     replay(store, entries)
     assert snapshot_hash(store) == image_hash

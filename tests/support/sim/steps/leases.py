@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import Command, CompareTarget, Comparison, Opcode
+from tests.support.kv.commands import counted
 from tests.support.linearizability.history import Value
 from tests.support.sim.steps.base import Mix, Step, Steps, on_key, plain
 
@@ -57,8 +58,8 @@ class LeaseSteps(Steps):
         compare = (name, CompareTarget.EXISTS, Comparison.EQUAL, 0)
         command = (
             *(Opcode.TXN, 1, *compare),
-            *_counted(taking),
-            *_counted([(Opcode.GET, name)]),
+            *counted(taking),
+            *counted([(Opcode.GET, name)]),
         )
 
         def told(reply: Any) -> Value:
@@ -103,10 +104,3 @@ def hash_of(key: str) -> int:
     for letter in key.encode():
         number = (number * 257 + letter) % 2**31
     return number
-
-
-def _counted(commands: list[Command]) -> Command:
-    words: list[Any] = [len(commands)]
-    for command in commands:
-        words += (len(command), *command)
-    return tuple(words)

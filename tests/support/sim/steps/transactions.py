@@ -19,6 +19,7 @@ from raftkv.kv.catalog.opcodes import (
     ScriptKind,
     ValueCondition,
 )
+from tests.support.kv.commands import counted
 from tests.support.linearizability.history import Value
 from tests.support.sim.steps.base import Step, members_of, plain
 
@@ -88,7 +89,7 @@ class TransactionAsker:
             "transaction",
             tuple(keys),
             tuple(("get", key) for key in keys),
-            (Opcode.EXEC, 0, *_counted(inside)),
+            (Opcode.EXEC, 0, *counted(inside)),
             lambda reply: plain(reply[:-1]),
         )
 
@@ -101,12 +102,12 @@ class TransactionAsker:
         return self._made(
             group,
             [("check", key, seen[key].value) for key in watched],
-            lambda inside: (Opcode.EXEC, len(watched), *pairs, *_counted(inside)),
+            lambda inside: (Opcode.EXEC, len(watched), *pairs, *counted(inside)),
             plain,
         )
 
     def _plain_multi(self, group: str) -> Step:
-        return self._made(group, [], lambda inside: (Opcode.EXEC, 0, *_counted(inside)), plain)
+        return self._made(group, [], lambda inside: (Opcode.EXEC, 0, *counted(inside)), plain)
 
     def _script(self, group: str) -> Step:
         seen = self._seen.get(group, {})
@@ -131,7 +132,7 @@ class TransactionAsker:
         return self._made(
             group,
             [("check", key, value)],
-            lambda inside: (Opcode.TXN, 1, *compare, *_counted(inside), *_counted([])),
+            lambda inside: (Opcode.TXN, 1, *compare, *counted(inside), *counted([])),
             lambda reply: plain(reply[1]) if reply[0] else None,
         )
 
@@ -181,13 +182,6 @@ class TransactionAsker:
             return (*passed, *results) if results else None
 
         return Step("transaction", tuple(keys), (*checks, *steps), wrap(inside), told)
-
-
-def _counted(commands: Sequence[Command]) -> Command:
-    words: list[Any] = [len(commands)]
-    for command in commands:
-        words += (len(command), *command)
-    return tuple(words)
 
 
 def _commands_of(command: Command) -> list[Command]:

@@ -19,8 +19,9 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.offline.data_dir_reader import read_data_dir
 from raftkv.replica.offline.new_cluster import write_node
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys
-from tests.support.backups import command_of, sample
+from tests.support.backups import sample
 from tests.support.cli.runner import run_command
+from tests.support.kv.commands import parsed
 from tests.support.kv.driver import snapshot_bytes
 
 # The smallest WAL segments, since each directory gets one.
@@ -64,7 +65,7 @@ def test_a_piped_and_encrypted_backup_becomes_an_encrypted_cluster(tmp_path):
     config = load_config("new/node1.toml", environment={}).config
     assert config.listen.client == "127.0.0.1:9001"
     keys = load_data_keys(config.security.data_key_file)
-    assert read_data_dir("new/data/n1", keys).store.execute(command_of("GET greeting")) == b"hello"
+    assert read_data_dir("new/data/n1", keys).store.execute(parsed("GET greeting")) == b"hello"
     with pytest.raises(ConfigError, match="is encrypted with"):
         read_data_dir("new/data/n1")
 
@@ -84,7 +85,7 @@ def test_nodes_with_one_token_get_the_same_state_with_the_new_password(tmp_path)
     assert snapshot_bytes(one) == snapshot_bytes(two)
     ada = one.users.by_name[b"ada"]
     assert ada.passwords == (find_password(ada, redis_hash(b"new")),)
-    assert one.execute(command_of("EXISTS soon")) == 1
+    assert one.execute(parsed("EXISTS soon")) == 1
     assert "made for others" in run(f"file --config node3.toml --token {first['token']}", 1)
     assert "only for a node's first start" in run(
         f"{line.replace('--json', '')} node3.toml --token {first['token']}"

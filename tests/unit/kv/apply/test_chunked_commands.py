@@ -12,7 +12,8 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.chunked_commands import KEPT_MAX, KEPT_MS, TOO_LATE, cut, whole_handler
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import reload
+from tests.support.kv.commands import set_to
+from tests.support.kv.driver import reload, snapshot_bytes
 
 WORDS = st.one_of(st.integers(0, 1 << 40), st.none(), st.binary(max_size=40))
 
@@ -31,10 +32,6 @@ class Node:
 
 def whole(number: int) -> tuple[int, int]:
     return (int(Opcode.WHOLE), number)
-
-
-def set_to(value: bytes, key: bytes = b"k") -> tuple[Any, ...]:
-    return (int(Opcode.SET), key, value)
 
 
 @given(words=st.lists(WORDS, max_size=8), bytes_max=st.integers(1, 20))
@@ -81,16 +78,12 @@ def test_a_node_that_gets_a_snapshot_between_them_goes_on() -> None:
         node.take(*parts[:-1])
     copy = Node()
     copy.store = reload(node.store)
-    assert images(copy.store) == images(node.store)
+    assert snapshot_bytes(copy.store) == snapshot_bytes(node.store)
     for one in (node, copy):
         one.take(parts[-1])
         assert one.take(whole(3)) == ["OK"]
     assert node.store.state_hash == copy.store.state_hash
     assert copy.store.execute((int(Opcode.GET), b"3")) == b"x" * 100
-
-
-def images(store: KvStore) -> bytes:
-    return b"".join(store.start_snapshot().slices())
 
 
 def test_what_nobody_finishes_is_forgotten() -> None:

@@ -33,7 +33,7 @@ from raftkv.kv.state import sessions
 from raftkv.kv.state.sessions import FENCED, RESULT_BYTES_MAX, WINDOW_NUMBERS_MAX
 from raftkv.kv.store import KvStore
 from raftkv.types import NullArray, Pairs
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
+from tests.support.kv.driver import apply, check_invariants, load_snapshot, reload, snapshot_bytes
 from tests.support.repo import GOLDEN_KV
 
 EXPIRED = ErrorReply("UNKNOWN session expired")
@@ -625,9 +625,7 @@ def golden_batches() -> list[list[Command]]:
 def test_the_bytes_are_those_of_the_golden_files() -> None:
     content = (GOLDEN_KV / "image-2-sessions.bin").read_bytes()
     assert snapshot_bytes(golden_store()) == content
-    loader = SnapshotLoader()
-    loader.feed(content)
-    store = loader.finish()
+    store = load_snapshot(content)
     assert store.state_hash == golden_store().state_hash
     assert one(store, once_of(1, 6, INCR)) == ErrorReply(
         "ERR value is not an integer or out of range"

@@ -8,9 +8,8 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.leases import MAY_NOT_REVOKE
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, reload, snapshot_bytes
+from tests.support.kv.driver import apply, load_snapshot, reload, snapshot_bytes
 from tests.support.repo import GOLDEN_KV
 
 INCR = (Opcode.INCRBY, b"n", 1)
@@ -37,9 +36,7 @@ AFTER = [
 
 
 def loaded(name):
-    loader = SnapshotLoader()
-    loader.feed((GOLDEN_KV / name).read_bytes())
-    return loader.finish()
+    return load_snapshot((GOLDEN_KV / name).read_bytes())
 
 
 def golden_store():

@@ -22,22 +22,11 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NullArray, Pairs
+from tests.support.kv.commands import counted, multi
 from tests.support.kv.driver import apply, check_invariants, reload
 from tests.support.repo import GOLDEN_KV
 
 SET, GET, INCRBY, DEL = Opcode.SET, Opcode.GET, Opcode.INCRBY, Opcode.DEL
-
-
-def counted(commands: list[Command]) -> Command:
-    words: list[Any] = [len(commands)]
-    for command in commands:
-        words += (len(command), *command)
-    return tuple(words)
-
-
-def multi(*commands: Command, watched: dict[bytes, int] | None = None) -> Command:
-    pairs = [word for pair in (watched or {}).items() for word in pair]
-    return (Opcode.EXEC, len(pairs) // 2, *pairs, *counted(list(commands)))
 
 
 def branch(compares: list[Command], then: list[Command], otherwise: list[Command]) -> Command:

@@ -10,6 +10,7 @@ from raftkv.kv.catalog.databases import client_name, database_of, prefix_of
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX, size_of
 from raftkv.kv.store import KvStore
+from tests.support.kv.commands import multi
 from tests.support.kv.driver import (
     apply,
     apply_scripts,
@@ -49,11 +50,6 @@ def parsed(line, name=b""):
     return PARSERS[words[0]](words, Limits())
 
 
-def transaction(*commands):
-    words = [word for command in commands for word in (len(command), *command)]
-    return (int(Opcode.EXEC), 0, len(commands), *words)
-
-
 def once(command):
     return (int(Opcode.ONCE), SESSION, 1, 1, *command)
 
@@ -69,7 +65,7 @@ def filled():
 def test_the_error_quotes_the_name_and_the_batch_goes_on(line, name, shown):
     store, command, count = filled(), parsed(line, name), parsed("INCR n")
     first, alone, (second, inside), third = apply(
-        store, [count, command, transaction(count, command), count]
+        store, [count, command, multi(count, command), count]
     )
     assert (first, second, third) == (1, 2, 3)
     assert name in alone.message.encode("utf-8", "surrogateescape")
@@ -79,7 +75,7 @@ def test_the_error_quotes_the_name_and_the_batch_goes_on(line, name, shown):
 
 
 @pytest.mark.parametrize(("name", "shown"), NAMES)
-@pytest.mark.parametrize("wrap", [tuple, transaction], ids=["alone", "in a transaction"])
+@pytest.mark.parametrize("wrap", [tuple, multi], ids=["alone", "in a transaction"])
 def test_a_retry_is_the_same_on_a_node_that_loaded_a_snapshot(wrap, name, shown):
     store, command = filled(), once(wrap(parsed(CLAIM, name)))
     (first,) = apply(store, [command])
@@ -95,7 +91,7 @@ def test_a_retry_is_the_same_on_a_node_that_loaded_a_snapshot(wrap, name, shown)
 
 
 @pytest.mark.parametrize(("name", "shown"), NAMES)
-@pytest.mark.parametrize("wrap", [once, transaction])
+@pytest.mark.parametrize("wrap", [once, multi])
 def test_the_logged_result_of_a_script_shows_the_name(wrap, name, shown):
     script = b"""redis.call('SELECT', ARGV[1])
         return {redis.pcall('XPENDING', KEYS[1], 'g'), redis.status_reply(KEYS[1])}"""
@@ -110,7 +106,7 @@ def test_the_logged_result_of_a_script_shows_the_name(wrap, name, shown):
 def test_a_session_measures_a_result_before_its_text_is_converted():
     # 0.2.0 refused this write and kept running, so its logs must replay with the same refusal.
     store = filled()
-    inner = transaction(parsed("GETDEL big"), parsed(CLAIM, prefix_of(1) + b"s"))
+    inner = multi(parsed("GETDEL big"), parsed(CLAIM, prefix_of(1) + b"s"))
     apply(store, [parsed("SET big NAME")])
     room = RESULT_BYTES_MAX - size_of(apply(store, [inner])[0])
     apply(store, [parsed("SET big NAME", bytes(room + 1))])
@@ -122,7 +118,7 @@ def test_the_hash_of_such_results_is_part_of_the_log_format():
     store = filled()
     name = prefix_of(1) + b"a\xff\xe2\x82"
     commands = [parsed(line, name) for line in QUOTING]
-    apply(store, [*commands, transaction(*commands), once(parsed(CLAIM, name))])
+    apply(store, [*commands, multi(*commands), once(parsed(CLAIM, name))])
     assert store.state_hash.hex() == "6081225ba2887c0992322f26163f56d8"
 
 

@@ -7,10 +7,9 @@ import pytest
 from raftkv.errors import ProtocolError
 from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.savepoints import Savepoint
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, reload, snapshot_bytes
+from tests.support.kv.driver import apply, load_snapshot, reload, snapshot_bytes
 from tests.support.repo import GOLDEN
 
 DONE, CONFIGURE, SET_LEVEL = map(int, (Opcode.BACKUP_DONE, Opcode.CONFIGURE, Opcode.SET_LEVEL))
@@ -24,12 +23,6 @@ def golden(name):
     return (GOLDEN / "kv" / name).read_bytes()
 
 
-def loaded(image):
-    loader = SnapshotLoader()
-    loader.feed(image)
-    return loader.finish()
-
-
 @pytest.fixture
 def store():
     store = KvStore()
@@ -40,7 +33,7 @@ def store():
 def test_the_entry_and_the_snapshot_are_those_of_the_golden_files(store):
     assert encode_batch(100, 0, 0, COMMANDS) == golden("batch-2-backups.bin")
     assert snapshot_bytes(store) == golden("image-5-backups.bin")
-    again = loaded(golden("image-5-backups.bin"))
+    again = load_snapshot(golden("image-5-backups.bin"))
     assert (again.backup_times, again.settings) == ((70, 80), {b"maxmemory": (b"0", b"2000", b"0")})
 
 
@@ -59,7 +52,7 @@ def test_a_malformed_entry_changes_nothing(store, operands):
 def test_a_snapshot_has_the_times_of_its_start(store):
     snapshot = store.start_snapshot()
     apply(store, [(DONE, 0, 90)])
-    assert loaded(b"".join(snapshot.slices())).backup_times == (70, 80)
+    assert load_snapshot(b"".join(snapshot.slices())).backup_times == (70, 80)
 
 
 def test_a_dry_run_leaves_no_time(store):
@@ -75,7 +68,7 @@ def test_a_new_cluster_starts_with_none(store):
 
 
 def test_a_store_of_version_4_keeps_its_format_until_the_switch():
-    store = loaded(golden("image-4-limits.bin"))
+    store = load_snapshot(golden("image-4-limits.bin"))
     settings = store.settings
     assert "upgraded" in apply(store, [(DONE, 0, 70)], at_ms=100)[0].message
     assert store.start_snapshot().meta.format == 4
@@ -89,4 +82,4 @@ def test_a_store_of_version_4_keeps_its_format_until_the_switch():
 )
 def test_a_damaged_snapshot_is_refused(old, new, words):
     with pytest.raises(ProtocolError, match=words):
-        loaded(golden("image-5-backups.bin").replace(old, new))
+        load_snapshot(golden("image-5-backups.bin").replace(old, new))

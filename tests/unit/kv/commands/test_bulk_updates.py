@@ -8,9 +8,8 @@ from raftkv.config.schema import Limits
 from raftkv.kv.algorithms import persistent_list
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, check_invariants, reload
+from raftkv.kv.catalog.opcodes import ErrorReply
+from tests.support.kv.driver import apply, check_invariants, reload, store_at
 
 SIZE = 2000
 CHANGED = 200
@@ -22,12 +21,6 @@ def run(store, *lines):
     results = apply(store, [PARSERS[words[0]](words, Limits()) for words in requests], at_ms=1)
     assert not any(isinstance(result, ErrorReply) for result in results), results
     return results[-1]
-
-
-def store_at(level):
-    store = KvStore()
-    apply(store, [(int(Opcode.SET_LEVEL), level)])
-    return store
 
 
 def each(template, numbers):

@@ -17,7 +17,7 @@ from raftkv.kv.snapshot.writer import CONTINUED, TYPE_STRING
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, WRONG_TYPE, parts_of
 from raftkv.kv.store import KvStore
 from tests.support.kv.collection_commands import ADD, READ, REMOVE, TYPES, names
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices
+from tests.support.kv.driver import apply, check_invariants, load_snapshot, reload, snapshot_slices
 from tests.support.repo import ROOT
 
 FORMATS = (ROOT / "docs" / "reference" / "store-formats.md").read_text()
@@ -240,9 +240,7 @@ def with_history(store: KvStore) -> KvStore:
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = (GOLDEN / "image-2-collections.bin").read_bytes()
     assert b"".join(snapshot_slices(with_history(golden_store()))) == golden
-    loader = SnapshotLoader()
-    loader.feed(golden)
-    store = loader.finish()
+    store = load_snapshot(golden)
     check_invariants(store)
     assert snapshot_slices(store) == snapshot_slices(with_history(golden_store()))
     for event in store.history.events(store.revision - 1, 1):
@@ -251,9 +249,7 @@ def test_the_bytes_are_those_of_the_golden_file() -> None:
 
 
 def test_collections_in_an_image_without_history_are_read() -> None:
-    loader = SnapshotLoader()
-    loader.feed((GOLDEN / "image-1-collections.bin").read_bytes())
-    store = loader.finish()
+    store = load_snapshot((GOLDEN / "image-1-collections.bin").read_bytes())
     assert store.state_hash.hex() == "5269278db0896dcf9bb38d2eaed7b670"
     for kind in ("hash", "list", "set", "zset"):
         key = b"large " + kind.encode()

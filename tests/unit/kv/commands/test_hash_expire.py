@@ -9,23 +9,24 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.apply.registry import PARSERS
-from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.hash_value import ExpiringHash
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.history import EXPIRE, PUT
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from tests.support.cases import first_short
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices, words
+from tests.support.kv.commands import parsed
+from tests.support.kv.driver import (
+    apply,
+    check_invariants,
+    load_snapshot,
+    reload,
+    snapshot_slices,
+)
 from tests.support.repo import GOLDEN
 
 GOLDEN_FILE = GOLDEN / "kv" / "image-3-fields.bin"
 MISSING = "ERR Mandatory argument FIELDS is missing or not at the right position"
 OTHER_COUNT = "ERR The `numfields` parameter must match the number of arguments"
-
-
-def parsed(line: str) -> Command:
-    request = words(line)
-    return PARSERS[request[0]](request, Limits())
 
 
 def ask(store: KvStore, lines: str, at_ms: int = 0) -> list[object]:
@@ -314,9 +315,7 @@ def golden_store() -> KvStore:
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = GOLDEN_FILE.read_bytes()
     assert b"".join(snapshot_slices(golden_store())) == golden
-    loader = SnapshotLoader()
-    loader.feed(golden)
-    store = loader.finish()
+    store = load_snapshot(golden)
     check_invariants(store)
     assert snapshot_slices(store) == snapshot_slices(golden_store())
     assert [store.execute(parsed(f"PTTL {key}")) for key in ("some", "all", "early")] == [

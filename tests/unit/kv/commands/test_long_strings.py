@@ -17,7 +17,6 @@ from raftkv.kv.catalog.opcodes import WRITE_OPCODES, ErrorReply, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.snapshot.writer import PIECE_BYTES_MAX
 from raftkv.kv.state.event_queue import EventQueue
-from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
 from tests.support.cases import first_short
 from tests.support.kv.commands import LIMITS, command, multi
@@ -28,6 +27,7 @@ from tests.support.kv.driver import (
     reload,
     scripting,
     snapshot_bytes,
+    store_at,
     words,
 )
 from tests.support.kv.edits import check_edits, entry_at, whole_versions
@@ -72,12 +72,6 @@ def parsed(request):
         return parse and parse(list(request), LIMITS)
     except CommandError:
         return None
-
-
-def store_at(version=NEWEST):
-    store = KvStore()
-    apply(store, [(int(Opcode.SET_LEVEL), version)])
-    return store
 
 
 def scenes(rows):

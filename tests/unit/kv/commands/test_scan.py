@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -15,7 +15,7 @@ from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.keyspace import SCAN_ORDERS_MAX
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
-from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, finish, reload
 
 SET, DEL, SCAN = int(Opcode.SET), int(Opcode.DEL), int(Opcode.SCAN)
 
@@ -181,15 +181,6 @@ def test_the_work_of_one_page_is_bounded() -> None:
 
 
 # ------------------------------------------------------------- sliced reads
-
-
-def finish(steps: Generator[None, None, Any]) -> Any:
-    """Run a sliced read to its end."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as stop:
-            return stop.value
 
 
 def run(store: KvStore, command: Command, between: list[Command]) -> tuple[object, int]:

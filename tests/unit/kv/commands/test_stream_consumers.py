@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.config.schema import Limits
-from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes, words
+from tests.support.kv.commands import parsed
+from tests.support.kv.driver import (
+    apply,
+    check_invariants,
+    load_snapshot,
+    reload,
+    snapshot_bytes,
+)
 from tests.support.repo import GOLDEN
 
 READ = "XREADGROUP GROUP g {} COUNT 1 STREAMS s >"
-
-
-def parsed(line):
-    args = words(line)
-    return PARSERS[args[0]](args, Limits())
 
 
 def run(store, at_ms, *lines):
@@ -99,6 +98,8 @@ def across_the_switch(*, restarts):
 def test_consumers_of_release_0_2_0_migrate(restarts):
     golden = (GOLDEN / "kv" / "image-4-consumers.bin").read_bytes()
     assert snapshot_bytes(across_the_switch(restarts=restarts)) == golden
-    loader = SnapshotLoader()
-    loader.feed(golden)
-    assert consumers(loader.finish()) == {"gone": [1000, 1000], "new": [0, -1], "stays": [0, 1000]}
+    assert consumers(load_snapshot(golden)) == {
+        "gone": [1000, 1000],
+        "new": [0, -1],
+        "stays": [0, 1000],
+    }

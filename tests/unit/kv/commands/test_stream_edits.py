@@ -15,11 +15,10 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.streams.packing import PACKED_BYTES_MAX
 from raftkv.kv.state import edits
-from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.differential.draw import Draw
 from tests.support.differential.streams import KEYS, stream_request
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices
+from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices, store_at
 from tests.support.kv.edits import content, entry_at, whole_versions
 
 SIZE = 600
@@ -28,12 +27,6 @@ SIZE = 600
 def parsed(line):
     request = line.encode().split()
     return PARSERS[request[0]](request, Limits())
-
-
-def new_store(level=cluster_version.NEWEST):
-    store = KvStore()
-    apply(store, [(int(Opcode.SET_LEVEL), level)])
-    return store
 
 
 def run(store, *lines, at_ms=1):
@@ -66,7 +59,7 @@ def last_edit(store):
 @pytest.mark.parametrize("leaf_max", [1, persistent_map.LEAF_MAX])
 def test_random_commands_can_be_taken_back(seed, leaf_max, monkeypatch):
     monkeypatch.setattr(persistent_map, "LEAF_MAX", leaf_max)
-    store, draw = new_store(), Draw(seed, lambda _: "stream")
+    store, draw = store_at(), Draw(seed, lambda _: "stream")
     states = {}
     for step in range(400):
         request = stream_request(draw)
@@ -85,7 +78,7 @@ def test_random_commands_can_be_taken_back(seed, leaf_max, monkeypatch):
 @pytest.fixture(scope="module")
 def filled():
     """A stream of several leaves, whose consumers date from before cluster version 4."""
-    store = new_store(cluster_version.VERSION_3)
+    store = store_at(cluster_version.VERSION_3)
     run(store, f"XADD s 1-0 long {'v' * PACKED_BYTES_MAX}")
     run(store, *(f"XADD s {number}-0 f v" for number in range(2, SIZE + 1)))
     run(store, "XGROUP CREATE s g 0", "XREADGROUP GROUP g c COUNT 300 STREAMS s >")
@@ -139,7 +132,7 @@ def test_removing_most_of_a_stream_keeps_it_whole(filled, line):
 
 
 def test_the_edits_are_those_of_the_snapshot_format():
-    store = new_store()
+    store = store_at()
     run(store, "XADD s 1-2 f v")
     expected = {
         "XADD s 3-4 g w": [0, [1, 2]],
@@ -159,7 +152,7 @@ def test_the_edits_are_those_of_the_snapshot_format():
 @pytest.fixture(scope="module")
 def crowded():
     """A stream with 6,000 groups, one of them with 6,000 consumers, loaded from a snapshot."""
-    store = new_store()
+    store = store_at()
     run(store, "XADD s 1-0 f v", "XADD s 2-0 f v", "XGROUP CREATE s g 0")
     run(store, "XREADGROUP GROUP g c COUNT 1 STREAMS s >")
     for number in range(6000):

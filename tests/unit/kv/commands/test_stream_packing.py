@@ -8,13 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.config.schema import Limits
-from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.streams import packing
 from raftkv.kv.commands.streams.packing import PACKED_BYTES_MAX, bound_after, prefix_of
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, reload, words
+from tests.support.kv.commands import parsed
+from tests.support.kv.driver import apply, reload
 
 # Both sides of each length at which MessagePack writes an integer differently.
 EDGES = [0, *((1 << bits) + step for bits in (7, 8, 16, 32, 63) for step in (-1, 0)), (1 << 64) - 1]
@@ -26,11 +25,6 @@ ENTRIES = st.tuples(NUMBERS, NUMBERS, FIELDS)
 
 def packed(entry):
     return packing.pack(entry, packing.bytes_of(entry[2]))
-
-
-def parsed(line):
-    request = words(line)
-    return PARSERS[request[0]](request, Limits())
 
 
 @given(ENTRIES, NUMBERS)

@@ -10,12 +10,12 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.apply.registry import PARSERS
-from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, parts_of
 from raftkv.kv.store import KvStore
 from tests.support.differential.draw import Draw
 from tests.support.differential.streams import stream_request
+from tests.support.kv.commands import multi
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices
 
 
@@ -35,12 +35,6 @@ def filled(seed: int, count: int) -> KvStore:
     return store
 
 
-def flattened(commands: list[tuple]) -> tuple:
-    """Return one transaction of several commands."""
-    words = [word for command in commands for word in (len(command), *command)]
-    return (int(Opcode.EXEC), 0, len(commands), *words)
-
-
 @pytest.mark.parametrize("seed", range(6))
 def test_an_image_brings_back_the_same(seed: int) -> None:
     store = filled(seed, 400)
@@ -57,7 +51,7 @@ def test_a_large_stream_has_several_parts() -> None:
     # In one transaction: the history keeps the stream as it was before each change.
     added = [parsed(f"XADD s {number}-0 f v") for number in range(1, 3000)]
     added.append(parsed("XADD s 9000-0 f " + "v" * PART_BYTES))
-    apply(store, [flattened(added)])
+    apply(store, [multi(*added)])
     apply(store, [parsed("XREADGROUP GROUP g c STREAMS s >")])
     value = store._keyspace.find(b"s")[0]
     parts = [part for part, _ in parts_of(value)]

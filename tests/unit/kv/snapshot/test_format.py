@@ -30,7 +30,7 @@ from raftkv.kv.state.sessions import Sessions
 from raftkv.kv.state.system import SystemState
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
-from tests.support.kv.driver import apply, check_invariants, reload
+from tests.support.kv.driver import apply, check_invariants, load_snapshot, reload
 from tests.support.repo import GOLDEN_KV
 
 SET = int(Opcode.SET)
@@ -182,9 +182,7 @@ def test_an_image_of_version_3_says_the_level() -> None:
 
 def loaded(golden: bytes) -> KvStore:
     """Load a golden snapshot, check its keys, and return its header."""
-    loader = SnapshotLoader()
-    loader.feed(golden)
-    store = loader.finish()
+    store = load_snapshot(golden)
     assert store._keyspace.find(b"key") == (b"value 2", 0, 1, 3, 2)
     assert store._keyspace.find(b"mortal") == (b"7", 1_700_000_060_000, 4, 4, 1)
     # Format 1 lacks these fields: the size follows from the keys, and there was no limit.
@@ -407,10 +405,7 @@ def pieces_of_golden() -> list[bytes]:
 
 
 def load(pieces: list[bytes]) -> KvStore:
-    loader = SnapshotLoader()
-    for piece in pieces:
-        loader.feed(piece)
-    return loader.finish()
+    return load_snapshot(*pieces)
 
 
 def test_an_image_that_ends_early_is_refused() -> None:

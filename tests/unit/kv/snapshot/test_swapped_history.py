@@ -10,8 +10,7 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state import database_counts, history
 from tests.support.kv.collection_commands import names
 from tests.support.kv.commands import command, multi
-from tests.support.kv.driver import apply, reload, snapshot_bytes
-from tests.support.kv.edits import store_at
+from tests.support.kv.driver import apply, reload, snapshot_bytes, store_at
 
 SWAP, WRITE = command("SWAPDB", 0, 1), command("APPEND", prefix_of(1) + b"name:4", "more")
 SWITCH = (int(Opcode.SET_LEVEL), cluster_version.VERSION_4)

@@ -15,7 +15,6 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.commands import past_values
 from raftkv.kv.commands.mvcc_reads import value_result
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.snapshot.writer import PIECE_HEADER, PIECE_HISTORY, TYPE_EDITS, TYPE_MOVED
 from raftkv.kv.state import edits, history, undo
 from raftkv.kv.state.edits import Edits, Moved
@@ -25,14 +24,20 @@ from tests.support.differential.draw import Draw
 from tests.support.differential.streams import stream_request
 from tests.support.kv.collection_commands import ADD, REMOVE, TYPES, names
 from tests.support.kv.commands import command, grant, multi
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
+from tests.support.kv.driver import (
+    apply,
+    check_invariants,
+    load_snapshot,
+    reload,
+    snapshot_bytes,
+    store_at,
+)
 from tests.support.kv.edits import (
     check_edits,
     comparable,
     content,
     entry_at,
     finished,
-    store_at,
     whole_versions,
 )
 from tests.support.kv.leader import leader_at
@@ -550,17 +555,11 @@ def golden_log():
     return log, states
 
 
-def loaded(image):
-    loader = SnapshotLoader()
-    loader.feed(image)
-    return loader.finish()
-
-
 def test_the_golden_snapshot_with_edits_gives_every_past_value():
     golden = (GOLDEN_KV / "image-4-edits.bin").read_bytes()
     log, states = golden_log()
     assert snapshot_bytes(log.store) == golden
-    store = loaded(golden)
+    store = load_snapshot(golden)
     check_invariants(store)
     assert not whole_versions(store, 0)
     for revision, state in states.items():
@@ -614,7 +613,7 @@ def test_damaged_edits_are_refused(damage):
     image = moved_and_edited()
     assert with_changes(image, lambda _: None) == image
     with pytest.raises(ProtocolError):
-        loaded(with_changes(image, damage))
+        load_snapshot(with_changes(image, damage))
 
 
 def test_a_snapshot_of_version_3_may_hold_no_edits():
@@ -622,7 +621,7 @@ def test_a_snapshot_of_version_3_may_hold_no_edits():
     for name in (b"\xa6format", b"\xa5level"):
         image = image.replace(name + bytes([cluster_version.NEWEST]), name + b"\x03")
     with pytest.raises(ProtocolError, match="edits at cluster version 3"):
-        loaded(image)
+        load_snapshot(image)
 
 
 def test_an_edit_that_does_not_fit_fails_the_read_and_changes_the_snapshot_hash():
@@ -632,7 +631,7 @@ def test_an_edit_that_does_not_fit_fails_the_read_and_changes_the_snapshot_hash(
     (size,) = {len(one[3][0]) for one in store.history.changes_after(1, 1)}
     # As long as the real edit, but it lacks its elements.
     edit = next(one for at in range(9) if len(one := edits.pack([[0, b"x" * at]])) == size)
-    damaged = loaded(with_changes(image, setting(TYPE_EDITS, edit)))
+    damaged = load_snapshot(with_changes(image, setting(TYPE_EDITS, edit)))
     assert snapshot_bytes(damaged) != image
     assert finished(damaged.sliced((GET_AT, b"k", 1))) == INTERNAL_ERROR
     assert damaged.alarms

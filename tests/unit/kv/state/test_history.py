@@ -22,6 +22,7 @@ from raftkv.kv.state.history import (
     KeyEvent,
 )
 from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
+from tests.support.kv.commands import multi
 from tests.support.kv.driver import apply, check_invariants
 from tests.support.repo import GOLDEN_KV
 
@@ -31,11 +32,6 @@ PUT, DELETE, EXPIRE = map(int, KeyChangeKind)
 
 def set_with(key: bytes, ttl_ms: int) -> Command:
     return (int(Opcode.SET_WITH), key, b"v", 0, ttl_ms, None, b"set")
-
-
-def exec_of(*commands: Command) -> Command:
-    flat = [field for command in commands for field in (len(command), *command)]
-    return (int(Opcode.EXEC), 0, len(commands), *flat)
 
 
 def seen(store: KvStore, after: int = 0) -> list[tuple[int, int, int, int, bytes]]:
@@ -80,7 +76,7 @@ def test_what_happens_several_times_to_a_key_in_a_transaction_is_one_event() -> 
     apply(
         store,
         [
-            exec_of(
+            multi(
                 (SET, b"a", b"1"),
                 (SET, b"new", b"x"),
                 (int(Opcode.DEL), b"a"),
@@ -96,7 +92,7 @@ def test_what_happens_several_times_to_a_key_in_a_transaction_is_one_event() -> 
 
 def test_a_transaction_whose_effects_cancel_takes_a_revision_without_events() -> None:
     store = KvStore()
-    apply(store, [exec_of((SET, b"a", b"1"), (int(Opcode.DEL), b"a"))])
+    apply(store, [multi((SET, b"a", b"1"), (int(Opcode.DEL), b"a"))])
     assert (store.history.revision, seen(store)) == (store.revision, [])
 
 
@@ -127,7 +123,7 @@ def test_dead_keys_met_by_a_command_go_before_it() -> None:
 def test_what_is_undone_leaves_no_event() -> None:
     store = KvStore()
     apply(store, [(SET, b"a", b"1")])
-    results = apply(store, [exec_of((SET, b"a", b"2"), (SET, b"x", None))])
+    results = apply(store, [multi((SET, b"a", b"2"), (SET, b"x", None))])
     assert results == [INTERNAL_ERROR]
     assert (store.revision, seen(store, 1)) == (1, [])
     check_invariants(store)
@@ -136,7 +132,7 @@ def test_what_is_undone_leaves_no_event() -> None:
 def test_a_flush_ends_the_history() -> None:
     store = KvStore()
     apply(store, [(SET, b"a", b"1"), (SET, b"b", b"1")])
-    apply(store, [exec_of((SET, b"a", b"2"), (int(Opcode.FLUSH),), (SET, b"c", b"3"))])
+    apply(store, [multi((SET, b"a", b"2"), (int(Opcode.FLUSH),), (SET, b"c", b"3"))])
     history = store.history
     assert (history.compacted, history.revision, history.change_count) == (3, 3, 0)
     assert history.byte_count == 0
@@ -287,7 +283,7 @@ def test_batches_from_before_there_was_a_history_leave_none() -> None:
         store.apply(1, old[0])
         assert (store.history.change_count, store.history.compacted) == (0, store.revision)
     restored._keyspace.history = History(restored.revision)
-    for payload in (old[1], encode_batch(1, 1, 1, [(SET, b"a", b"1"), exec_of((SET, b"b", b"2"))])):
+    for payload in (old[1], encode_batch(1, 1, 1, [(SET, b"a", b"1"), multi((SET, b"b", b"2"))])):
         for store in (applied, restored):
             store.apply(store.applied_index + 1, payload)
     images = [list(store.start_snapshot().slices()) for store in (applied, restored)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Generator
 from functools import partial
 from typing import Any, cast
 
@@ -34,7 +33,14 @@ from raftkv.kv.store import EXPIRE_SLICE_KEYS, KvStore
 from raftkv.types import NullArray
 from tests.support import costs
 from tests.support.kv.commands import KEYS_MAX, LEASES_MAX, TTL_MS, grant, leased_set
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
+from tests.support.kv.driver import (
+    apply,
+    check_invariants,
+    finish,
+    load_snapshot,
+    reload,
+    snapshot_bytes,
+)
 from tests.support.repo import GOLDEN
 
 GOLDEN_FILE = GOLDEN / "kv" / "image-2-leases.bin"
@@ -75,15 +81,6 @@ def with_lease(*keys: bytes) -> KvStore:
     store = KvStore()
     run(store, grant(), *(leased_set(7, key, b"v") for key in keys))
     return store
-
-
-def rest_of(steps: Generator[None, None, Any]) -> Any:
-    """Run a sliced read to its end and return its result."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as stop:
-            return stop.value
 
 
 def error(message: str) -> ErrorReply:
@@ -421,7 +418,7 @@ def test_a_range_at_present_leaves_out_what_a_lease_lost_and_the_past_does_not()
     # A read that began before the removal still omits the key.
     steps = store.sliced((int(Opcode.KV_RANGE), b"", b"", 100, None, keys_only))
     run(store)
-    assert rest_of(steps)[-1] == [b"a", b"c"]
+    assert finish(steps)[-1] == [b"a", b"c"]
     past = store.execute((int(Opcode.KV_RANGE), b"", b"", 100, before, keys_only))
     assert isinstance(past, list)
     assert past[-1] == [b"a", b"b", b"c"]
@@ -499,9 +496,7 @@ def golden_store() -> KvStore:
 def test_the_bytes_are_those_of_the_golden_file() -> None:
     golden = GOLDEN_FILE.read_bytes()
     assert snapshot_bytes(golden_store()) == golden
-    loader = SnapshotLoader()
-    loader.feed(golden)
-    store = loader.finish()
+    store = load_snapshot(golden)
     check_invariants(store)
     assert list(store._keyspace.leases.held.items()) == [
         (7, (60_000, 1_060_000)),

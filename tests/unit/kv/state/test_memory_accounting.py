@@ -20,6 +20,7 @@ from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
 from raftkv.kv.store import KvStore
 from raftkv.server.command_table import CommandSpec
+from tests.support.kv.commands import multi
 from tests.support.kv.driver import apply, check_invariants, reload
 from tests.support.server.command_table import PARSED, request_for
 
@@ -39,11 +40,6 @@ def full_store(bytes_over: int = 1) -> KvStore:
     apply(store, [(SET, b"key", b"value"), push])
     limit(store, store.dataset_bytes - bytes_over)
     return store
-
-
-def execute(*commands: Command) -> Command:
-    flat = [part for command in commands for part in (len(command), *command)]
-    return (int(Opcode.EXEC), 0, len(commands), *flat)
 
 
 # ---------------------------------------------------------------- the formula
@@ -85,7 +81,7 @@ def test_expiry_and_what_is_undone_are_counted() -> None:
     apply(store, [(int(Opcode.SET_WITH), b"mortal", b"v", 0, 50, None, b"set")], at_ms=100)
     apply(store, [(SET, b"other", b"v")], at_ms=100)
     # Fails midway, after some writes and a flush.
-    broken = execute((SET, b"new", b"v"), (int(Opcode.FLUSH),), (SET, b"x", 5), (DEL, b"other"))
+    broken = multi((SET, b"new", b"v"), (int(Opcode.FLUSH),), (SET, b"x", 5), (DEL, b"other"))
     assert apply(store, [broken], at_ms=100) == [INTERNAL_ERROR]
     check_invariants(store)
     assert store.dataset_bytes == 2 * 290 + 112 + 7 + 6
@@ -143,8 +139,8 @@ def test_reads_and_pops_and_deadlines_are_never_refused() -> None:
 def test_a_transaction_is_refused_as_a_whole() -> None:
     store = full_store()
     revision = store.revision
-    grows = execute((DEL, b"list"), (SET, b"a", b"1"))
-    assert apply(store, [grows, execute((DEL, b"none"), (int(Opcode.GET), b"key"))]) == [
+    grows = multi((DEL, b"list"), (SET, b"a", b"1"))
+    assert apply(store, [grows, multi((DEL, b"none"), (int(Opcode.GET), b"key"))]) == [
         ABORTED,
         [0, b"value"],
     ]
@@ -181,7 +177,7 @@ def test_the_limit_is_in_the_image_and_in_force_behind_it() -> None:
 
 def test_no_limit_is_inside_a_transaction() -> None:
     store = KvStore()
-    assert apply(store, [execute((int(Opcode.LIMIT_DATASET), 5))]) == [INTERNAL_ERROR]
+    assert apply(store, [multi((int(Opcode.LIMIT_DATASET), 5))]) == [INTERNAL_ERROR]
 
 
 def test_an_image_that_counts_otherwise_is_refused() -> None:

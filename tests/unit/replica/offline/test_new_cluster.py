@@ -10,7 +10,6 @@ from raftkv.config.schema import Config, Limits, ListenConfig, NodeConfig
 from raftkv.errors import ConfigError, DamagedDataError, RaftKvError
 from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.history import CompactedError
 from raftkv.kv.store import KvStore
 from raftkv.replica.offline.new_cluster import (
@@ -25,7 +24,7 @@ from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
 from raftkv.types import Member, MemberRole
 from tests.support.fakes import FakeClock, FakeObserver
 from tests.support.kv.commands import command, grant, leased_set
-from tests.support.kv.driver import apply, check_invariants, reload, snapshot_bytes
+from tests.support.kv.driver import apply, check_invariants, load_snapshot, reload, snapshot_bytes
 from tests.support.repo import GOLDEN
 from tests.support.storage.crashing_disk import CrashingDisk, PowerCutError
 
@@ -151,9 +150,7 @@ def test_a_token_is_refused_if_mistyped_old_or_made_for_something_else():
 def test_a_store_of_any_version_starts_a_node(name):
     store = KvStore()
     if name:
-        loader = SnapshotLoader()
-        loader.feed((GOLDEN / "kv" / name).read_bytes())
-        store = loader.finish()
+        store = load_snapshot((GOLDEN / "kv" / name).read_bytes())
     keys, version = store.key_count, store.cluster_version
     cluster, disk = begun(store), CrashingDisk()
     write_node(disk, cluster, "n2", limits=LIMITS)

@@ -14,6 +14,7 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns
 from raftkv.seams import NOT_LEADER, Failure
+from tests.support.kv.commands import set_to
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.sim.healthy_cluster import healthy, leader_of
 
@@ -30,10 +31,6 @@ def upgraded(limits: Limits = LIMITS) -> Cluster:
         lambda: leader_of(cluster).replica.store.cluster_version == cluster_version.NEWEST
     )
     return cluster
-
-
-def set_to(value: bytes, key: bytes = b"k") -> tuple[Any, ...]:
-    return (int(Opcode.SET), key, value)
 
 
 class Asker:

@@ -11,7 +11,6 @@ from raftkv.config.limits import Limits
 from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
 from raftkv.config.schema import Config, NodeConfig
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.state.settings import HISTORY_BYTES, HISTORY_REVISIONS, KEYSPACE_EVENTS, MAXMEMORY
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.history_compaction import HistoryCompaction
@@ -19,7 +18,7 @@ from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.replica.writes.settings import BaselineProposal, SettingsProposal, settings_warning
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.types import Configuration, Member, MemberRole
-from tests.support.kv.driver import apply, reload, snapshot_bytes
+from tests.support.kv.driver import apply, load_snapshot, reload, snapshot_bytes
 from tests.support.repo import GOLDEN
 
 
@@ -86,9 +85,7 @@ def set_limits(store, *pairs):
 
 
 def loaded(name):
-    loader = SnapshotLoader()
-    loader.feed((GOLDEN / "kv" / name).read_bytes())
-    return loader.finish()
+    return load_snapshot((GOLDEN / "kv" / name).read_bytes())
 
 
 @pytest.mark.parametrize("restarted", [reload, lambda store: reload(WitnessStore.of(store))])

@@ -9,9 +9,9 @@ from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.apply.chunked_commands import KEPT_MS, cut
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
-from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.witness_store import NO_DATA, WitnessStore
+from tests.support.kv.driver import load_snapshot
 
 SETUSER = int(Opcode.ACL_SETUSER)
 LARGE_USER = (SETUSER, b"ann", b"on", *(b"~key%d" % number for number in range(20)))
@@ -29,10 +29,7 @@ def both():
 
 
 def through_snapshot(store):
-    loader = SnapshotLoader()
-    for piece in WitnessStore.of(store).start_snapshot().slices():
-        loader.feed(piece)
-    return WitnessStore.of(loader.finish())
+    return WitnessStore.of(load_snapshot(*WitnessStore.of(store).start_snapshot().slices()))
 
 
 def kept(store):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from raftkv.config.schema import Limits
-from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands import exec_reads
 from raftkv.kv.store import KvStore
 from raftkv.server.clients.multi import ABORTED, REPORTS_MAX
-from tests.support.kv.driver import apply, reload, scripting, words
+from tests.support.kv.commands import multi, parsed
+from tests.support.kv.driver import apply, reload, scripting
 from tests.support.server.databases import Session, cluster_at
 from tests.support.server.harness import Cluster, Node, pipeline
 
@@ -21,16 +21,6 @@ ALL_KEYS = (int(Opcode.EXEC_KEYS), b"*")
 
 def executed(client, *lines):
     return client.all("MULTI", *lines, "EXEC")[-1]
-
-
-def transaction(*commands):
-    fields = [field for one in commands for field in (len(one), *one)]
-    return (int(Opcode.EXEC), 0, len(commands), *fields)
-
-
-def parse(line):
-    args = words(line)
-    return PARSERS[args[0]](args, Limits())
 
 
 def store_with(count):
@@ -96,7 +86,7 @@ def test_logged_results_depend_neither_on_a_cache_nor_on_the_order_of_insertion(
     restarted = reload(store)
     for _ in range(3):
         store.execute((int(Opcode.SCAN), *PAGE[1:]))
-    ours, theirs = (apply(one, [transaction(PAGE, ALL_KEYS)]) for one in (store, restarted))
+    ours, theirs = (apply(one, [multi(PAGE, ALL_KEYS)]) for one in (store, restarted))
     assert ours == theirs
     assert len(ours[0][1]) == 1500
     assert store.state_hash == restarted.state_hash
@@ -106,7 +96,7 @@ def test_the_keys_that_one_entry_examines_are_limited(monkeypatch):
     monkeypatch.setattr(exec_reads, "EXAMINED_KEYS_MAX", 1000)
     store, refusal = store_with(1), ErrorReply(exec_reads.TOO_MANY_EXAMINED)
     for _ in range(2):
-        results = apply(store, [transaction(ALL_KEYS, ALL_KEYS), transaction(PAGE)])
+        results = apply(store, [multi(ALL_KEYS, ALL_KEYS), multi(PAGE)])
         assert results == [[[b"k0"], refusal], [refusal]]
 
 
@@ -116,22 +106,22 @@ def test_the_names_that_one_entry_lists_are_limited(listing):
     store = store_with(0)
     apply(store, [(int(Opcode.SET), b"%05d" % n * 12_000, b"") for n in range(10)])
     for _ in range(2):
-        (results,) = apply(store, [transaction(*[listing] * 113)])
+        (results,) = apply(store, [multi(*[listing] * 113)])
         # 64 MiB hold 111 listings of 600,000 bytes.
         assert [isinstance(one, ErrorReply) for one in results] == [False] * 111 + [True] * 2
 
 
 def test_the_first_listing_may_have_any_size(monkeypatch):
     monkeypatch.setattr(exec_reads, "LISTED_BYTES_MAX", 1)
-    results = apply(store_with(1), [transaction(ALL_KEYS, ALL_KEYS)])
+    results = apply(store_with(1), [multi(ALL_KEYS, ALL_KEYS)])
     assert results == [[[b"k0"], ErrorReply(exec_reads.TOO_MUCH_LISTED)]]
 
 
 def test_expired_keys_count_as_examined(monkeypatch):
     monkeypatch.setattr(exec_reads, "EXAMINED_KEYS_MAX", 4000)
     store = store_with(3000)
-    apply(store, [parse(f"PEXPIRE k{number} 1") for number in range(3000)])
-    results = apply(store, [transaction(ALL_KEYS, ALL_KEYS)], at_ms=2)
+    apply(store, [parsed(f"PEXPIRE k{number} 1") for number in range(3000)])
+    results = apply(store, [multi(ALL_KEYS, ALL_KEYS)], at_ms=2)
     assert results == [[[], ErrorReply(exec_reads.TOO_MANY_EXAMINED)]]
 
 
@@ -141,7 +131,7 @@ def test_no_script_follows_a_listing_in_its_entry(is_refused):
     store = store_with(0)
     apply(store, [(int(Opcode.SET), bytes([n]) * 60_000, b"") for n in range(20 * is_refused)])
     (session,) = apply(store, [(int(Opcode.SESSION_OPEN), 60_000, 0)])
-    once = (int(Opcode.ONCE), session, 1, 1, *transaction(parse("SET a 1"), PAGE))
+    once = (int(Opcode.ONCE), session, 1, 1, *multi(parsed("SET a 1"), PAGE))
     dry_run = store.start_dry_run(scripting(), (0, 0, 0), cluster_version.VERSION_4)
     performed = dry_run.perform(once)
     dry_run.close()

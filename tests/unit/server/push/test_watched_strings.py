@@ -12,8 +12,8 @@ from raftkv.server.push import watched_strings
 from raftkv.server.push.key_watches import WatchHub
 from raftkv.server.push.watch_index import Watch
 from tests.support.kv.commands import command, multi
-from tests.support.kv.driver import apply, reload
-from tests.support.kv.edits import store_at, whole_versions
+from tests.support.kv.driver import apply, reload, store_at
+from tests.support.kv.edits import whole_versions
 
 
 class Node:
