@@ -11,6 +11,7 @@ from tests.support.sim.checks.past_record import PastRecord
 from tests.support.sim.clients.past_reads import PastReaders
 from tests.support.sim.clients.workload import Workload
 from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.healthy_cluster import leader_of
 
 
 def _started(limits: Limits | None = None) -> tuple[Cluster, PastReaders]:
@@ -27,8 +28,7 @@ def _recorded(*entries: list[Command]) -> PastRecord:
     readers.stop()
     answers: list[object] = []
     for number, commands in enumerate(entries, 1):
-        leader = cluster.leader()
-        assert leader is not None
+        leader = leader_of(cluster)
         leader.replica.writes.propose(commands, SimSlot(lambda results, _: answers.append(results)))
         cluster.run_until(lambda number=number: len(answers) == number)
     return readers.record

@@ -7,7 +7,8 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.replica import Replica
 from tests.support.sim.checks.invariants import Violation
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimSlot
+from tests.support.sim.healthy_cluster import healthy
 from tests.support.sim.planted.consensus import patched
 
 READS = 20
@@ -22,9 +23,7 @@ class CountingListener:
 
 
 def started():
-    cluster = Cluster(5, size=3)
-    cluster.start()
-    cluster.run_until(lambda: cluster.converged() and cluster.leader() is not None)
+    cluster = healthy(5, size=3)
     return cluster, cluster.leader()
 
 

@@ -11,6 +11,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.types import NodeId
 from tests.support.sim.clients.watches import Watchers
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot, Violation
+from tests.support.sim.healthy_cluster import leader_of
 from tests.support.sim.planted.consensus import MUTANTS
 
 # So little that each entry is sent by itself to a node that is behind.
@@ -28,8 +29,7 @@ def flush_behind_a_change(core_class: type[RaftCore] = RaftCore) -> Watchers:
     watchers = Watchers(cluster)
     cluster.start()
     cluster.run_until(lambda: cluster.leader() is not None and cluster.converged())
-    leader = cluster.leader()
-    assert leader is not None
+    leader = leader_of(cluster)
     quick, late = (node for node in cluster.nodes.values() if node is not leader)
     network, answers, away = cluster.network, (quick.name, leader.name), (leader.name, late.name)
 

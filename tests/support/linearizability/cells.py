@@ -155,3 +155,8 @@ def added_halves(text: str, amount: str) -> str:
     """Add multiples of 0.5, whose sum is exact and has an unambiguous text form."""
     halves = round(2 * float(text)) + round(2 * float(amount))
     return str(halves // 2) if halves % 2 == 0 else repr(halves / 2)
+
+
+def read_rule(view: Callable[[Cell | None], Any], look: Callable[..., Result]) -> Rule:
+    """Return the rule of a read: `look` gets the `view` of the cell, and the arguments."""
+    return lambda cell, arguments, _: (cell, look(view(cell), *arguments))

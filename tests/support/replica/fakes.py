@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Any
 
 from raftkv.seams import Failure
-from raftkv.types import NodeId
+from raftkv.types import Configuration, Member, MemberRole, NodeId
 
 
 class TestSlot:
@@ -69,3 +69,10 @@ class StepWorker:
     def run_all(self) -> None:
         while self.jobs:
             self.run_one()
+
+
+def members(*names: str, learners: Container[str] = ()) -> Configuration:
+    """Return a configuration of voters and learners without addresses."""
+    roles = {name: MemberRole.LEARNER if name in learners else MemberRole.VOTER for name in names}
+    listed = (Member(id=NodeId(name), client="", peer="", role=roles[name]) for name in names)
+    return Configuration("c" * 32, tuple(listed))

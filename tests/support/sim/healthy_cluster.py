@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from raftkv.kv.catalog.opcodes import Opcode
@@ -30,13 +31,32 @@ def follower_of(cluster: Cluster) -> SimNode:
     return next(node for node in cluster.nodes.values() if node is not leader)
 
 
+def submit(method: Callable[..., None], *arguments: Any) -> list[Any]:
+    """Make a request of a replica; return a list that receives its results or its failure."""
+    answers: list[Any] = []
+    method(*arguments, SimSlot(lambda results, failure: answers.append(failure or results)))
+    return answers
+
+
+def call(cluster: Cluster, method: Callable[..., None], *arguments: Any) -> Any:
+    """Make a request of a replica, and wait for its results or its failure."""
+    answers = submit(method, *arguments)
+    cluster.run_until(lambda: bool(answers))
+    (answer,) = answers
+    return answer
+
+
 def write(cluster: Cluster, value: bytes = b"value") -> None:
     """Set `key` through the leader and wait for the acknowledgement."""
-    answers: list[object] = []
-    slot = SimSlot(lambda results, failure: answers.append((results, failure)))
-    leader_of(cluster).replica.writes.propose([(Opcode.SET, b"key", value)], slot)
-    cluster.run_until(lambda: bool(answers))
-    assert answers == [(["OK"], None)]
+    propose = leader_of(cluster).replica.writes.propose
+    assert call(cluster, propose, [(Opcode.SET, b"key", value)]) == ["OK"]
+
+
+def append(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
+    """Write `count` log entries, each of which adds `size` bytes to one of seven keys."""
+    for number in range(count):
+        command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, 1 << 20)
+        call(cluster, node.replica.writes.propose, [command])
 
 
 def run_workload(seed: int = 3, duration_ms: float = 25_000) -> Workload:

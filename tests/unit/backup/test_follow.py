@@ -25,6 +25,7 @@ from raftkv.storage.encryption_keys import NO_KEYS
 from raftkv.types import ChangeKind, MembershipChange
 from tests.support.replica.backups import SimulatedNodes
 from tests.support.sim.cluster import Cluster
+from tests.support.sim.healthy_cluster import call
 from tests.support.sim.node import SimSlot
 
 LOG_BYTES = 64 * 1024
@@ -44,24 +45,17 @@ def started(seed=5, **limits):
     return cluster
 
 
-def answered(cluster, start):
-    done = []
-    start(SimSlot(lambda results, failure: done.append(results or failure)))
-    cluster.run_until(lambda: bool(done))
-    return done[0]
-
-
 def write(cluster, value=b"v", count=1):
     for _ in range(count):
         command = (int(Opcode.SET), b"key", value)
         propose = cluster.leader().replica.writes.propose
-        assert answered(cluster, lambda slot: propose([command], slot)) == ["OK"]  # noqa: B023
+        assert call(cluster, propose, [command]) == ["OK"]
 
 
 def snapshot(cluster, node):
     write(cluster)
     cluster.run_until(cluster.converged)
-    answered(cluster, node.replica.snapshots.take)
+    call(cluster, node.replica.snapshots.take)
 
 
 def links_of(cluster, name):
@@ -205,7 +199,7 @@ def test_the_addresses_follow_changes_of_the_members(writer):
     catch_up(nodes, writer)
     assert len(nodes.addresses) == 3
     change = MembershipChange(kind=ChangeKind.REMOVE, node=gone)
-    assert answered(cluster, lambda slot: leader.cluster.change_membership(change, slot)) == ["OK"]
+    assert call(cluster, lambda slot: leader.cluster.change_membership(change, slot)) == ["OK"]
     catch_up(nodes, writer)
     assert set(nodes.addresses) == {"n1", "n2", "n3"} - {gone}
 
@@ -261,18 +255,18 @@ def test_a_received_snapshot_is_not_served_before_its_users_are_in_force():
     # Enough keys for loading to take several steps.
     for batch in range(3):
         commands = [(int(Opcode.SET), b"%d/%d" % (batch, at), b"v" * 1000) for at in range(50)]
-        answered(cluster, partial(cluster.leader().replica.writes.propose, commands))
-    (index,) = answered(cluster, cluster.leader().replica.snapshots.take)
+        call(cluster, partial(cluster.leader().replica.writes.propose, commands))
+    (index,) = call(cluster, cluster.leader().replica.snapshots.take)
     node.start()
     file = f"{index:020d}-"
     cluster.run_until(lambda: any(one.startswith(file) for one in node.disk.names("snapshots")))
-    (reply,) = answered(
+    (reply,) = call(
         cluster, lambda slot: node.replica.snapshots.backups.read("reader", index, 0, slot)
     )
     assert node.replica.store.applied_index < index
     assert isinstance(reply, ErrorReply)
     cluster.run_until(cluster.converged)
-    (reply,) = answered(
+    (reply,) = call(
         cluster, lambda slot: node.replica.snapshots.backups.read("reader", index, 0, slot)
     )
     assert isinstance(reply, bytes)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 from hypothesis import example, given
@@ -15,7 +14,8 @@ from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.recovery import Recovered, engine_settings, recover
 from raftkv.storage.identity import load_identity
 from tests.support.fakes import FakeClock, FakeObserver
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.healthy_cluster import call, leader_of
 
 LIMIT = 1 << 20
 
@@ -43,14 +43,10 @@ def written(count: int = 60, *, seed: int = 21, size: int = 400) -> tuple[Cluste
     cluster = Cluster(seed)
     cluster.start()
     cluster.run_until(cluster.converged)
-    leader = cluster.leader()
-    assert leader is not None
+    leader = leader_of(cluster)
     for number in range(count):
-        done: list[Any] = []
-        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (Opcode.APPEND, b"key%d" % (number % 5), b"x" * size, LIMIT)
-        leader.replica.writes.propose([command], completion)
-        cluster.run_until(lambda done=done: bool(done))
+        call(cluster, leader.replica.writes.propose, [command])
     cluster.run_until(cluster.converged)
     cluster.run(500)
     node = next(node for node in cluster.nodes.values() if node is not leader)

@@ -18,7 +18,8 @@ from raftkv.seams import NOT_LEADER
 from raftkv.types import ChangeKind, MemberRole, MembershipChange
 from tests.support.engine.harness import members
 from tests.support.fakes import FakeClock, FakeObserver
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import Cluster
+from tests.support.sim.healthy_cluster import call
 from tests.support.storage.crashing_disk import CrashingDisk
 
 VOTER, OBSERVER, WITNESS = MemberRole.VOTER, MemberRole.OBSERVER, MemberRole.WITNESS
@@ -46,13 +47,6 @@ def settle(cluster):
             and cluster.leader().replica.store.cluster_version == cluster_version.NEWEST
         )
     )
-
-
-def call(cluster, method, *arguments):
-    done = []
-    method(*arguments, SimSlot(lambda results, failure: done.append(results or failure)))
-    cluster.run_until(lambda: bool(done))
-    return done[0]
 
 
 def write(cluster, count, prefix=b"key"):

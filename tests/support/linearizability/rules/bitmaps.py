@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from tests.support.linearizability.cells import (
@@ -10,10 +11,9 @@ from tests.support.linearizability.cells import (
     Effect,
     ImpossibleError,
     Kind,
-    Result,
-    Rule,
     Window,
     put,
+    read_rule,
 )
 from tests.support.linearizability.history import Value
 
@@ -111,13 +111,7 @@ def _fields(cell: Cell | None, fields: Sequence[Any], _: Window) -> Effect:
     return cell, tuple(results)
 
 
-def _read(look: Callable[..., Result]) -> Rule:
-    """Return the rule of a read: `look` gets the bits and the arguments."""
-
-    def rule(cell: Cell | None, arguments: Sequence[Value], _: Window) -> Effect:
-        return cell, look(_bits(cell), *arguments)
-
-    return rule
+_read = partial(read_rule, _bits)
 
 
 _OPERATIONS: dict[str, Callable[[Sequence[str]], bool]] = {

@@ -16,7 +16,8 @@ An element is a field and its value, followed by the range of its deadline, if i
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from tests.support.linearizability.cells import (
@@ -31,6 +32,7 @@ from tests.support.linearizability.cells import (
     added_halves,
     elements_of,
     number_of,
+    read_rule,
     with_elements,
 )
 from tests.support.linearizability.history import Value
@@ -196,13 +198,7 @@ def _get_and_delete(cell: Cell | None, names: Sequence[Any], window: Window) -> 
     return _delete(cell, names, window)[0], found
 
 
-def _read(look: Callable[..., Result]) -> Rule:
-    """Return the rule of a read: `look` gets the fields and the arguments."""
-
-    def rule(cell: Cell | None, arguments: Sequence[Value], _: Window) -> Effect:
-        return cell, look(_fields(cell), *arguments)
-
-    return rule
+_read = partial(read_rule, _fields)
 
 
 def _pairs(fields: dict[str, str]) -> tuple[Value, ...]:

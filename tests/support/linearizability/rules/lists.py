@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from tests.support.linearizability.cells import (
     Cell,
     Effect,
     Kind,
-    Result,
-    Rule,
     Window,
     elements_of,
     put,
+    read_rule,
     with_elements,
 )
 from tests.support.linearizability.history import Value
@@ -102,13 +102,7 @@ def _trim(cell: Cell | None, arguments: Sequence[Any], _: Window) -> Effect:
     return _changed(cell, _between(_list(cell), *arguments)), "OK"
 
 
-def _read(look: Callable[..., Result]) -> Rule:
-    """Return the rule of a read: `look` gets the elements and the arguments."""
-
-    def rule(cell: Cell | None, arguments: Sequence[Value], _: Window) -> Effect:
-        return cell, look(_list(cell), *arguments)
-
-    return rule
+_read = partial(read_rule, _list)
 
 
 def _at(elements: tuple[str, ...], place: int) -> Value:

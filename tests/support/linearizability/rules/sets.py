@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from tests.support.linearizability.cells import (
@@ -12,11 +13,11 @@ from tests.support.linearizability.cells import (
     Effect,
     Kind,
     Result,
-    Rule,
     Sample,
     Window,
     elements_of,
     put,
+    read_rule,
     with_elements,
 )
 from tests.support.linearizability.history import Value
@@ -58,13 +59,7 @@ def _pop(cell: Cell | None, arguments: Sequence[Any], _: Window) -> list[Effect]
     ]
 
 
-def _read(look: Callable[..., Result]) -> Rule:
-    """Return the rule of a read: `look` gets the members and the arguments."""
-
-    def rule(cell: Cell | None, arguments: Sequence[Value], _: Window) -> Effect:
-        return cell, look(_members(cell), *arguments)
-
-    return rule
+_read = partial(read_rule, _members)
 
 
 def _pick(members: tuple[str, ...], count: int | None) -> Result:

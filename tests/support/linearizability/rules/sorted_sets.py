@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import reduce
+from functools import partial, reduce
 from typing import Any
 
 from tests.support.linearizability.cells import (
@@ -12,11 +12,11 @@ from tests.support.linearizability.cells import (
     Effect,
     Kind,
     Result,
-    Rule,
     Sample,
     Window,
     elements_of,
     put,
+    read_rule,
     with_elements,
 )
 from tests.support.linearizability.history import Value
@@ -146,13 +146,7 @@ def _remove_range(cell: Cell | None, arguments: Sequence[Any], _: Window) -> Eff
 # ---------------------------------------------------------------- reads
 
 
-def _read(look: Callable[..., Result]) -> Rule:
-    """Return the rule of a read: `look` gets the scores and the arguments."""
-
-    def rule(cell: Cell | None, arguments: Sequence[Value], _: Window) -> Effect:
-        return cell, look(_scores(cell), *arguments)
-
-    return rule
+_read = partial(read_rule, _scores)
 
 
 def _rank(scores: dict[str, int], member: str, reverse: int) -> Value:

@@ -10,28 +10,13 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.cluster.membership import Membership, PendingChange
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, SHUTTING_DOWN, TIMEOUT, Failure
 from raftkv.transport.handshake import RefusalReason
-from raftkv.types import ChangeKind, Configuration, Member, MemberRole, MembershipChange, NodeId
+from raftkv.types import ChangeKind, Configuration, MembershipChange, NodeId
 from tests.support.fakes import FakeObserver
-from tests.support.replica.fakes import TestSlot
+from tests.support.replica.fakes import TestSlot, members
 
 UNKNOWN = RefusalReason.UNKNOWN_NODE
 OTHER = RefusalReason.OTHER_CLUSTER
 REMOVE = MembershipChange(kind=ChangeKind.REMOVE, node=NodeId("n3"))
-
-
-def members(*names: str, learners: str = "") -> Configuration:
-    return Configuration(
-        "c" * 32,
-        tuple(
-            Member(
-                id=NodeId(name),
-                client="",
-                peer="",
-                role=MemberRole.VOTER if name not in learners.split() else MemberRole.LEARNER,
-            )
-            for name in names
-        ),
-    )
 
 
 @dataclass

@@ -10,8 +10,9 @@ from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.seams import NOT_LEADER
-from raftkv.types import Configuration, Member, MemberRole, NodeId
+from raftkv.types import NodeId
 from tests.support.fakes import FakeObserver
+from tests.support.replica.fakes import members
 
 A, B, C = map(NodeId, "abc")
 OLD, NEW = cluster_version.VERSION_2, cluster_version.NEWEST
@@ -20,21 +21,6 @@ RAISE = (int(Opcode.SET_LEVEL), NEW)
 
 def hello(level=NEW):
     return PeerHello("d", 1, 1, founding=False, admitted=True, cluster_version=level)
-
-
-def members(*ids, learners=()):
-    return Configuration(
-        "c" * 32,
-        tuple(
-            Member(
-                id=one,
-                client="",
-                peer="",
-                role=MemberRole.VOTER if one not in learners else MemberRole.LEARNER,
-            )
-            for one in ids
-        ),
-    )
 
 
 def proposed(upgrade, level, configuration, now_ms=0):

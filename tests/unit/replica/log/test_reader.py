@@ -9,18 +9,17 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.engine.ready import EntriesRead, WantedEntries
 from raftkv.errors import DamagedDataError
-from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.log.reader import LogReader
 from raftkv.storage.wal import Wal
 from raftkv.storage.wal_format import segment_name
 from raftkv.types import Index
 from tests.support.replica.fakes import StepWorker
 from tests.support.sim.cluster import Cluster
+from tests.support.sim.healthy_cluster import append, leader_of
 from tests.support.sim.node import SimNode, SimSlot
 from tests.support.storage.crashing_disk import CrashingDisk
 from tests.support.storage.wal_steps import append_entries, mark, recover, sync
 
-LIMIT = 1 << 20
 NOTHING_IN_MEMORY = Limits(
     wal_segment_bytes=64 * 1024,
     snapshot_log_bytes=1 << 30,
@@ -117,25 +116,15 @@ def led(limits: Limits = NOTHING_IN_MEMORY, seed: int = 5) -> tuple[Cluster, Sim
     cluster = Cluster(seed, limits=limits)
     cluster.start()
     cluster.run_until(cluster.converged)
-    leader = cluster.leader()
-    assert leader is not None
+    leader = leader_of(cluster)
     return cluster, leader, next(node for node in cluster.nodes.values() if node is not leader)
-
-
-def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
-    for number in range(count):
-        done: list[Any] = []
-        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
-        command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, LIMIT)
-        node.replica.writes.propose([command], completion)
-        cluster.run_until(lambda done=done: bool(done))
 
 
 @pytest.mark.slow
 def test_a_follower_that_was_away_is_fed_from_the_disk_without_a_snapshot() -> None:
     cluster, leader, follower = led()
     follower.crash(power_cut=False)
-    write(cluster, leader, 300, size=300)
+    append(cluster, leader, 300, size=300)
     status = leader.replica.status()
     assert status.log_memory_bytes == status.log_memory_entries == 0
     assert status.first_index == 1
@@ -152,7 +141,7 @@ def test_a_restart_applies_what_does_not_fit_into_memory(budget: int) -> None:
         wal_segment_bytes=64 * 1024, snapshot_log_bytes=1 << 30, log_memory_bytes_max=budget
     )
     cluster, leader, follower = led(limits)
-    write(cluster, leader, 200, size=300)
+    append(cluster, leader, 200, size=300)
     cluster.run(500)
     before = follower.replica.status()
     follower.crash(power_cut=True)
@@ -175,7 +164,7 @@ def test_a_restart_applies_what_does_not_fit_into_memory(budget: int) -> None:
 def test_damage_in_an_old_segment_stops_the_leader_before_it_is_sent() -> None:
     cluster, leader, follower = led()
     follower.crash(power_cut=False)
-    write(cluster, leader, 300, size=300)
+    append(cluster, leader, 300, size=300)
     leader.disk.flip_bit(segment_name(1), 20_000, 3)
     follower.start()
     cluster.run_until(lambda: not leader.alive)
@@ -198,7 +187,7 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
     compactor = leader.replica.snapshots.compactor
     engine = leader.replica._core._engine
     state = engine.members.peers[follower.name]
-    write(cluster, leader, 20)
+    append(cluster, leader, 20)
     applied = Index(leader.replica.store.applied_index)
     engine.raft.match_indexes[state.node] = applied - 10
     assert compactor.keep_from(applied) == applied - 9
@@ -213,7 +202,7 @@ def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> Non
 def test_a_read_for_entries_that_a_snapshot_covers_meanwhile_is_harmless() -> None:
     cluster, leader, follower = led()
     follower.crash(power_cut=False)
-    write(cluster, leader, 300, size=300)
+    append(cluster, leader, 300, size=300)
     leader.slow_disk = 50.0
     follower.start()
     engine = leader.replica._core._engine

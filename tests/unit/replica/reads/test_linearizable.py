@@ -9,7 +9,8 @@ from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.replica.reads.linearizable import Read, Reads
 from raftkv.types import Index
 from tests.support.replica.fakes import TestSlot
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimSlot
+from tests.support.sim.healthy_cluster import healthy, leader_of
 
 
 def reads_with(count: int) -> tuple[Reads, list[TestSlot], list[Read]]:
@@ -81,11 +82,8 @@ def test_time_over_is_definite_for_a_read_in_both_stages() -> None:
 
 
 def test_reads_of_all_kinds_share_a_round_and_each_gets_its_own_answer() -> None:
-    cluster = Cluster(3, size=3)
-    cluster.start()
-    cluster.run_until(lambda: cluster.converged() and cluster.leader() is not None)
-    leader = cluster.leader()
-    assert leader is not None
+    cluster = healthy(3, size=3)
+    leader = leader_of(cluster)
     replica = leader.replica
     answers: dict[str, Any] = {}
 
@@ -118,11 +116,8 @@ def test_reads_of_all_kinds_share_a_round_and_each_gets_its_own_answer() -> None
 
 
 def test_a_single_read_of_a_round_is_answered() -> None:
-    cluster = Cluster(4, size=1)
-    cluster.start()
-    cluster.run_until(lambda: cluster.converged() and cluster.leader() is not None)
-    leader = cluster.leader()
-    assert leader is not None
+    cluster = healthy(4, size=1)
+    leader = leader_of(cluster)
     answers: list[Any] = []
     completion = SimSlot(lambda results, failure: answers.append(failure or list(results)))
     leader.replica.reads.read([(int(Opcode.GET), b"missing")], completion)

@@ -16,7 +16,8 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.applier import BULK_BYTES_MIN
 from raftkv.replica.runtime.gc_timer import IDLE_PASS_S, PASS_S, SECOND_LOOK_PASSES, GcTimer
-from tests.support.sim.cluster import Cluster, SimSlot
+from tests.support.sim.cluster import SimSlot
+from tests.support.sim.healthy_cluster import healthy, leader_of
 
 
 class FakeHandle:
@@ -204,11 +205,8 @@ class NotingCollector:
 
 
 def test_a_replica_tells_of_large_batches() -> None:
-    cluster = Cluster(5, size=3)
-    cluster.start()
-    cluster.run_until(lambda: cluster.converged() and cluster.leader() is not None)
-    leader = cluster.leader()
-    assert leader is not None
+    cluster = healthy(5, size=3)
+    leader = leader_of(cluster)
     collectors = [NotingCollector() for _ in cluster.nodes]
     for node, collector in zip(cluster.nodes.values(), collectors, strict=True):
         node.replica._applier.collector = collector

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, cast
+from typing import cast
 
 import pytest
 
@@ -15,9 +15,8 @@ from raftkv.replica.snapshots.checkpoints import SLICE_PAUSE_MS, Checkpoints
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
 from raftkv.replica.snapshots.snapshotter import CHECKPOINT_WAIT_MS, Snapshotter
 from tests.support.kv.driver import apply
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
-
-LIMIT = 1 << 20
+from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.healthy_cluster import append, leader_of, submit
 
 
 def led(*, interval_ms: int = 600_000, size: int = 3) -> tuple[Cluster, SimNode]:
@@ -27,30 +26,12 @@ def led(*, interval_ms: int = 600_000, size: int = 3) -> tuple[Cluster, SimNode]
         node.config = replace(node.config, timing=timing)
     cluster.start()
     cluster.run_until(lambda: cluster.converged() and cluster.leader() is not None)
-    leader = cluster.leader()
-    assert leader is not None
+    leader = leader_of(cluster)
     return cluster, leader
 
 
 def followers(cluster: Cluster, leader: SimNode) -> list[SimNode]:
     return [node for node in cluster.nodes.values() if node is not leader]
-
-
-def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
-    for number in range(count):
-        done: list[Any] = []
-        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
-        command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, LIMIT)
-        node.replica.writes.propose([command], completion)
-        cluster.run_until(lambda done=done: bool(done))
-
-
-def request(node: SimNode) -> list[Any]:
-    answers: list[Any] = []
-    node.replica.snapshots.take(
-        SimSlot(lambda results, failure: answers.append(results or failure))
-    )
-    return answers
 
 
 def images(node: SimNode) -> dict[int, bytes]:
@@ -64,7 +45,7 @@ def agrees(node: SimNode, index: int = 0) -> bool:
 
 def test_all_nodes_hash_the_same_index_also_without_writes() -> None:
     cluster, leader = led(interval_ms=2000)
-    write(cluster, leader, 20)
+    append(cluster, leader, 20)
     cluster.run(7000)
     hashes = {node.name: dict(images(node)) for node in cluster.nodes.values()}
     first, *others = hashes.values()
@@ -76,17 +57,17 @@ def test_all_nodes_hash_the_same_index_also_without_writes() -> None:
 @pytest.mark.slow
 def test_without_an_interval_there_are_none_but_for_snapshots() -> None:
     cluster, leader = led(interval_ms=0)
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     cluster.run(30_000)
     assert not images(leader)
-    answers = request(leader)
+    answers = submit(leader.replica.snapshots.take)
     cluster.run_until(lambda: bool(answers))
     assert list(images(leader)) == answers[0]
 
 
 def test_nodes_that_are_due_take_the_same_snapshot() -> None:
     cluster, leader = led()
-    write(cluster, leader, 150, size=200)
+    append(cluster, leader, 150, size=200)
     cluster.run(2000)
     indexes = {node.replica.status().snapshot_index for node in cluster.nodes.values()}
     assert len(indexes) == 1
@@ -95,10 +76,10 @@ def test_nodes_that_are_due_take_the_same_snapshot() -> None:
 
 def test_a_follower_asks_the_leader() -> None:
     cluster, leader = led()
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     follower = followers(cluster, leader)[0]
     began_ms = cluster.world.now_ms
-    answers = request(follower)
+    answers = submit(follower.replica.snapshots.take)
     cluster.run_until(lambda: bool(answers))
     assert cluster.world.now_ms - began_ms < CHECKPOINT_WAIT_MS
     assert answers == [list(images(follower))]
@@ -111,12 +92,12 @@ def test_a_follower_asks_the_leader() -> None:
 @pytest.mark.slow
 def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_data() -> None:
     cluster, leader = led()
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     for node in followers(cluster, leader):
         # They apply the checkpoint, but never hash.
         node.replica.snapshots.checkpoints._slice_ms = 1 << 60
         node.replica.snapshots.checkpoints.turn = lambda now_ms, leads: False  # type: ignore[method-assign]
-    answers = request(leader)
+    answers = submit(leader.replica.snapshots.take)
     cluster.run(20_000)
     assert not answers
     assert leader.replica.status().snapshot_index == 0
@@ -126,9 +107,9 @@ def test_a_snapshot_is_not_named_before_a_quorum_has_the_same_data() -> None:
 
 def test_one_that_missed_the_checkpoint_is_asked_for_another() -> None:
     cluster, leader = led()
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     away = followers(cluster, leader)
-    answers = request(leader)
+    answers = submit(leader.replica.snapshots.take)
     cluster.run_until(lambda: leader.replica.snapshots.snapshotter._attempt is not None)
     for node in away:
         node.crash(power_cut=False)
@@ -140,8 +121,8 @@ def test_one_that_missed_the_checkpoint_is_asked_for_another() -> None:
 
 def test_a_single_node_needs_no_peer() -> None:
     cluster, leader = led(size=1)
-    write(cluster, leader, 5)
-    answers = request(leader)
+    append(cluster, leader, 5)
+    answers = submit(leader.replica.snapshots.take)
     cluster.run_until(lambda: bool(answers), 2000)
     assert isinstance(answers[0], list)
 
@@ -152,7 +133,7 @@ def test_the_store_takes_writes_during_a_walk_and_the_hash_is_of_the_checkpoint(
     for node in cluster.nodes.values():
         # Nodes write at different stages of their hashing.
         node.slow_disk = 3.0
-    write(cluster, leader, 300, size=150)
+    append(cluster, leader, 300, size=150)
     cluster.run(2000)
     assert "state_differs" not in cluster.events
     assert not cluster.stops
@@ -164,7 +145,7 @@ def test_a_node_that_waits_for_a_snapshot_knows_how_far_it_is_behind() -> None:
     away = followers(cluster, leader)[0]
     away.crash(power_cut=False)
     away.disk.wipe()
-    write(cluster, leader, 400, size=200)
+    append(cluster, leader, 400, size=200)
     away.start()
     # It receives the leader's heartbeats, but no entry and no snapshot.
     away.replica.snapshots._inbox.received = lambda *_: None  # type: ignore[method-assign]

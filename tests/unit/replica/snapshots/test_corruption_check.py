@@ -24,28 +24,13 @@ from raftkv.replica.snapshots.corruption_check import (
 )
 from raftkv.seams import PEER_STATE
 from raftkv.storage.encryption_keys import KeyRing, make_key
-from raftkv.types import Configuration, Member, MemberRole, NodeId
+from raftkv.types import Configuration, MemberRole, NodeId
 from tests.support.fakes import FakeObserver
-from tests.support.replica.fakes import FakeNetwork
+from tests.support.replica.fakes import FakeNetwork, members
 from tests.support.storage.crashing_disk import CrashingDisk
 
 MINE, OTHER, THIRD = b"m" * 16, b"o" * 16, b"t" * 16
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
-
-
-def members(*names: str, learners: str = "") -> Configuration:
-    return Configuration(
-        "",
-        tuple(
-            Member(
-                id=NodeId(name),
-                client="",
-                peer="",
-                role=MemberRole.VOTER if name not in learners else MemberRole.LEARNER,
-            )
-            for name in names
-        ),
-    )
 
 
 THREE = members("a", "b", "c")

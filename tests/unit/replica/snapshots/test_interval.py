@@ -21,6 +21,7 @@ from raftkv.replica.snapshots.schedule import MEASURE_MS
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index, MemberRole
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.healthy_cluster import leader_of
 
 KIB = 1 << 10
 GIB = 1 << 30
@@ -64,8 +65,7 @@ class Filled:
         self.cluster = cluster = Cluster(11, limits=limits, **shape)
         cluster.start()
         cluster.run_until(cluster.converged)
-        leader = cluster.leader()
-        assert leader is not None
+        leader = leader_of(cluster)
         self.leader: SimNode = leader
         self._keys = keys
         self._random = random.Random(1)

@@ -19,26 +19,15 @@ from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshots import SnapshotWriter
 from raftkv.types import Index
 from tests.support.sim.cluster import Cluster, SimNode, SimSlot
-
-LIMIT = 1 << 20
+from tests.support.sim.healthy_cluster import append, call, leader_of
 
 
 def led(limits: Limits | None = None) -> tuple[Cluster, SimNode]:
     cluster = Cluster(11, limits=limits)
     cluster.start()
     cluster.run_until(cluster.converged)
-    leader = cluster.leader()
-    assert leader is not None
+    leader = leader_of(cluster)
     return cluster, leader
-
-
-def write(cluster: Cluster, node: SimNode, count: int, size: int = 100) -> None:
-    for number in range(count):
-        done: list[Any] = []
-        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
-        command = (Opcode.APPEND, b"key%d" % (number % 7), b"x" * size, LIMIT)
-        node.replica.writes.propose([command], completion)
-        cluster.run_until(lambda done=done: bool(done))
 
 
 def request(node: SimNode, into: list[Any]) -> None:
@@ -47,7 +36,7 @@ def request(node: SimNode, into: list[Any]) -> None:
 
 def test_a_request_is_answered_with_the_index_of_a_durable_snapshot() -> None:
     cluster, leader = led()
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     answers: list[Any] = []
     request(leader, answers)
     cluster.run_until(lambda: bool(answers))
@@ -66,12 +55,11 @@ def test_log_with_an_old_key_is_not_kept_for_those_who_are_late() -> None:
         node.disk.keys = KeyRing(keys)
         node.start()
         cluster.run_until(cluster.converged)
-        leader = cluster.leader()
-        assert leader is not None
-        write(cluster, leader, 5)
+        leader = leader_of(cluster)
+        append(cluster, leader, 5)
     for _ in range(2):
         answers: list[Any] = []
-        write(cluster, leader, 1)
+        append(cluster, leader, 1)
         cluster.run_until(cluster.converged)
         request(node, answers)
         cluster.run_until(lambda answers=answers: bool(answers))
@@ -81,13 +69,13 @@ def test_log_with_an_old_key_is_not_kept_for_those_who_are_late() -> None:
 
 def test_a_request_during_an_attempt_does_not_swallow_the_one_under_way() -> None:
     cluster, leader = led()
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     first: list[Any] = []
     second: list[Any] = []
     leader.slow_disk = 20.0
     request(leader, first)
     cluster.run_until(lambda: leader.replica.snapshots.snapshotter._attempt is not None)
-    write(cluster, leader, 1)
+    append(cluster, leader, 1)
     request(leader, second)
     cluster.run_until(lambda: bool(first) and bool(second), limit_ms=5000)
     assert first[0][0] <= second[0][0]
@@ -95,7 +83,7 @@ def test_a_request_during_an_attempt_does_not_swallow_the_one_under_way() -> Non
 
 def test_a_request_with_nothing_new_is_answered_at_once() -> None:
     cluster, leader = led()
-    write(cluster, leader, 2)
+    append(cluster, leader, 2)
     answers: list[Any] = []
     request(leader, answers)
     cluster.run_until(lambda: len(answers) == 1)
@@ -107,7 +95,7 @@ def test_a_request_with_nothing_new_is_answered_at_once() -> None:
 def test_the_log_is_cut_only_behind_a_durable_snapshot() -> None:
     cluster, leader = led()
     seen: list[tuple[int, int]] = []
-    write(cluster, leader, 400, size=200)
+    append(cluster, leader, 400, size=200)
     status = leader.replica.status()
     assert status.snapshot_index > 0
     assert status.first_index - 1 <= status.snapshot_index
@@ -120,7 +108,7 @@ def test_the_log_is_cut_only_behind_a_durable_snapshot() -> None:
 
 def test_a_full_disk_ends_the_attempt_and_not_the_node() -> None:
     cluster, leader = led()
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     real: Callable[..., Any] = leader.replica.snapshots.snapshotter._snapshots.writer
 
     def refuse(*_: Any, **__: Any) -> Any:
@@ -141,7 +129,7 @@ def test_a_full_disk_ends_the_attempt_and_not_the_node() -> None:
 def test_an_attempt_that_is_given_up_does_not_take_the_file_of_the_next_one() -> None:
     """The worker that removes the old file may be slow, and all attempts use the same name."""
     cluster, leader = led()
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     first: list[Any] = []
     second: list[Any] = []
     snapshotter = leader.replica.snapshots.snapshotter
@@ -154,7 +142,7 @@ def test_an_attempt_that_is_given_up_does_not_take_the_file_of_the_next_one() ->
     leader.wake()
     cluster.run_until(lambda: bool(first))
     leader.slow_disk = 1.0
-    write(cluster, leader, 2)
+    append(cluster, leader, 2)
     request(leader, second)
     cluster.run_until(lambda: bool(second) or not leader.alive, limit_ms=30_000)
     assert leader.alive
@@ -163,7 +151,7 @@ def test_an_attempt_that_is_given_up_does_not_take_the_file_of_the_next_one() ->
 
 def test_waiting_requests_fail_when_the_node_stops() -> None:
     cluster, leader = led()
-    write(cluster, leader, 2)
+    append(cluster, leader, 2)
     answers: list[Any] = []
     request(leader, answers)
     leader.replica.close()
@@ -176,7 +164,7 @@ def test_waiting_requests_fail_when_the_node_stops() -> None:
 def test_a_tail_is_kept_for_followers_that_lag_a_little(keep: int) -> None:
     limits = Limits(snapshot_keep_log_bytes=keep)
     cluster, leader = led(limits)
-    write(cluster, leader, 10)
+    append(cluster, leader, 10)
     answers: list[Any] = []
     request(leader, answers)
     cluster.run_until(lambda: bool(answers))
@@ -187,11 +175,8 @@ def test_a_tail_is_kept_for_followers_that_lag_a_little(keep: int) -> None:
 def fill_pieces(cluster: Cluster, node: SimNode, count: int) -> None:
     """Write values that each fill one piece of the snapshot."""
     for number in range(count):
-        done: list[Any] = []
-        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
         command = (int(Opcode.SET), b"large%d" % number, bytes(PIECE_BYTES_MAX - 100))
-        node.replica.writes.propose([command], completion)
-        cluster.run_until(lambda done=done: bool(done))
+        call(cluster, node.replica.writes.propose, [command])
 
 
 def begun(cluster: Cluster, node: SimNode) -> tuple[snapshotter._Attempt, list[Any]]:
@@ -239,12 +224,12 @@ def test_a_snapshot_pauses_between_its_pieces_unless_writes_press_it(
         write_all(writer, pieces)
 
     monkeypatch.setattr(snapshotter, "_write_all", noted)
-    write(cluster, leader, 1)
+    append(cluster, leader, 1)
     snapshot_ms(cluster, leader)
     assert set(jobs) == {1}
     jobs.clear()
     monkeypatch.setattr(views, "NOTED_ENTRIES_MAX", 0)
-    write(cluster, leader, 1)
+    append(cluster, leader, 1)
     writing_ms, reading_ms = snapshot_ms(cluster, leader)
     assert writing_ms < 0.5 * pauses_ms
     assert jobs[0] == PRESSED_PIECES
@@ -325,16 +310,15 @@ def test_a_full_disk_is_relieved_by_a_snapshot_into_the_reserve() -> None:
     cluster = Cluster(11, limits=limits, keeps_reserve=True)
     cluster.start()
     cluster.run_until(cluster.converged)
-    leader = cluster.leader()
-    assert leader is not None
-    write(cluster, leader, 200, size=1000)
+    leader = leader_of(cluster)
+    append(cluster, leader, 200, size=1000)
     assert leader.disk.exists("snapshots/reserve")
     fill_disk(leader)
     before = leader.replica.status().snapshot_index
     # More than the last segments have room for, and no space is freed from outside.
     for _ in range(300):
         cluster.run_until(lambda: not leader.replica.status().disk_full, limit_ms=20_000)
-        write(cluster, leader, 1, size=1000)
+        append(cluster, leader, 1, size=1000)
     assert leader.replica.status().snapshot_index > before
     assert leader.alive
 
@@ -342,11 +326,11 @@ def test_a_full_disk_is_relieved_by_a_snapshot_into_the_reserve() -> None:
 @pytest.mark.slow
 def test_without_a_reserve_a_full_disk_stays_full() -> None:
     cluster, leader = led(Limits(wal_segment_bytes=64 * 1024, snapshot_log_bytes=1 << 30))
-    write(cluster, leader, 200, size=1000)
+    append(cluster, leader, 200, size=1000)
     fill_disk(leader)
     refused: list[Any] = []
     for _ in range(300):
-        write(cluster, leader, 1, size=1000)
+        append(cluster, leader, 1, size=1000)
         if leader.replica.status().disk_full:
             refused.append(leader)
             break
@@ -357,13 +341,13 @@ def test_without_a_reserve_a_full_disk_stays_full() -> None:
 
 def test_what_is_known_of_the_last_snapshot() -> None:
     cluster, leader = led()
-    write(cluster, leader, 5)
+    append(cluster, leader, 5)
     before = leader.replica.status().saving
     assert (before.in_progress, before.duration_ms, before.changes) == (False, -1, 5)
     _, answers = begun(cluster, leader)
     assert leader.replica.status().saving.in_progress
     cluster.run_until(lambda: bool(answers))
-    write(cluster, leader, 2)
+    append(cluster, leader, 2)
     saving = leader.replica.status().saving
     assert saving.saved_ms > before.saved_ms
     assert (saving.in_progress, saving.changes, saving.failed) == (False, 2, False)

@@ -11,7 +11,8 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.history import BYTES_KEPT, CHANGE_BYTES, PUT, REVISIONS_KEPT, History
 from raftkv.replica.writes.history_compaction import SLACK_REVISIONS, HistoryCompaction
 from raftkv.types import Configuration
-from tests.support.sim.cluster import Cluster, SimNode, SimSlot
+from tests.support.sim.cluster import Cluster, SimNode
+from tests.support.sim.healthy_cluster import call, leader_of
 
 COMPACT = int(Opcode.COMPACT)
 
@@ -61,10 +62,7 @@ def test_other_bounds_are_told_once() -> None:
 
 def write(cluster: Cluster, node: SimNode, count: int) -> None:
     for _ in range(0, count, 50):
-        done: list[Any] = []
-        completion = SimSlot(lambda results, failure, done=done: done.append(results or failure))
-        node.replica.writes.propose([(int(Opcode.SET), b"key", b"value")] * 50, completion)
-        cluster.run_until(lambda done=done: bool(done))
+        call(cluster, node.replica.writes.propose, [(int(Opcode.SET), b"key", b"value")] * 50)
 
 
 def test_all_nodes_keep_what_the_leader_keeps() -> None:
@@ -73,8 +71,7 @@ def test_all_nodes_keep_what_the_leader_keeps() -> None:
         node.config = replace(node.config, limits=replace(node.config.limits, history_revisions=60))
     cluster.start()
     cluster.run_until(lambda: cluster.converged() and cluster.leader() is not None)
-    leader = cluster.leader()
-    assert leader is not None
+    leader = leader_of(cluster)
     write(cluster, leader, 1000)
     cluster.run(100)
     cluster.run_until(cluster.converged)

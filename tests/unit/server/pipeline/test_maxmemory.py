@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, Opcode
 from tests.support.server.harness import Cluster, Node, pipeline
+from tests.support.server.requests import ask
 
 
 def full_node(**options: Any) -> Node:
@@ -16,14 +17,6 @@ def full_node(**options: Any) -> Node:
     node.shared.apply([(int(Opcode.LIMIT_DATASET), 5)])
     node.replica.asked.clear()
     return node
-
-
-def ask(node: Node, *lines: str) -> list[Any]:
-    client = node.client()
-    client.send(pipeline(*lines))
-    for _ in range(4):
-        node.replica.turn()
-    return client.replies()
 
 
 @pytest.mark.parametrize(
