@@ -15,6 +15,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from raftkv.kv.algorithms.persistent_map import IRREGULAR
+from tests.support.differential.redis_process import RedisConnection, running_redis
 from tests.support.programs import require_tool
 
 # A shell makes background jobs ignore SIGINT. Child processes would inherit that, including
@@ -50,6 +51,13 @@ def cheap_passwords() -> Iterator[None]:
 def redis_server() -> str:
     """Path of the redis-server program."""
     return require_tool("redis-server")
+
+
+@pytest.fixture(scope="module")
+def redis(redis_server: str) -> Iterator[RedisConnection]:
+    """A connection to a redis-server that one module has to itself."""
+    with running_redis(redis_server) as connection:
+        yield connection
 
 
 @pytest.fixture(scope="session")

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from tests.support.differential.redis_process import RedisConnection, running_redis
+from tests.support.differential.redis_process import RedisConnection
 from tests.support.differential.store_under_test import StoreUnderTest
 
 F = "redis.register_function('f', function(keys, args) return {keys, args} end)\n"
@@ -101,12 +100,6 @@ class Both:
         theirs, ours = self.redis.call(*request), self.ours.call(*request)
         assert theirs == ours, words
         return ours
-
-
-@pytest.fixture(scope="module")
-def redis(redis_server: str) -> Iterator[RedisConnection]:
-    with running_redis(redis_server) as connection:
-        yield connection
 
 
 @pytest.fixture

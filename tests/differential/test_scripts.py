@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from tests.support.differential.redis_process import RedisConnection, running_redis
+from tests.support.differential.redis_process import RedisConnection
 from tests.support.differential.store_under_test import StoreUnderTest
 
 # One script a line; those behind a blank line begin with an empty store.
@@ -152,12 +151,6 @@ SHEBANGS = [
     "#!\nreturn 1", '#!lua flags="no-writes"\nreturn 1', '#!lua flags="x\nreturn 1',
     "#!foo flags=no-writes\nreturn 1",
 ]  # fmt: skip
-
-
-@pytest.fixture(scope="module")
-def redis(redis_server: str) -> Iterator[RedisConnection]:
-    with running_redis(redis_server) as connection:
-        yield connection
 
 
 def told(redis: RedisConnection, ours: StoreUnderTest, *words: str) -> tuple[Any, Any]:

@@ -1,7 +1,7 @@
 """What tests on real processes share.
 
-Where the tests of a module share a cluster, it has a fixture `running`, with the settings
-that they need; each of them gets that as `cluster`. Beside a failure stand the logs of
+The tests of a module share the cluster `running`, which the module redefines if it needs
+other settings; each of them gets that as `cluster`. Beside a failure stand the logs of
 the nodes. Tests of pages get a `page` in a real browser.
 """
 
@@ -14,12 +14,17 @@ import pytest
 
 from tests.support.cluster import fork_server
 from tests.support.cluster.browser import DESK, QUIET, WAIT_MS, check_is_local
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.fixtures import shared_cluster
+from tests.support.cluster.processes import PATIENT, STEADY, Cluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.programs import report_absence, require_tool
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
+
+
+running = shared_cluster()
+running_steadily = shared_cluster(*STEADY)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -48,6 +53,13 @@ def cluster(running: Cluster) -> Cluster:
     """Three nodes which agree, whatever the test before did to them."""
     running.heal()
     return running
+
+
+@pytest.fixture
+def steady(running_steadily: Cluster) -> Cluster:
+    """For the tests in which the leader stays."""
+    running_steadily.heal()
+    return running_steadily
 
 
 @pytest.fixture(scope="module")

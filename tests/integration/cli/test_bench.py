@@ -5,22 +5,17 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment, run_raftkv
 from tests.support.cluster.stalls import STEADY
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("bench"), overrides=STEADY) as started:
-        started.start()
-        yield started
+cluster = shared_cluster(*STEADY, started=True)
 
 
 def arguments_of(cluster: Cluster, *arguments: str) -> list[str]:

@@ -12,7 +12,6 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -25,12 +24,6 @@ from tests.support.cluster.writers import fill, read_all
 pytestmark = pytest.mark.slow
 
 DONE, BAD_CONFIG, IN_USE, DISK_FAILED, REFUSED = 0, 2, 4, 6, 7
-
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("exits")) as cluster:
-        yield cluster
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])

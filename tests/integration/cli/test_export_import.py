@@ -14,6 +14,7 @@ import pytest
 from raftkv import Client
 from raftkv.migrate.jsonl import PART_ELEMENTS, encode_command
 from tests.support.cli.process import raftkv
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.programs import require_tool
 
@@ -21,12 +22,7 @@ pytestmark = pytest.mark.slow
 
 MANY = PART_ELEMENTS * 3 + 7
 
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("bulk"), overrides=PATIENT) as running:
-        running.start()
-        yield running
+cluster = shared_cluster(*PATIENT, started=True)
 
 
 @pytest.fixture

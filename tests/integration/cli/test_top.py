@@ -14,20 +14,14 @@ import pytest
 
 from raftkv import Client
 from tests.support.cli.runner import run_command
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster, node_environment
 from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory):
-    overrides = (*PATIENT, "writes.on_follower=proxy")
-    with Cluster(tmp_path_factory.mktemp("top"), overrides=overrides) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
-        yield cluster
+running = shared_cluster(*PATIENT, "writes.on_follower=proxy", upgraded=True)
 
 
 @contextlib.contextmanager

@@ -4,26 +4,20 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from raftkv.errors import ConnectFailedError, NoLeaderError
 from tests.support.client.fixtures import connect as connect
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster
 
 pytestmark = pytest.mark.slow
 DEADLINE_S = 30.0
 
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    directory: Path = tmp_path_factory.mktemp("outages")
-    with Cluster(directory) as started:
-        started.start()
-        yield started
+cluster = shared_cluster(started=True)
 
 
 @pytest.mark.parametrize("survivor", ["leader", "follower"])

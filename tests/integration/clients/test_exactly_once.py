@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -13,6 +12,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from raftkv import AsyncClient, Client
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import SMALL_LOG, Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import ReplyError, Wire, split_address
@@ -20,12 +20,7 @@ from tests.support.cluster.wire import ReplyError, Wire, split_address
 # A busy machine may take its time.
 TTL_MS = 3_600_000
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    settings = (*STEADY, *SMALL_LOG, "writes.on_follower=proxy")
-    with Cluster(tmp_path_factory.mktemp("once"), overrides=settings) as cluster:
-        yield cluster
+running = shared_cluster(*STEADY, *SMALL_LOG, "writes.on_follower=proxy")
 
 
 @pytest.fixture

@@ -17,12 +17,6 @@ from tests.support.cluster.processes import Cluster, run_raftkv
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("recipes")) as cluster:
-        yield cluster
-
-
 @pytest.fixture
 def cluster(running: Cluster) -> Cluster:
     running.heal()

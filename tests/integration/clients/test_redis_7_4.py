@@ -9,18 +9,12 @@ import redis
 from redis.cache import CacheConfig
 
 from raftkv import Client
-from tests.support.cluster.processes import Cluster
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.wire import split_address
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("redis-7-4")) as cluster:
-        cluster.start()
-        cluster.wait_until_upgraded()
-        yield cluster
+running = shared_cluster(upgraded=True)
 
 
 def connect(node, **options):

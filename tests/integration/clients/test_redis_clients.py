@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 import redis
@@ -26,12 +26,6 @@ from tests.support.cluster.wire import split_address
 pytestmark = pytest.mark.slow
 
 BRIDGE_LIMIT_S = 20.0
-
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("clients")) as cluster:
-        yield cluster
 
 
 # -------------------------------------------------------------------- redis-py

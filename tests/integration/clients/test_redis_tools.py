@@ -13,11 +13,11 @@ import select
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
 
 import pytest
 from redis.cluster import RedisCluster
 
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.redis_py import startup_nodes
 
@@ -26,11 +26,8 @@ pytestmark = pytest.mark.slow
 TOOL_LIMIT_S = 60
 
 
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    # These tools end at the first error.
-    with Cluster(tmp_path_factory.mktemp("tools"), overrides=PATIENT) as cluster:
-        yield cluster
+# These tools end at the first error.
+running = shared_cluster(*PATIENT)
 
 
 def port(node: ClusterNode) -> str:

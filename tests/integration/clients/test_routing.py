@@ -6,14 +6,13 @@ import contextlib
 import socket
 import threading
 import time
-from collections.abc import Iterator
 
 import pytest
 
 from raftkv.kv.algorithms.hash_slots import key_slot
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.proxied import proxied
-from tests.support.cluster.stalls import STEADY, wait_until_linked
+from tests.support.cluster.stalls import wait_until_linked
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
 LEADER_WAIT_S = 2.0
@@ -21,25 +20,6 @@ LEADER_WAIT_S = 2.0
 ANSWER_LIMIT_S = 4.9
 # Whoever had to wait for so long may be told that nobody knows: the machine is busy.
 PATIENCE_S = 3.9
-
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("routing")) as cluster:
-        yield cluster
-
-
-@pytest.fixture(scope="module")
-def running_steadily(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("steady"), overrides=STEADY) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def steady(running_steadily: Cluster) -> Cluster:
-    """For the tests in which the leader stays."""
-    running_steadily.heal()
-    return running_steadily
 
 
 @pytest.mark.slow

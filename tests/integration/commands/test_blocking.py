@@ -16,6 +16,7 @@ import redis.asyncio
 
 from raftkv import AsyncClient, Client, DefiniteError, IndefiniteError
 from tests.support.chaos.retries import ask_leader
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster
 from tests.support.cluster.proxied import proxied, proxied_redis
 from tests.support.cluster.stalls import STEADY
@@ -25,11 +26,7 @@ pytestmark = pytest.mark.slow
 
 WORK_LIMIT_S = 60.0
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("blocking"), overrides=STEADY) as cluster:
-        yield cluster
+running = shared_cluster(*STEADY)
 
 
 @pytest.fixture

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 import redis
 
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster
 from tests.support.cluster.stalls import STEADY, wait_until_linked
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
@@ -17,11 +17,7 @@ pytestmark = pytest.mark.slow
 COUNT = 500
 OVERRIDES = (*STEADY, "limits.push_buffer_bytes_max=262144")
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("pubsub"), overrides=OVERRIDES) as cluster:
-        yield cluster
+running = shared_cluster(*OVERRIDES)
 
 
 def test_what_is_published_anywhere_is_heard_everywhere_in_order(cluster: Cluster) -> None:

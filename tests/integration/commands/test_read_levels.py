@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from raftkv import Client, RequestError
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("levels"), overrides=PATIENT) as cluster:
-        yield cluster
+running = shared_cluster(*PATIENT)
 
 
 @pytest.mark.slow

@@ -4,7 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.fixtures import shared_cluster
+from tests.support.cluster.processes import PATIENT
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -19,12 +20,7 @@ return redis.call('GET', KEYS[1])
 """
 COUNT_IF_THERE = "return redis.call('GET', KEYS[1]) and redis.call('INCR', KEYS[1])"
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("scripts"), overrides=PATIENT) as cluster:
-        cluster.start()
-        yield cluster
+running = shared_cluster(*PATIENT, started=True)
 
 
 def copies_of(cluster, key):

@@ -6,7 +6,6 @@ import asyncio
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
 
 import pytest
 import redis
@@ -16,30 +15,10 @@ from raftkv import Client, DefiniteError, IndefiniteError, Transaction
 from raftkv.kv.algorithms.hash_slots import key_slot
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.proxied import proxied, proxied_redis
-from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import ReplyError, Wire
 
 TOOL_LIMIT_S = 60
 WORK_LIMIT_S = 60.0
-
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("transactions")) as cluster:
-        yield cluster
-
-
-@pytest.fixture(scope="module")
-def running_steadily(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("steady"), overrides=STEADY) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def steady(running_steadily: Cluster) -> Cluster:
-    """For the tests in which the leader stays."""
-    running_steadily.heal()
-    return running_steadily
 
 
 @pytest.fixture

@@ -3,25 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from raftkv import AsyncClient, Client
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster
 
 pytestmark = pytest.mark.slow
 ROUNDS = 60
 WAIT_S = 20.0
 
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    directory: Path = tmp_path_factory.mktemp("watches")
-    with Cluster(directory) as started:
-        started.start()
-        yield started
+cluster = shared_cluster(started=True)
 
 
 @pytest.mark.parametrize("flushes", [False, True])

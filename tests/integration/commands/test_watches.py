@@ -9,13 +9,13 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import redis
 
 from raftkv import AsyncClient, Client, CompactedError, IndefiniteError
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import (
     SMALL_LOG,
     SMALL_SEGMENTS,
@@ -30,13 +30,7 @@ from tests.support.cluster.writers import fill
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(
-        tmp_path_factory.mktemp("watches"), overrides=(*STEADY, *SMALL_LOG, *SMALL_SEGMENTS)
-    ) as cluster:
-        yield cluster
+running = shared_cluster(*STEADY, *SMALL_LOG, *SMALL_SEGMENTS)
 
 
 def revision_of(cluster: Cluster) -> int:

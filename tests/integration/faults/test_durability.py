@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.cluster.damage import wait_for_snapshots
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import SMALL_LOG, SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode
 from tests.support.cluster.stalls import fill_cluster, wait_for_log
 from tests.support.cluster.wire import ReplyError, Wire
@@ -19,11 +20,7 @@ from tests.support.cluster.writers import Load, read_all
 # Time in which a node has to end when it is asked to (docs/reference/cli.md).
 STOP_LIMIT_S = 5.0
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("durability"), overrides=SMALL_LOG) as cluster:
-        yield cluster
+running = shared_cluster(*SMALL_LOG)
 
 
 def assert_everywhere(cluster: Cluster, written: dict[str, bytes]) -> None:

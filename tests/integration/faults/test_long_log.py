@@ -6,10 +6,9 @@ to be fed from the leader's disk, and a restart has to go through all of it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 
@@ -32,12 +31,7 @@ LONG_LOG = (
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("long-log"), overrides=LONG_LOG) as cluster:
-        cluster.start()
-        yield cluster
+cluster = shared_cluster(*LONG_LOG, started=True)
 
 
 def write(node: ClusterNode, size: int) -> int:

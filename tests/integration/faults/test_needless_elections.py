@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -26,12 +26,6 @@ ROUNDS = 6
 EXCUSED_ROUNDS_MAX = 6
 # A stall shorter than half the election timeout cannot explain an election.
 STALL_S = TimingConfig().election_timeout_ms[0] / 1000 / 2
-
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("elections")) as cluster:
-        yield cluster
 
 
 def send_load(address: str, client: int) -> int:

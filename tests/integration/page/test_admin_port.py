@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
 
 import pytest
 
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster
 from tests.support.cluster.writers import fill
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("admin"), overrides=PATIENT) as cluster:
-        yield cluster
+running = shared_cluster(*PATIENT)
 
 
 def test_every_node_is_live_and_ready(cluster: Cluster) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +12,7 @@ import pytest
 
 from raftkv.admin.samples import Sample
 from tests.support.cluster.browser import check_every_view, headline
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.writers import fill, repeating
@@ -24,11 +24,7 @@ pytestmark = pytest.mark.slow
 
 SILENT = r"had been silent for [\d,]+ ms"
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("page"), overrides=STEADY) as cluster:
-        yield cluster
+running = shared_cluster(*STEADY)
 
 
 @pytest.mark.parametrize("opened_at", ["the leader", "a follower"])

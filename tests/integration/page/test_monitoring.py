@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -11,6 +10,7 @@ import redis
 from redis.cache import CacheConfig
 from redis.connection import CacheProxyConnection, DefaultParser
 
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 
@@ -18,11 +18,7 @@ pytestmark = pytest.mark.slow
 
 PROXY = (*PATIENT, "writes.on_follower=proxy")
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("monitoring"), overrides=PROXY) as cluster:
-        yield cluster
+running = shared_cluster(*PROXY)
 
 
 def client_of(node: ClusterNode, **options: Any) -> redis.Redis:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.support.cluster.browser import check_every_view, headline, log_in
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import Wire
 from tests.support.cluster.writers import repeating
@@ -22,11 +22,7 @@ pytestmark = pytest.mark.slow
 HURT = "<img src=x onerror='window.isHurt = 1'>"
 BINARY = bytes(range(256))
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("work"), overrides=PATIENT) as cluster:
-        yield cluster
+running = shared_cluster(*PATIENT)
 
 
 @pytest.fixture

@@ -3,16 +3,13 @@
 import pytest
 
 from raftkv.server.diagnostics.traces import STEPS_MAX
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.fixtures import shared_cluster
+from tests.support.cluster.processes import PATIENT
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("traces"), overrides=PATIENT) as cluster:
-        yield cluster
+running = shared_cluster(*PATIENT)
 
 
 @pytest.fixture

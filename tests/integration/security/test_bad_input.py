@@ -21,6 +21,7 @@ from tests.support.cluster.bad_input import (
     Probe,
     bomb_that_touches,
 )
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, Cluster, ClusterNode
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
 
@@ -35,16 +36,12 @@ def received(node: ClusterNode) -> int:
     return int(node.info("stats")["total_net_input_bytes"])
 
 
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    overrides = (
-        *PATIENT,
-        *SHORT_HISTORY,
-        *NO_WAIT_FOR_DISKS,
-        "limits.transaction_commands_max=4096",
-    )
-    with Cluster(tmp_path_factory.mktemp("bad"), overrides=overrides) as cluster:
-        yield cluster
+running = shared_cluster(
+    *PATIENT,
+    *SHORT_HISTORY,
+    *NO_WAIT_FOR_DISKS,
+    "limits.transaction_commands_max=4096",
+)
 
 
 @pytest.fixture

@@ -42,6 +42,7 @@ from raftkv.transport.link import KIND_PING, KIND_PONG
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.types import NodeId
 from tests.support.cluster.bad_input import GROWTH_BYTES_MAX, Probe, bomb_that_touches
+from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY, is_linked, wait_until_linked
 from tests.support.cluster.wire import split_address
@@ -49,11 +50,7 @@ from tests.support.cluster.wire import split_address
 # A handshake that is not finished by then is over.
 HANDSHAKE_LIMIT_S = 5.0
 
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("peers"), overrides=STEADY) as cluster:
-        yield cluster
+running = shared_cluster(*STEADY)
 
 
 def links_lost(node: ClusterNode) -> int:

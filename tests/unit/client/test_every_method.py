@@ -20,7 +20,6 @@ import pytest
 import raftkv
 from raftkv.client.replies import decoded
 from tests.support.client.drives import BlockingAsync
-from tests.support.server.serving import serving
 
 
 class Row(NamedTuple):
@@ -320,12 +319,6 @@ MADE = {"Lease.granted"}
 ALIASES = {"Client.aclose"}
 # These need a cluster; tested in tests/integration/faults/test_roles.py.
 CHANGES = {f"Client.member_{name}" for name in ("add", "promote", "demote", "remove", "move")}
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with serving() as given:
-        yield given
 
 
 @pytest.fixture(params=["sync", "async"])

@@ -10,7 +10,6 @@ from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import OutcomeUnknownError
 from tests.support.client.store_driver import World
 from tests.support.client.timing import TTL_S, WAIT_S
-from tests.support.server.serving import serving
 
 WRITES = {
     "SET": [("SET", "k", "paid")],
@@ -19,19 +18,6 @@ WRITES = {
     "other type": [("SADD", "s", "paid"), ("SUNIONSTORE", "k", "s")],
     "deleted first": [("DEL", "k"), ("HSET", "k", "state", "paid")],
 }
-
-
-@pytest.fixture(scope="module")
-def address():
-    with serving() as given:
-        yield given
-
-
-@pytest.fixture
-def client(address):
-    with Client(address) as made:
-        made.flushall()
-        yield made
 
 
 @pytest.mark.parametrize("shares", [False, True])

@@ -10,7 +10,7 @@ import contextlib
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, cast
 
 import pytest
@@ -21,24 +21,10 @@ import redis.exceptions
 from raftkv import AsyncClient, Client, ConnectionLostError, LeaseLostError, LockTimeoutError
 from raftkv.client.calls import Call
 from tests.support.client.timing import TTL_S, WAIT_S
-from tests.support.server.serving import serving
 from tests.support.waiting import wait_until
 
 # It is believed for so long only after two renewals.
 KEPT_S = 2.3
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with serving() as given:
-        yield given
-
-
-@pytest.fixture
-def client(address: str) -> Iterator[Client[bytes]]:
-    with Client(address) as made:
-        made.flushall()
-        yield made
 
 
 def test_a_lease_is_kept_and_ends_with_its_keys(client: Client[bytes]) -> None:

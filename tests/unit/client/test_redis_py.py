@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -13,17 +13,10 @@ from raftkv import AsyncClient, Client, CommandError, DefiniteError
 from raftkv.client import collection_commands as c
 from raftkv.client import commands as b
 from raftkv.client.calls import Call
-from tests.support.server.serving import serving
 
 Connect = Callable[..., Any]
 NOWHERE = "127.0.0.1:1"
 MOMENT = datetime(2100, 1, 1, tzinfo=UTC)
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with serving() as given:
-        yield given
 
 
 SENT = [

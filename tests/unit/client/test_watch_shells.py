@@ -8,20 +8,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from collections.abc import Iterator
 
 import pytest
 
 from raftkv import AsyncClient, Client, ConnectFailedError, Watch
-from tests.support.server.serving import serving
 
 WAIT_S = 20.0
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with serving() as given:
-        yield given
 
 
 def test_a_watch_ends_with_its_client(address: str) -> None:

@@ -8,7 +8,6 @@ import re
 import subprocess
 import sys
 import tracemalloc
-from collections.abc import Iterator
 from io import BytesIO
 from pathlib import Path
 
@@ -21,20 +20,6 @@ from raftkv.migrate.etcd_consul import DumpFile, Maker
 from raftkv.migrate.redis_records import Record
 from tests.support.cli.etcd_consul import DUMPS, KEYS, TEXTS, of_consul, of_etcd
 from tests.support.cli.runner import run_command
-from tests.support.server.serving import serving
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with serving() as given:
-        yield given
-
-
-@pytest.fixture
-def client(address: str) -> Iterator[Client[bytes]]:
-    with Client(address) as client:
-        client.flushall()
-        yield client
 
 
 def whole(client: Client[bytes]) -> dict[bytes, bytes | None]:

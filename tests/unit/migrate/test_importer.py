@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import io
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,22 +15,8 @@ from raftkv.config.schema import Limits
 from raftkv.migrate.jsonl import encode_command
 from tests.support.cli.rdb import database, entry, file_of, log_of, string
 from tests.support.cli.runner import run_command
-from tests.support.server.serving import serving
 
 KEY_BYTES_MAX = Limits().key_bytes_max
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with serving() as given:
-        yield given
-
-
-@pytest.fixture
-def client(address: str) -> Iterator[Client[bytes]]:
-    with Client(address) as client:
-        client.flushall()
-        yield client
 
 
 Line = dict[str, object]

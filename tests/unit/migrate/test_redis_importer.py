@@ -7,7 +7,6 @@ import json
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -30,19 +29,6 @@ from tests.support.cli.rdb import (
 from tests.support.cli.runner import run_command
 from tests.support.kv.redis_payloads import PAYLOADS
 from tests.support.server.serving import serving
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with serving() as given:
-        yield given
-
-
-@pytest.fixture
-def client(address: str) -> Iterator[Client[bytes]]:
-    with Client(address) as client:
-        client.flushall()
-        yield client
 
 
 def dumps_of(client: Client[bytes]) -> dict[bytes, bytes]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from itertools import filterfalse
 from typing import Any
 
@@ -14,16 +13,10 @@ from raftkv.kv.catalog.opcodes import is_sliced, is_write
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.commands.registry import HANDLERS, PARSERS, standard_commands
 from tests.support.cluster.wire import encode
-from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
+from tests.support.differential.redis_process import Failed, RedisConnection
 from tests.support.server.command_table import ALL, PARSED, SINCE_7_2, TABLE, request_for
 from tests.support.server.harness import Node
 from tests.tools.absent_commands import is_newer, names
-
-
-@pytest.fixture(scope="module")
-def redis(redis_server: str) -> Iterator[RedisConnection]:
-    with running_redis(redis_server) as connection:
-        yield connection
 
 
 def words(values: list[Any]) -> set[str]:

@@ -12,15 +12,8 @@ from raftkv.kv.catalog.databases import MARK, prefix_of
 from raftkv.migrate.jsonl import Part, encode_command, line_of, replay_commands
 from tests.support.cli.rdb import database, entry, file_of, string
 from tests.support.cli.runner import run_command
-from tests.support.server.serving import serving
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
-
-
-@pytest.fixture(scope="module")
-def address():
-    with serving() as given:
-        yield given
 
 
 @pytest.fixture

@@ -17,15 +17,8 @@ from click.testing import Result
 
 from raftkv import Client, Lock
 from tests.support.cli.runner import run_command
-from tests.support.server.serving import serving
 
 ENDING = [signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGUSR1]
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with serving() as given:
-        yield given
 
 
 def run(address: str, *words: str) -> Result:

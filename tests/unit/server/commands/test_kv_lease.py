@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -13,7 +12,7 @@ from valkey.lock import Lock as ValkeyLock
 from raftkv.config.schema import Limits
 from raftkv.kv.scripts.eval import NO_SCRIPT
 from tests.support.cluster.wire import encode
-from tests.support.differential.redis_process import Failed, RedisConnection, running_redis
+from tests.support.differential.redis_process import Failed, RedisConnection
 from tests.support.server.harness import Client, Cluster, Node, pipeline
 
 ID_RANGE = "ERR lease id must be from 1 to 9007199254740991, got '{}'"
@@ -164,12 +163,6 @@ CALLS: list[tuple[str, list[str]]] = [
     ("valkey reacquire", ["token", "-5"]),
 ]  # fmt: skip
 BEFORE = ["SET k token PX 60000", "SET k token", "SET k x", "DEL k", "HSET k f v"]
-
-
-@pytest.fixture(scope="module")
-def redis(redis_server: str) -> Iterator[RedisConnection]:
-    with running_redis(redis_server) as connection:
-        yield connection
 
 
 @pytest.mark.parametrize("before", BEFORE)

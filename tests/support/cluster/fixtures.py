@@ -1,0 +1,20 @@
+"""Builds the fixture of a cluster that the tests of one module share."""
+
+import pytest
+
+from tests.support.cluster.processes import Cluster
+
+
+def shared_cluster(*overrides: str, started: bool = False, upgraded: bool = False):
+    """Return a module fixture of three nodes; `upgraded` also waits for the newest version."""
+
+    @pytest.fixture(scope="module")
+    def fixture(tmp_path_factory):
+        with Cluster(tmp_path_factory.mktemp("cluster"), overrides=overrides) as cluster:
+            if started or upgraded:
+                cluster.start()
+            if upgraded:
+                cluster.wait_until_upgraded()
+            yield cluster
+
+    return fixture
