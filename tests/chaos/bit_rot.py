@@ -199,14 +199,10 @@ def run(script: Script) -> str:
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0)
     add_report_option(script.parser)
-    script.parser.add_argument("--flips", type=int, default=100, metavar="N",
-                               help="flips before the last WAL sync mark (100)")  # fmt: skip
-    script.parser.add_argument("--snapshot-flips", type=int, default=30, metavar="N",
-                               help="flips in a snapshot (30)")  # fmt: skip
-    script.parser.add_argument("--identity-flips", type=int, default=6, metavar="N",
-                               help="flips in the identity file (6)")  # fmt: skip
-    script.parser.add_argument("--repairs", type=int, default=6, metavar="N",
-                               help="times to wipe and refill the node (6)")  # fmt: skip
+    script.add_number("--flips", 100, "flips before the last WAL sync mark")
+    script.add_number("--snapshot-flips", 30, "flips in a snapshot")
+    script.add_number("--identity-flips", 6, "flips in the identity file")
+    script.add_number("--repairs", 6, "times to wipe and refill the node")
     return script.main(run, arguments)
 
 

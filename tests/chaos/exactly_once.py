@@ -172,15 +172,9 @@ def run(script: Script) -> str:
 
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=60.0, no_via=FINDS_THE_LEADER)
-    script.parser.add_argument(
-        "--calls", type=int, default=20_000, metavar="N", help="minimum number of calls (20000)"
-    )
-    script.parser.add_argument(
-        "--kills", type=int, default=15, metavar="N", help="minimum number of kills (15)"
-    )
-    script.parser.add_argument(
-        "--threads", type=int, default=8, metavar="N", help="threads that share the client (8)"
-    )
+    script.add_number("--calls", 20_000, "minimum number of calls")
+    script.add_number("--kills", 15, "minimum number of kills")
+    script.add_number("--threads", 8, "threads that share the client")
     return script.main(run, arguments)
 
 

@@ -110,14 +110,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = script.parser
     add_report_option(parser)
     parser.set_defaults(seed=random.SystemRandom().getrandbits(32))
-    parser.add_argument("--kills", type=int, default=20, metavar="N", help="minimum kills (20)")
-    parser.add_argument("--clients", type=int, default=8, metavar="N", help="clients (8)")
-    parser.add_argument("--think-ms", type=float, default=2.0, metavar="MS",
-                        help="pause after each operation of a client (2)")  # fmt: skip
-    parser.add_argument("--median-max", type=float, default=0.7, metavar="S",
-                        help="limit for the median gap, in seconds (0.7)")  # fmt: skip
-    parser.add_argument("--gap-max", type=float, default=1.5, metavar="S",
-                        help="limit for every gap, in seconds (1.5)")  # fmt: skip
+    script.add_number("--kills", 20, "minimum kills")
+    script.add_number("--clients", 8, "clients")
+    script.add_number("--think-ms", 2.0, "pause after each operation of a client", "MS")
+    script.add_number("--median-max", 0.7, "limit for the median gap, in seconds", "S")
+    script.add_number("--gap-max", 1.5, "limit for every gap, in seconds", "S")
     return script.main(run, arguments)
 
 

@@ -136,12 +136,8 @@ def run(script: Script) -> str:
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=60.0)
     add_report_option(script.parser)
-    script.parser.add_argument(
-        "--rounds", type=int, default=12, metavar="N", help="minimum number of rounds (12)"
-    )
-    script.parser.add_argument(
-        "--clients", type=int, default=8, metavar="N", help="writing clients (8)"
-    )
+    script.add_number("--rounds", 12, "minimum number of rounds")
+    script.add_number("--clients", 8, "writing clients")
     script.parser.add_argument(
         "--small-log", action="store_true", help="take snapshots often and keep little log"
     )

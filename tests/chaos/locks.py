@@ -269,9 +269,7 @@ def run(script: Script) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=60.0, no_via=FINDS_THE_LEADER)
-    script.parser.add_argument(
-        "--holders", type=int, default=4, metavar="N", help="competing processes (4)"
-    )
+    script.add_number("--holders", 4, "competing processes")
     script.parser.add_argument(
         "--plant", choices=("belief",), default=None, help="plant this bug; the run must fail"
     )

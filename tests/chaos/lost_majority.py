@@ -183,8 +183,7 @@ def run(script: Script) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0)
-    script.parser.add_argument("--rounds", type=int, default=20, metavar="N",
-                               help="number of recoveries (20)")  # fmt: skip
+    script.add_number("--rounds", 20, "number of recoveries")
     return script.main(run, arguments)
 
 

@@ -103,8 +103,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                         help=f"only this fault (repeatable): {', '.join(NEMESES)}")  # fmt: skip
     parser.add_argument("--without", action="append", default=[], choices=list(NEMESES),
                         metavar="NAME", help="omit this fault (repeatable)")  # fmt: skip
-    parser.add_argument("--progress-min", type=float, default=0.6, metavar="SHARE",
-                        help="minimum share of seconds with a write (0.6)")  # fmt: skip
+    script.add_number("--progress-min", 0.6, "minimum share of seconds with a write", "SHARE")
     parser.add_argument("--strikes-min", type=int, default=None, metavar="N",
                         help="minimum injections of each fault with operations in flight "
                              f"({STRIKES_MIN} in {FULL_DURATION_S:.0f} s)")  # fmt: skip

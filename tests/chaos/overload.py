@@ -263,10 +263,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = script.parser
     parser.add_argument("--shapes", nargs="+", choices=SHAPES, default=list(SHAPES),
                         metavar="SHAPE", help=f"some of {', '.join(SHAPES)} (all)")  # fmt: skip
-    parser.add_argument("--factor", type=float, default=5.0, metavar="N",
-                        help="offered load, as a multiple of the peak (5)")  # fmt: skip
-    parser.add_argument("--memory-max", type=int, default=1000, metavar="MB",
-                        help="limit for each node's resident memory (1000)")  # fmt: skip
+    script.add_number("--factor", 5.0, "offered load, as a multiple of the peak")
+    script.add_number("--memory-max", 1000, "limit for each node's resident memory", "MB")
     return script.main(run, arguments)
 
 

@@ -62,12 +62,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0, no_via=FINDS_THE_LEADER)
     parser = script.parser
     parser.set_defaults(production=True)
-    parser.add_argument("--clients", type=int, default=20, metavar="N",
-                        help="threads that share the client (20)")  # fmt: skip
-    parser.add_argument("--store-mb", type=int, default=4, metavar="MB",
-                        help="data to write first, in values of 1 kB (4)")  # fmt: skip
-    parser.add_argument("--unions", type=int, default=0, metavar="N",
-                        help="ZUNIONSTOREs of two sets of 5,000 to log first (0)")  # fmt: skip
+    script.add_number("--clients", 20, "threads that share the client")
+    script.add_number("--store-mb", 4, "data to write first, in values of 1 kB", "MB")
+    script.add_number("--unions", 0, "ZUNIONSTOREs of two sets of 5,000 to log first")
     parser.add_argument("--set", dest="overrides", action="append", default=[],
                         metavar="SECTION.KEY=VALUE", help="setting for all nodes")  # fmt: skip
     return script.main(run, arguments)

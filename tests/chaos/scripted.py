@@ -175,12 +175,8 @@ def kill(script: Script, cluster: Cluster, shared: Shared) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0)
-    script.parser.add_argument(
-        "--kills", type=int, default=10, metavar="N", help="leader kills (10)"
-    )
-    script.parser.add_argument(
-        "--threads", type=int, default=32, metavar="N", help="client threads (32)"
-    )
+    script.add_number("--kills", 10, "leader kills")
+    script.add_number("--threads", 32, "client threads")
     return script.main(run, arguments)
 
 

@@ -141,9 +141,7 @@ def run(script: Script) -> str:
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=60.0)
     add_report_option(script.parser)
-    script.parser.add_argument(
-        "--clients", type=int, default=3, metavar="N", help="writing clients (3)"
-    )
+    script.add_number("--clients", 3, "writing clients")
     return script.main(run, arguments)
 
 

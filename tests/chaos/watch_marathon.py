@@ -238,14 +238,8 @@ def revision_of(cluster: Cluster) -> int:
 
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=0.0, no_via=FINDS_THE_LEADER)
-    script.parser.add_argument(
-        "--events",
-        type=int,
-        default=100_000,
-        metavar="N",
-        help="minimum number of changes (100000)",
-    )
-    script.parser.add_argument("--kills", type=int, default=5, metavar="N", help="leader kills (5)")
+    script.add_number("--events", 100_000, "minimum number of changes")
+    script.add_number("--kills", 5, "leader kills")
     return script.main(run, arguments)
 
 

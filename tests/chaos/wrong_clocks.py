@@ -124,10 +124,7 @@ def run(script: Script) -> str:
 def main(arguments: list[str] | None = None) -> int:
     script = Script(__doc__, default_duration_s=60.0)
     script.parser.set_defaults(nodes=5)
-    script.parser.add_argument(
-        "--allowed", type=float, default=1.0, metavar="SECONDS",
-        help="tolerance for the lock's lifetime (1)",
-    )  # fmt: skip
+    script.add_number("--allowed", 1.0, "tolerance for the lock's lifetime", "SECONDS")
     return script.main(run, arguments)
 
 

@@ -274,8 +274,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         default_duration_s=0.0,
         no_production="it founds and restores clusters with files of its own",
     )
-    script.parser.add_argument("--steps", type=int, default=200, metavar="N",
-                               help="number of accidents (200)")  # fmt: skip
+    script.add_number("--steps", 200, "number of accidents")
     return script.main(run, arguments)
 
 

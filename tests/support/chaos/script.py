@@ -92,6 +92,12 @@ class Script:
         """Whether the duration has passed."""
         return self.elapsed_s >= float(self.arguments.duration)
 
+    def add_number(self, flag: str, default: float, text: str, metavar: str = "N") -> None:
+        """Add an option of the type of its default, which its help shows."""
+        self.parser.add_argument(
+            flag, type=type(default), default=default, metavar=metavar, help=f"{text} ({default:g})"
+        )
+
     def say(self, text: str) -> None:
         print(f"{self.elapsed_s:7.1f} s  {text}", flush=True)
 
