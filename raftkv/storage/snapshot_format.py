@@ -43,7 +43,6 @@ DIGEST_SIZE = 32
 _COMPRESSION_LEVEL = 1
 # Maximum uncompressed size of a chunk. Writers use much smaller chunks.
 CHUNK_BYTES_MAX = 1 << 30
-HEADER_BODY_BYTES_MAX = 1 << 20
 
 # version, flags, index, term, log time, lease time, revision, keys, state hash,
 # number of members

@@ -62,8 +62,7 @@ from raftkv.types import Index, Term, WriteSequence
 RESERVE_BYTES = 64 * 1024
 # A segment must fit a header, a few small batches and sync marks.
 SEGMENT_BYTES_MIN = 4096
-# Overhead of a frame beyond its records, and of a record beyond its payload.
-FRAME_OVERHEAD_BYTES = MARK_SIZE
+# Overhead of a record beyond its payload.
 RECORD_OVERHEAD_BYTES = RECORD_OVERHEAD
 
 

@@ -153,11 +153,6 @@ class VersionUpgrade(LeaderProposal):
         """Whether every linked member supports this node's newest version."""
         return all(hello.cluster_version >= self.newest for hello in self._linked.values())
 
-    def version_of(self, node: NodeId) -> str:
-        """Return a linked member's raftkv release, or "" if it has not reported one."""
-        hello = self._linked.get(node)
-        return hello.version if hello is not None else ""
-
     def _wanted(self, store: KvStore, configuration: Configuration, _now_ms: int) -> Command | None:
         """Return a command that raises the cluster version, if all members support a newer one."""
         if store.cluster_version >= self.newest:

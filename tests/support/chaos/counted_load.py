@@ -206,12 +206,6 @@ class CountedLoad:
         """Operations on open connections that await their reply."""
         return sum(one.sent - one.answered for one in self._open)
 
-    @property
-    def longest_wait_s(self) -> float:
-        """Age of the oldest of those operations."""
-        now_s = time.monotonic()
-        return max((now_s - one.marks[0][1] for one in self._open if one.marks), default=0.0)
-
     def _run(self, seconds: float, *, depth: int = 0, rate: float = 0.0) -> Figures:
         figures = Figures()
         begun_s = done_s = now_s = offer_s = time.monotonic()
