@@ -24,14 +24,14 @@ class RedisConnection(Wire):
 
     def __init__(self, address: str, timeout_s: float = 30) -> None:
         super().__init__(address, timeout_s=timeout_s, connect_timeout_s=timeout_s)
-        self._file = self.socket.makefile("rb")
+        self.file = self.socket.makefile("rb")
 
     def close(self) -> None:
-        self._file.close()
+        self.file.close()
         super().close()
 
     def read(self) -> Any:
-        return read_reply(self._file)
+        return read_reply(self.file)
 
 
 @contextlib.contextmanager

@@ -184,23 +184,13 @@ UNKNOWN = [
 
 @pytest.mark.parametrize("request_words", UNKNOWN, ids=range(len(UNKNOWN)))
 def test_unknown_commands_are_shown_as_redis_shows_them(
-    request_words: list[bytes], redis: RedisConnection, redis_socket_text: Any
+    request_words: list[bytes], redis: RedisConnection
 ) -> None:
-    theirs = redis_socket_text(*request_words)
+    redis.send(encode(*request_words))
+    theirs = redis.file.readline()
     client = Node().client()
     client.send(encode(*request_words))
     assert bytes(client.transport.written) == theirs
-
-
-@pytest.fixture(scope="module")
-def redis_socket_text(redis: RedisConnection) -> Any:
-    """Ask redis-server and return the undecoded line of an error reply."""
-
-    def call(*request_words: bytes) -> bytes:
-        redis._socket.sendall(encode(*request_words))
-        return redis._reader.readline()
-
-    return call
 
 
 def test_resolve_raises_only_command_errors() -> None:
