@@ -1469,7 +1469,7 @@ RAFT|HELP
 KV subcommand [argument ...]
     Commands that Redis lacks: revisions, ranges, watches, leases and sessions
     kv 0.2.0 -; -
-KV|GET key [REV revision]
+KV|GET key [REV revision | SINCE revision]
     Return a value and its revisions, now or at a past revision
     kv 0.2.0 O(1); readonly fast; keys RO access; own sliced_when_long
 KV|RANGE (start end | PREFIX prefix) [FROM key] [LIMIT count] [REV revision] [KEYSONLY] [COUNT]

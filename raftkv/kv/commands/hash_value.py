@@ -496,3 +496,10 @@ def joined(first: Edit | None, second: Edit | None) -> Edit | None:
     if first is None or second is None:
         return None
     return (_SEVERAL, first, second) if first and second else first or second
+
+
+def edited_fields(edit: Edit) -> Iterable[bytes]:
+    """Return the fields whose values or deadlines an edit changes."""
+    if edit and edit[0] == _SEVERAL:
+        return chain.from_iterable(map(edited_fields, edit[1:]))
+    return edit[1] if edit else ()

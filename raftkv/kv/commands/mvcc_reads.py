@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from itertools import chain
 from typing import Final
 
 from raftkv.errors import CommandError
@@ -11,7 +12,7 @@ from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.generic import type_name
 from raftkv.kv.commands.hash_value import Hash
 from raftkv.kv.commands.lists import List
-from raftkv.kv.commands.past_values import rebuild, trail_of
+from raftkv.kv.commands.past_values import changed_fields, rebuild, trail_of
 from raftkv.kv.commands.scan import SlicedHandler
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.commands.sorted_sets import SortedSet
@@ -19,7 +20,7 @@ from raftkv.kv.commands.streams.entries import entries_result
 from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.commands.strings import Handler, string_of
 from raftkv.kv.state.collection import Collection, charge
-from raftkv.kv.state.entries import VALUE, Entry, Value, is_string
+from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, Value, is_string
 from raftkv.kv.state.history import CompactedError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, NullArray, PairList, Pairs
@@ -68,10 +69,29 @@ def get_at(keyspace: Keyspace, command: Command) -> Generator[None, None, object
     """Read a key at a past revision. Operands: key, revision.
 
     Returns the key as it was right after that revision, even if its deadline has passed since.
+    A further operand selects `_get_since`. This command is never logged.
     """
-    _, key, revision = command
+    _, key, revision, *since = command
     yield
+    if since:
+        return (yield from _get_since(keyspace, key, revision))
     return _describe((yield from entry_at(keyspace, key, revision)))
+
+
+def _get_since(keyspace: Keyspace, key: bytes, revision: int) -> Generator[None, None, object]:
+    """Read a key; of a hash, only the fields changed since its modify revision, if known."""
+    check_revision(keyspace, keyspace.revision)  # The store may have been replaced.
+    entry, now_ms = keyspace.find(key), keyspace.log_time_ms
+    if entry is None or not isinstance(value := entry[VALUE], Hash):
+        return _describe(entry, now_ms)
+    fields = None
+    # The history does not name expired fields until they are removed.
+    if revision and value.at(now_ms) is value:
+        fields = yield from changed_fields(keyspace.history, key, revision, entry[MODIFY_REVISION])
+    if fields is None:
+        return _describe(entry, now_ms)
+    changed = Pairs(chain.from_iterable(zip(fields, value.values_of(fields), strict=True)))
+    return Pairs((b"changed", changed, *_metadata(entry)))
 
 
 def entry_at(keyspace: Keyspace, key: bytes, revision: int) -> Generator[None, None, Entry | None]:
@@ -93,15 +113,16 @@ def _describe(entry: Entry | None, now_ms: int = 0) -> object:
     """Return an entry's value, revisions and type, or nil. `now_ms` is as in `value_result`."""
     if entry is None:
         return NullArray()
+    return Pairs((b"value", value_result(entry[VALUE], now_ms), *_metadata(entry)))
+
+
+def _metadata(entry: Entry) -> tuple[object, ...]:
     value, _, create_revision, modify_revision, version = entry
-    return Pairs(
-        (
-            *(b"value", value_result(value, now_ms)),
-            *(b"create_revision", create_revision),
-            *(b"modify_revision", modify_revision),
-            *(b"version", version),
-            *(b"type", type_name(value).encode()),
-        )
+    return (
+        *(b"create_revision", create_revision),
+        *(b"modify_revision", modify_revision),
+        *(b"version", version),
+        *(b"type", type_name(value).encode()),
     )
 
 

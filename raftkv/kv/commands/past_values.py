@@ -11,8 +11,9 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.algorithms import long_string
+from raftkv.kv.commands.hash_value import edited_fields
 from raftkv.kv.state.edits import Edit, Edits, Moved, unpack
-from raftkv.kv.state.entries import VALUE, Entry, Value, is_string
+from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, Value, is_string
 from raftkv.kv.state.history import History
 
 # Limit: changes examined per slice; well below 1 ms.
@@ -95,6 +96,32 @@ def rebuild(trail: Trail) -> Generator[None, None, Entry | None]:
         else:
             found = entry
     return found
+
+
+def changed_fields(
+    history: History, key: bytes, since: int, revision: int
+) -> Generator[None, None, list[bytes] | None]:
+    """Return the fields of a hash that were written between two of its modify revisions.
+
+    Each change names the key's previous one, so other keys' revisions cost nothing, and `since`
+    itself may be compacted. Returns None unless edits alone lead from `revision` back to `since`.
+    """
+    fields: dict[bytes, None] = {}
+    work = 0
+    while revision > max(since, history.compacted):
+        changes = history.changes_after(revision - 1, 1)
+        before = next((one[3] for one in changes if one[2] == key and one[0] == revision), None)
+        if before is None or type(before[VALUE]) is not Edits:
+            return None
+        work += len(changes) * SLICE_EDITS // SLICE_CHANGES
+        for packed in before[VALUE].packed():
+            fields.update(dict.fromkeys(edited_fields(unpack(packed))))
+            work += 1 + len(packed) // _EDIT_BYTES
+            if work >= SLICE_EDITS:
+                work = 0
+                yield
+        revision = before[MODIFY_REVISION]
+    return list(fields) if revision == since else None
 
 
 def _reverted(value: Value, edit: Edit) -> Value:

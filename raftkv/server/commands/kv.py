@@ -67,9 +67,9 @@ _COMPARISONS: Final = {
 }
 
 HELP = f"""KV <subcommand> [<arg> ...]. Subcommands are:
-GET <key> [REV <revision>]
+GET <key> [REV <revision> | SINCE <revision>]
     Return a key's value, create revision, modify revision, version and type, now or as of
-    <revision>.
+    <revision>. With SINCE, a hash may return only the fields changed after that modify revision.
 RANGE <start> <end> | PREFIX <prefix> [FROM <key>] [LIMIT <n>] [REV <revision>] [KEYSONLY] [COUNT]
     Return keys in order, with values and revisions, from <start> up to but excluding <end>
     (empty for no bound). If the reply has `more` set, repeat the command with FROM set to its
@@ -317,12 +317,13 @@ def _parse_script(arguments: list[bytes], limits: Limits) -> Command:
 
 
 def _parse_get_at(arguments: list[bytes], limits: Limits) -> Command:
-    """Parse `KV GET key REV revision`."""
-    key = arguments[2]
-    if len(arguments) != _GET_ARGS + 2 or arguments[3].upper() != b"REV":
+    """Parse `KV GET key REV|SINCE revision`."""
+    key, option = arguments[2], arguments[3].upper()
+    if len(arguments) != _GET_ARGS + 2 or option not in (b"REV", b"SINCE"):
         raise CommandError(SYNTAX_ERROR)
     check_key(key, limits)
-    return (int(Opcode.KV_GET_AT), key, _revision(arguments[4]))
+    command = (int(Opcode.KV_GET_AT), key, _revision(arguments[4], option.decode()))
+    return command if option == b"REV" else (*command, 1)
 
 
 def _parse_range(args: list[bytes], limits: Limits) -> Command:
@@ -357,10 +358,10 @@ def _parse_range(args: list[bytes], limits: Limits) -> Command:
     return (int(Opcode.KV_RANGE), max(start, position), end, limit, revision, int(flags))
 
 
-def _revision(arg: bytes) -> int:
+def _revision(arg: bytes, option: str = "REV") -> int:
     number = parse_integer(arg)
     if number is None or number < 0:
-        raise CommandError(f"ERR REV must be a non-negative integer, got '{printable(arg)}'")
+        raise CommandError(f"ERR {option} must be a non-negative integer, got '{printable(arg)}'")
     return number
 
 

@@ -10,6 +10,7 @@ import heapq
 import itertools
 import random
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, TypeVar
 
 from raftkv.client.calls import Call
@@ -18,11 +19,12 @@ from raftkv.client.retry_policy import Pause
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError, ConnectFailedError, OutcomeUnknownError, RaftKvError
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.store import KvStore
 from raftkv.server.commands.registry import standard_commands
 from raftkv.types import NullArray, Pairs
-from tests.support.kv.driver import check_invariants
+from tests.support.kv.driver import apply, apply_scripts, check_invariants, scripting
 
 T = TypeVar("T")
 TABLE = standard_commands()
@@ -62,6 +64,11 @@ class World:
         self._waiting: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
 
+    def upgraded(self):
+        """Switch the store to the newest cluster version, and return this world."""
+        apply(self.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+        return self
+
     def ask(self, call: Call[T]) -> T:
         """Execute a call."""
         words = call.request.arguments
@@ -86,9 +93,17 @@ class World:
         except CommandError as error:
             return error
         now_ms = int(self.now_s * 1000)
-        payload = encode_batch(now_ms, now_ms, self.random.getrandbits(63), [command])
-        (result,) = self.store.apply(self.store.applied_index + 1, payload)
+        stamp = (now_ms, now_ms, self.random.getrandbits(63))
+        if raw[0] == b"EVAL":
+            (result,) = apply_scripts(self.store, self._scripts, stamp, [command])
+        else:
+            payload = encode_batch(*stamp, [command])
+            (result,) = self.store.apply(self.store.applied_index + 1, payload)
         return reply_of(result)
+
+    @cached_property
+    def _scripts(self):
+        return scripting()
 
     def start(self, steps: Steps[T], ended: Callable[[T], None], *, failed: Any = None) -> None:
         """Start a conversation, which `run` advances."""
