@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from raftkv.client._async.client import AsyncClient as AsyncClient
     from raftkv.client._async.client import AsyncPipeline as AsyncPipeline
+    from raftkv.client._async.dicts import AsyncDict as AsyncDict
+    from raftkv.client._async.dicts import AsyncMirror as AsyncMirror
     from raftkv.client._async.lease import AsyncLease as AsyncLease
     from raftkv.client._async.recipes import AsyncBarrier as AsyncBarrier
     from raftkv.client._async.recipes import AsyncCounter as AsyncCounter
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
     from raftkv.client._async.watch import AsyncWatch as AsyncWatch
     from raftkv.client._sync.client import Client as Client
     from raftkv.client._sync.client import Pipeline as Pipeline
+    from raftkv.client._sync.dicts import Dict as Dict
+    from raftkv.client._sync.dicts import Mirror as Mirror
     from raftkv.client._sync.lease import Lease as Lease
     from raftkv.client._sync.recipes import Barrier as Barrier
     from raftkv.client._sync.recipes import Counter as Counter
@@ -42,6 +46,7 @@ if TYPE_CHECKING:
     from raftkv.errors import ConnectFailedError as ConnectFailedError
     from raftkv.errors import ConnectionLostError as ConnectionLostError
     from raftkv.errors import DeadlineExceededError as DeadlineExceededError
+    from raftkv.errors import DecodeError as DecodeError
     from raftkv.errors import DefiniteError as DefiniteError
     from raftkv.errors import IndefiniteError as IndefiniteError
     from raftkv.errors import LeaseLostError as LeaseLostError
@@ -53,6 +58,7 @@ if TYPE_CHECKING:
     from raftkv.errors import ProtocolError as ProtocolError
     from raftkv.errors import RaftKvError as RaftKvError
     from raftkv.errors import RequestError as RequestError
+    from raftkv.errors import StaleMirrorError as StaleMirrorError
 
 __version__ = "0.4.0.dev0"
 
@@ -60,9 +66,11 @@ __all__ = [
     "AsyncBarrier",
     "AsyncClient",
     "AsyncCounter",
+    "AsyncDict",
     "AsyncElection",
     "AsyncLease",
     "AsyncLock",
+    "AsyncMirror",
     "AsyncPipeline",
     "AsyncQueue",
     "AsyncSemaphore",
@@ -76,13 +84,16 @@ __all__ = [
     "ConnectionLostError",
     "Counter",
     "DeadlineExceededError",
+    "DecodeError",
     "DefiniteError",
+    "Dict",
     "Election",
     "IndefiniteError",
     "Lease",
     "LeaseLostError",
     "Lock",
     "LockTimeoutError",
+    "Mirror",
     "NoLeaderError",
     "NodeStatus",
     "NotAppliedError",
@@ -95,6 +106,7 @@ __all__ = [
     "RaftKvError",
     "RequestError",
     "Semaphore",
+    "StaleMirrorError",
     "Transaction",
     "Watch",
     "WatchEvent",
@@ -105,9 +117,11 @@ _MODULES = {
     "AsyncBarrier": "raftkv.client._async.recipes",
     "AsyncClient": "raftkv.client._async.client",
     "AsyncCounter": "raftkv.client._async.recipes",
+    "AsyncDict": "raftkv.client._async.dicts",
     "AsyncElection": "raftkv.client._async.recipes",
     "AsyncLease": "raftkv.client._async.lease",
     "AsyncLock": "raftkv.client._async.recipes",
+    "AsyncMirror": "raftkv.client._async.dicts",
     "AsyncPipeline": "raftkv.client._async.client",
     "AsyncQueue": "raftkv.client._async.recipes",
     "AsyncSemaphore": "raftkv.client._async.recipes",
@@ -116,9 +130,11 @@ _MODULES = {
     "Change": "raftkv.client.watching",
     "Client": "raftkv.client._sync.client",
     "Counter": "raftkv.client._sync.recipes",
+    "Dict": "raftkv.client._sync.dicts",
     "Election": "raftkv.client._sync.recipes",
     "Lease": "raftkv.client._sync.lease",
     "Lock": "raftkv.client._sync.recipes",
+    "Mirror": "raftkv.client._sync.dicts",
     "NodeStatus": "raftkv.client.status",
     "Outcome": "raftkv.client.sessions",
     "Pipeline": "raftkv.client._sync.client",

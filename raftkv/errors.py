@@ -189,6 +189,27 @@ class LockTimeoutError(RaftKvError):
     """A lock or semaphore permit could not be acquired before the timeout."""
 
 
+class StaleMirrorError(RaftKvError):
+    """The mirror of a dict is older than its bound, lacks a write of its client, or is closed."""
+
+
+class DecodeError(RaftKvError, ValueError):
+    """The codec of a dict cannot decode a stored value.
+
+    Attributes:
+        key: Key of the value.
+        data: The stored bytes.
+    """
+
+    def __init__(self, key: str, data: bytes) -> None:
+        super().__init__(key, data)
+        self.key = key
+        self.data = data
+
+    def __str__(self) -> str:
+        return f"cannot decode the value of {self.key!r}"
+
+
 class IdentityRefusedError(RaftKvError):
     """The cluster rejects this node: it was removed, or its disk id or cluster id is wrong."""
 

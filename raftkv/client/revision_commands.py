@@ -35,6 +35,11 @@ def build_get_revision(key: Text, revision: int | None = None) -> Call[dict[str,
     return make_call(_to_entry, "KV", "GET", key, *at, holds_text=True)
 
 
+def changes_call(key: Text, revision: int) -> Call[dict[str, Any] | None]:
+    """Build a KV GET that may return only the fields `changed` since a hash's modify revision."""
+    return make_call(_to_entry, "KV", "GET", key, "SINCE", revision)
+
+
 def build_range_page(
     start: Text = "", end: Text = "", *, prefix: Text | None = None,
     resume: Text | None = None, limit: int | None = None, revision: int | None = None,

@@ -73,7 +73,7 @@ def transact(
         transaction = Transaction()
         yield QueueCommands(transaction)
         calls = transaction.take_calls()
-        replies = yield _execution(watched, revisions, calls)
+        replies = yield execution(watched, revisions, calls)
         if replies is not None:
             return results_of(calls, replies, decode=decode, raise_first=raise_first)
         pauses += 1
@@ -83,7 +83,7 @@ def transact(
         yield Pause(pause_s)
 
 
-def _execution(
+def execution(
     watched: Sequence[Text], revisions: list[int], calls: list[Call[Any]]
 ) -> Call[list[Any] | None]:
     """Build the KV EXEC that runs `calls` if the watched keys still have `revisions`."""

@@ -35,6 +35,7 @@ PHRASES = {
     "an asyncio client": "a blocking client",
     "                It may be asynchronous.\n": "",
     "    aclose = close\n\n": "",
+    "class _Writable:": "class _Writable(MutableMapping[str, Any]):",
     "an `Async": "a `",
     "An `Async": "A `",
 }

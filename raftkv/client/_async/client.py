@@ -20,14 +20,17 @@ from typing import Any, Generic, Literal, Self, TypeVar, cast, overload
 
 from raftkv.client import commands, retry_policy
 from raftkv.client import exactly_once as once
+from raftkv.client._async.dicts import AsyncDict
 from raftkv.client._async.keeper import AsyncKeeper
 from raftkv.client._async.methods import AsyncMethods
 from raftkv.client._async.pool import AsyncPool
 from raftkv.client._async.recipes import AsyncRecipes
+from raftkv.client._async.refresher import AsyncRefresher
 from raftkv.client._async.waiting import caller, finished, for_each, sleep
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client.calls import Call
 from raftkv.client.pipeline import Commands, results_of
+from raftkv.client.pool import WeakRegistry
 from raftkv.client.protocol import (
     Argument,
     encode_request,
@@ -38,6 +41,8 @@ from raftkv.client.protocol import (
     uses_tls_urls,
 )
 from raftkv.client.read_levels import Level, ReadOptions, ReadSession
+from raftkv.client.recipes.dict_values import Codec, StrictJson
+from raftkv.client.recipes.dicts import DictSteps
 from raftkv.client.redis_py import client_options, explained
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.revision_commands import build_history
@@ -173,6 +178,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         if exactly_once and not keep_state:
             self._sessions = Sessions(deadline_s)
         self._keeper: AsyncKeeper | None = None
+        self._refreshers: WeakRegistry[AsyncRefresher] = WeakRegistry()
         self._deadline_s = deadline_s
         self._reach_s_max = reach_s_max
         self.decode = decode
@@ -198,7 +204,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         await self.close()
 
     async def close(self) -> None:
-        """Close the connections, watches and session; later calls fail."""
+        """Close the connections, watches, mirrors and session; later calls fail."""
         self._enter_loop()
         if self._keeper is not None:
             await self._keeper.stop()
@@ -501,3 +507,18 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             (reply,) = await self.converse([once.outcome_request(*write)])
             outcome = once.learn_outcome(self._sessions, write, reply)
         return once.decoded_outcome(outcome, decode=self.decode)
+
+    # Keep this method last: in the signatures after it, `dict` would not mean the builtin.
+    def dict(self, name: commands.Text, *, codec: Codec | None = None) -> AsyncDict:
+        """Return the replicated dict stored in the hash `name`.
+
+        Args:
+            name: Key of the hash.
+            codec: An object or module with `dumps` and `loads` for the values; JSON by default.
+        """
+        session = self._reading.session if self._reading else None
+        writer = self._view(reading=ReadOptions("linearizable", session=session))
+        background = self.reading("linearizable").in_background()
+        steps = DictSteps(name, codec or StrictJson())
+        new_refresher = partial(AsyncRefresher, background, self._pool)
+        return AsyncDict(self, writer, steps, self._refreshers, new_refresher)

@@ -103,7 +103,7 @@ class AsyncPool:
         return True
 
     async def keep(self, watch: _Closable) -> None:
-        """Register a watch to be closed with the pool.
+        """Register a watch or mirror to be closed with the pool.
 
         Raises:
             ConnectFailedError: The client is already closed; the watch is closed too.

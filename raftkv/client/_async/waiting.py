@@ -71,10 +71,9 @@ async def for_each(function: Callable[[S], Awaitable[T]], items: Iterable[S]) ->
     return list(await asyncio.gather(*map(function, items)))
 
 
-async def finished(value: object) -> None:
-    """Await the result of a user callback, if it is awaitable."""
-    if inspect.isawaitable(value):
-        await value
+async def finished(value: object) -> object:
+    """Return the result of a user callback, awaiting it if it is awaitable."""
+    return await value if inspect.isawaitable(value) else value
 
 
 def reset_after_fork(one: object) -> None:

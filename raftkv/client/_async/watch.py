@@ -34,6 +34,7 @@ class AsyncWatch(Generic[V]):
         self._tls = tls
         self._channel: AsyncChannel | None = None
         self._is_closed = False
+        self._was_disconnected = False
 
     async def start(self) -> None:
         """Connect; called by `AsyncClient.watch`."""
@@ -44,6 +45,7 @@ class AsyncWatch(Generic[V]):
                     raise ConnectFailedError(CLOSED)
                 await self._advance(time.monotonic() + 1.0)
             self._watching.check_accepted()
+            self._was_disconnected = self._is_closed
         except BaseException:
             self._disconnect()
             raise
@@ -103,6 +105,7 @@ class AsyncWatch(Generic[V]):
         await self.close()
 
     def _disconnect(self) -> None:
+        self._was_disconnected = True
         channel, self._channel = self._channel, None
         if channel is not None:
             channel.close()

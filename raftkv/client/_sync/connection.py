@@ -83,7 +83,10 @@ class Channel:
 
     def wait(self, seconds: float, events: int = select.POLLIN) -> bool:
         """Wait until the socket is ready; return False on timeout."""
-        self._poll.register(self._socket, events)
+        try:
+            self._poll.register(self._socket, events)
+        except ValueError:
+            raise ConnectionError("closed by another thread") from None
         return bool(self._poll.poll(max(0.0, seconds) * 1000))
 
     def receive(self, *, longest_s: float = 0.0) -> bytes:

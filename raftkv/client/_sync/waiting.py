@@ -72,8 +72,9 @@ def for_each(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
     return [cast(T, results[position]) for position in range(len(asked))]
 
 
-def finished(value: object) -> None:
-    """Do nothing: a synchronous callback has no result to await."""
+def finished(value: object) -> object:
+    """Return the result of a user callback, which is synchronous."""
+    return value
 
 
 class Event(threading.Event):

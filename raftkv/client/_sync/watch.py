@@ -35,6 +35,7 @@ class Watch(Generic[V]):
         self._tls = tls
         self._channel: Channel | None = None
         self._is_closed = False
+        self._was_disconnected = False
 
     def start(self) -> None:
         """Connect; called by `Client.watch`."""
@@ -45,6 +46,7 @@ class Watch(Generic[V]):
                     raise ConnectFailedError(CLOSED)
                 self._advance(time.monotonic() + 1.0)
             self._watching.check_accepted()
+            self._was_disconnected = self._is_closed
         except BaseException:
             self._disconnect()
             raise
@@ -104,6 +106,7 @@ class Watch(Generic[V]):
         self.close()
 
     def _disconnect(self) -> None:
+        self._was_disconnected = True
         channel, self._channel = self._channel, None
         if channel is not None:
             channel.close()

@@ -200,6 +200,25 @@ COMMANDS = [
 ]
 
 
+def dict_rows(kind, of):
+    """Return the rows of the methods that a dict and its mirror share."""
+    return {
+        f"{kind}.set": (lambda w: of(w).set("é", "é"), None),
+        f"{kind}.get": (lambda w: of(w).get("é"), "é"),
+        f"{kind}.keys": (lambda w: list(of(w).keys()), ["é"]),
+        f"{kind}.values": (lambda w: list(of(w).values()), ["é"]),
+        f"{kind}.items": (lambda w: list(of(w).items()), [("é", "é")]),
+        f"{kind}.popitem": (lambda w: of(w).popitem(), ("é", "é")),
+        f"{kind}.update": (lambda w: of(w).update(a=1, b=2), None),
+        f"{kind}.setdefault": (lambda w: of(w).setdefault("c", -3), -3),
+        f"{kind}.modify": (lambda w: of(w).modify("c", abs), 3),
+        f"{kind}.pop": (lambda w: of(w).pop("a"), 1),
+        f"{kind}.delete": (lambda w: of(w).delete("b"), None),
+        f"{kind}.copy": (lambda w: of(w).copy(), {"c": 3}),
+        f"{kind}.clear": (lambda w: of(w).clear(), None),
+    }
+
+
 def keep(world: SimpleNamespace, **made: Any) -> type:
     """Remember what a client has made for the rows after it."""
     world.__dict__.update(made)
@@ -311,6 +330,15 @@ OBJECTS: dict[str, tuple[Callable[[Any], Any], Any]] = {
     ),
     "Watch.revision": (lambda w: w.watch.revision, int),
     "Watch.close": (lambda w: w.watch.close(), None),
+    "Client.dict": (lambda w: keep(w, dict=w.client.dict("d")), type),
+    "Dict.mirror": (lambda w: keep(w, mirror=w.dict.mirror()), type),
+    **dict_rows("Dict", lambda w: w.dict),
+    **dict_rows("Mirror", lambda w: w.mirror),
+    "Dict.contains": (lambda w: w.dict.contains("a"), False),
+    "Dict.size": (lambda w: w.dict.size(), 0),
+    "Mirror.refresh": (lambda w: w.mirror.refresh(), None),
+    "Mirror.staleness_s": (lambda w: w.mirror.staleness_s, float),
+    "Mirror.close": (lambda w: w.mirror.close(), None),
     "Client.close": (lambda w: w.client.close(), None),
 }  # fmt: skip
 # Made by the methods of other rows.

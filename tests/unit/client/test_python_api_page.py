@@ -1,4 +1,4 @@
-"""The examples of docs/reference/python-api.md, executed."""
+"""The examples of docs/reference/python-api.md and of the pages about the dict, executed."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import raftkv
 from raftkv import Client
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.repo import ROOT
+from tests.support.server.serving import serving
 
 PAGE = ROOT / "docs" / "reference" / "python-api.md"
 TEXT = PAGE.read_text(encoding="utf-8")
@@ -55,6 +56,19 @@ def test_the_examples_show_what_happens(cluster: FakeCluster) -> None:
     names: dict[str, Any] = {}
     compared = sum(run_block(block, names) for block in blocks)
     assert compared == TEXT.count("# -> ")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", ["dict.md", "from-pysyncobj.md"])
+def test_the_dict_examples_give_the_shown_results(page):
+    names = {}
+    with serving() as address:
+        text = (
+            (ROOT / "docs" / "howto" / page).read_text("utf-8").replace("127.0.0.1:7001", address)
+        )
+        blocks = re.findall(r"^```python\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
+        assert sum(run_block(block, names) for block in blocks) == text.count("# -> ")
+        names["client"].close()
 
 
 def test_the_page_lists_every_method_and_error() -> None:

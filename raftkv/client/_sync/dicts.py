@@ -1,0 +1,289 @@
+# Made from client/_async/dicts.py by `python -m tests.tools.sync_client`: change it there.
+"""The replicated dict of the blocking client, and its local mirror.
+
+The logic is in client.recipes.dicts and client.recipes.mirrors. Any number of threads may share a
+dict or a mirror.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import (
+    Callable,
+    ItemsView,
+    Iterator,
+    KeysView,
+    Mapping,
+    MutableMapping,
+    ValuesView,
+)
+from typing import Any, Self, TypeVar
+
+from raftkv.client._sync.driver import CallRunner, drive
+from raftkv.client._sync.refresher import Refresher
+from raftkv.client._sync.waiting import finished
+from raftkv.client.conversations import Steps
+from raftkv.client.environment import REAL_ENV, boot_s, new_mark
+from raftkv.client.pool import WeakRegistry
+from raftkv.client.protocol import decode_text
+from raftkv.client.recipes.dict_values import Encoded, decode_value
+from raftkv.client.recipes.dicts import MISSING, DictSteps, Modification
+from raftkv.client.recipes.mirrors import LocalCopy
+from raftkv.errors import DecodeError
+
+T = TypeVar("T")
+
+
+class _Writable(MutableMapping[str, Any]):
+    """The writes of a dict and of its mirrors. Each is atomic.
+
+    Args:
+        writer: A client view with linearizable reads.
+        steps: The operations.
+        refreshers: Those of all the client's mirrors.
+    """
+
+    def __init__(
+        self, writer: CallRunner, steps: DictSteps, refreshers: WeakRegistry[Refresher]
+    ) -> None:
+        self._writer = writer
+        self._steps = steps
+        self._refreshers = refreshers
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {decode_text(self._steps.name)!r}>"
+
+    def _write(self, steps: Steps[T]) -> T:
+        try:
+            result = drive(self._writer, steps)
+        except (KeyError, DecodeError):
+            # These too tell the caller something about the dict, which no mirror may contradict.
+            self._update_mirrors()
+            raise
+        self._update_mirrors()
+        return result
+
+    def _update_mirrors(self) -> None:
+        end_s = boot_s() + self._writer.deadline_s
+        for refresher in self._refreshers.all():
+            if refresher.copy.name == self._steps.name:
+                refresher.catch_up(end_s - boot_s())
+
+    def set(self, key: str, value: Any) -> None:
+        """Store a value."""
+        self._write(self._steps.update({key: value}))
+
+    def delete(self, key: str) -> None:
+        """Remove a key, or raise `KeyError` if it is missing."""
+        self._write(self._steps.delete(key))
+
+    __setitem__ = set
+    __delitem__ = delete
+
+    def update(self, other: Any = (), /, **values: Any) -> None:
+        """Store all items of a mapping or of an iterable of pairs at once."""
+        items = other.items() if isinstance(other, Mapping) else other
+        self._write(self._steps.update(dict(items, **values)))
+
+    def setdefault(self, key: str, default: Any = None) -> Any:
+        """Store `default` if the key is missing, and return the key's value."""
+        return self._write(self._steps.setdefault(key, default))
+
+    def pop(self, key: str, default: Any = MISSING) -> Any:
+        """Remove a key and return its value; without one, return `default` or raise `KeyError`."""
+        return self._write(self._steps.pop(key, default))
+
+    def popitem(self) -> tuple[str, Any]:
+        """Remove and return a random item, or raise `KeyError` if there is none."""
+        end_s = boot_s() + self._writer.deadline_s
+        return self._write(self._steps.popitem(end_s=end_s, env=REAL_ENV))
+
+    def clear(self) -> None:
+        """Remove all items."""
+        self._write(self._steps.clear())
+
+    def modify(self, key: str, function: Callable[[Any], Any], default: Any = MISSING) -> Any:
+        """Replace a value with `function(value)` atomically, and return the result.
+
+        Args:
+            key: Key of the value.
+            function: Returns the new value. Called again after each conflict with another writer.
+                If it raises, nothing is stored.
+            default: Passed to `function` if the key is missing.
+
+        Raises:
+            KeyError: The key is missing, and there is no default.
+            NotAppliedError: The value kept changing until the deadline.
+            IndefiniteError: The value was stored once or not at all. It was stored if the
+                `result` of the client's `outcome` is true and no error.
+        """
+        end_s = boot_s() + self._writer.deadline_s
+        change = Modification(self._steps, key, new_mark(), end_s=end_s, env=REAL_ENV)
+        while True:
+            value = finished(function(drive(self._writer, change.read(default))))
+            if drive(self._writer, change.write(value)):
+                self._update_mirrors()
+                return value
+
+
+class Dict(_Writable):
+    """A replicated dict with `str` keys; created by `Client.dict`.
+
+    Each read is one request at the client's read level. Values are copies: changing one does not
+    change the dict.
+    """
+
+    def __init__(
+        self, reader: CallRunner, writer: CallRunner, steps: DictSteps,
+        refreshers: WeakRegistry[Refresher],
+        new_refresher: Callable[[LocalCopy], Refresher],
+    ) -> None:  # fmt: skip
+        super().__init__(writer, steps, refreshers)
+        self._reader = reader
+        self._new_refresher = new_refresher
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return the value of a key, or `default` if it is missing."""
+        return drive(self._reader, self._steps.get(key, default))
+
+    def contains(self, key: object) -> bool:
+        """Return whether a key exists."""
+        return drive(self._reader, self._steps.contains(key))
+
+    def size(self) -> int:
+        """Return the number of keys."""
+        return drive(self._reader, self._steps.size())
+
+    __contains__ = contains
+    __len__ = size
+
+    def __getitem__(self, key: str) -> Any:
+        return self.get(key, MISSING)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.keys())
+
+    def copy(self) -> dict[str, Any]:
+        """Return the content at one moment, as a plain dict."""
+        return drive(self._reader, self._steps.copy())
+
+    def keys(self) -> KeysView[str]:
+        """Return the keys at one moment."""
+        return dict.fromkeys(drive(self._reader, self._steps.keys())).keys()
+
+    def values(self) -> ValuesView[Any]:
+        """Return the values at one moment."""
+        content = self.copy()
+        return content.values()
+
+    def items(self) -> ItemsView[str, Any]:
+        """Return the items at one moment."""
+        content = self.copy()
+        return content.items()
+
+    def mirror(self, *, bound_s: float = 10.0) -> Mirror:
+        """Load the dict into this process, and follow its changes in the background.
+
+        Args:
+            bound_s: Reads see every write that was acknowledged this many seconds earlier, or else
+                raise `StaleMirrorError`. With `math.inf`, an outage leaves the last content.
+
+        Raises:
+            RequestError: The dict could not be loaded.
+        """
+        steps = self._steps
+        refresher = self._new_refresher(LocalCopy(steps.name, steps.codec, bound_s, boot_s))
+        mirror = Mirror(self._writer, steps, self._refreshers, refresher)
+        refresher.load()
+        self._refreshers.add(refresher)
+        refresher.catch_up(self._writer.deadline_s)
+        return mirror
+
+
+class Mirror(_Writable, Mapping[str, Any]):
+    """A replicated dict that is read from a local copy; created by `Dict.mirror`.
+
+    Reads send no request, and raise `StaleMirrorError` if the copy is older than its bound. The
+    lists and dicts that they return are shared, and therefore read-only. Writes go to the cluster.
+    """
+
+    def __init__(
+        self, writer: CallRunner, steps: DictSteps, refreshers: WeakRegistry[Refresher],
+        refresher: Refresher,
+    ) -> None:  # fmt: skip
+        super().__init__(writer, steps, refreshers)
+        self._refresher = refresher
+        self._copy = refresher.copy
+        weakref.finalize(self, refresher.stop).atexit = False
+
+    def _values(self) -> dict[str, Any]:
+        copy = self._copy
+        if not copy.required_s < copy.confirmed_s > boot_s() - copy.bound_s:
+            if not self._refresher.has_started:  # This is a forked child.
+                self._refresher.catch_up(self._writer.deadline_s)
+            copy.check()
+        return copy.values
+
+    def _decoded(self, key: str, value: Encoded) -> Any:
+        return decode_value(self._steps.codec, key, bytes(value))
+
+    def __getitem__(self, key: str) -> Any:
+        value = self._values()[key]
+        return self._decoded(key, value) if type(value) is Encoded else value
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return the value of a key, or `default` if it is missing."""
+        value = self._values().get(key, default)
+        return self._decoded(key, value) if type(value) is Encoded else value
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._values()
+
+    def __len__(self) -> int:
+        return len(self._values())
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values())
+
+    def copy(self) -> dict[str, Any]:
+        """Return the content at one moment, as a plain dict."""
+        return {
+            key: self._decoded(key, value) if type(value) is Encoded else value
+            for key, value in self._values().items()
+        }
+
+    def keys(self) -> KeysView[str]:
+        """Return the keys at one moment."""
+        return self._values().keys()
+
+    def values(self) -> ValuesView[Any]:
+        """Return the values at one moment."""
+        return self.copy().values()
+
+    def items(self) -> ItemsView[str, Any]:
+        """Return the items at one moment."""
+        return self.copy().items()
+
+    @property
+    def staleness_s(self) -> float:
+        """The mirror holds every write that was acknowledged this many seconds ago or earlier."""
+        return boot_s() - self._copy.confirmed_s
+
+    def refresh(self) -> None:
+        """Wait until the mirror holds all writes acknowledged so far, to any client.
+
+        Raises:
+            StaleMirrorError: It did not by the deadline; reads raise this too until it does.
+        """
+        self._refresher.catch_up(self._writer.deadline_s)
+        self._copy.check()
+
+    def close(self) -> None:
+        """Stop following the changes; later reads raise `StaleMirrorError`."""
+        self._refresher.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

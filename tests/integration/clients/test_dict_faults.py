@@ -1,0 +1,177 @@
+"""The replicated dict and its mirrors on real clusters."""
+
+from __future__ import annotations
+
+import shutil
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from raftkv import Client, CommandError, StaleMirrorError
+from raftkv.testing import LocalCluster
+from tests.support.cluster.processes import Cluster, run_raftkv
+from tests.support.cluster.production import ProductionCluster, Profile
+from tests.support.programs import require_release
+
+pytestmark = pytest.mark.slow
+
+
+def content(mirror):
+    """Return what a mirror holds, or None if it is stale."""
+    try:
+        return mirror.copy()
+    except StaleMirrorError:
+        return None
+
+
+def wait_for(mirror, wanted):
+    end_s = time.monotonic() + 30
+    while content(mirror) != wanted:
+        assert time.monotonic() < end_s, mirror.copy()
+        time.sleep(0.01)
+
+
+def test_ten_clients_count_to_2000_through_three_leader_kills(tmp_path):
+    # Released in parts, so that the clients cannot finish before the last kill.
+    permits = threading.Semaphore(0)
+    results = []
+
+    def count(mirror):
+        for _ in range(200):
+            assert permits.acquire(timeout=120)
+            results.append(result := mirror.modify("n", lambda n: n + 1, default=0))
+            assert mirror["n"] >= result
+
+    with Cluster(tmp_path) as cluster, ThreadPoolExecutor(10) as pool, ExitStack() as stack:
+        cluster.start()
+        stack.callback(permits.release, 2000)
+        clients = [stack.enter_context(Client(cluster.addresses, deadline_s=60)) for _ in range(10)]
+        mirrors = [client.dict("d").mirror() for client in clients]
+        workers = [pool.submit(count, mirror) for mirror in mirrors]
+        for goal in (200, 800, 1400):
+            leader = cluster.wait_for_leader()
+            permits.release(600)
+            cluster.wait_until(lambda goal=goal: len(results) >= goal, f"{goal} increments", 120)
+            leader.kill()
+            cluster.wait_for_leader(other_than=leader)
+            leader.start()
+        permits.release(200)
+        for worker in workers:
+            worker.result()
+        assert sorted(results) == list(range(1, 2001))
+        assert clients[0].dict("d") == {"n": 2000}
+        for mirror in mirrors:
+            wait_for(mirror, {"n": 2000})
+
+
+@pytest.fixture(scope="module")
+def stale_by_default():
+    with LocalCluster(settings=["reads.level=stale"]) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("fault", ["partition", "pause"])
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_mirror_raises_or_moves_when_its_node_is_cut_off(stale_by_default, role, fault):
+    cluster = stale_by_default
+    cluster.reset()
+    others, leader = dict(cluster.addresses), cluster.leader()
+    name = leader if role == "leader" else min(others.keys() - {leader})
+    address = others.pop(name)
+    with Client(address) as client, Client(others.values(), deadline_s=60) as writer:
+        free = client.dict("d").mirror(bound_s=1)
+        pinned = client.node(address).dict("d").mirror(bound_s=1)
+        getattr(cluster, fault)(name)
+        writer.dict("d")["a"] = 1
+        time.sleep(1)
+        assert content(free) in (None, {"a": 1})
+        assert content(pinned) is None
+        wait_for(free, {"a": 1})
+        cluster.heal()
+        cluster.resume()
+        wait_for(pinned, {"a": 1})
+
+
+def test_a_mirror_follows_a_wiped_cluster_and_a_restored_one(tmp_path):
+    def raftkv(*arguments):
+        done = run_raftkv(*arguments, directory=tmp_path)
+        assert done.returncode == 0, done.stderr
+
+    with Cluster(tmp_path, size=1) as cluster, Client(cluster.addresses) as client:
+        cluster.start()
+        (node,) = cluster.nodes
+        mirror = client.dict("d").mirror()
+        mirror["a"] = 1
+        raftkv("backup", "create", "saved", "--nodes", node.client)
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        cluster.start()
+        node.call("HSET", "d", "a", 2)  # at the same revision
+        wait_for(mirror, {"a": 2})
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        raftkv("restore", "saved", "--config", str(node.config))
+        cluster.start()
+        wait_for(mirror, {"a": 1})
+
+
+def connect(cluster, via="leader", user="app"):
+    access = cluster.app
+    return Client(
+        str(cluster.entry(via)), cacert=str(access.cacert), user=user, password=access.password
+    )
+
+
+def use_every_request(client):
+    mirror = client.dict("d").mirror()
+    mirror.clear()
+    mirror.update(a=1, b=2)
+    assert (mirror.pop("a"), mirror.popitem(), mirror.setdefault("n", 1)) == (1, ("b", 2), 1)
+    assert mirror.modify("n", lambda n: n + 1) == mirror["n"] == 2
+    client.hset("d", "brief", 1)
+    wait_for(mirror, {"n": 2, "brief": 1})
+    client.execute("HPEXPIRE", "d", 100, "FIELDS", 1, "brief")
+    wait_for(mirror, {"n": 2})
+    client.pexpire("d", 100)
+    wait_for(mirror, {})
+
+
+@pytest.mark.parametrize("via", ["follower", "gateway"])
+def test_the_app_user_can_use_a_dict_over_tls(production, via):
+    with connect(production, via) as client:
+        use_every_request(client)
+
+
+@pytest.mark.parametrize("rules", ["~d +@all -@admin", "~* +@all -@scripting -kv|watch"])
+def test_a_dict_needs_neither_other_keys_nor_scripts_nor_watches(production, rules):
+    line = f"ACL SETUSER narrow reset on >{production.app.password} {rules}"
+    assert production.wait_for_leader().call(*line.split()) == b"OK"
+    with connect(production, user="narrow") as client:
+        use_every_request(client)
+
+
+def test_a_dict_works_on_the_nodes_of_0_3_0(tmp_path):
+    source = require_release("0.3.0", tmp_path / "source")
+    with ProductionCluster(tmp_path, Profile(source=source)) as cluster:
+        cluster.start()
+        with connect(cluster) as client:
+            assert client.info("server")["raftkv_version"] == "0.3.0"
+            use_every_request(client)
+
+
+def test_a_full_store_still_serves_and_shrinks_a_dict():
+    with (
+        LocalCluster(nodes=1, settings=["limits.maxmemory=1000"]) as cluster,
+        Client(cluster.url) as client,
+    ):
+        mirror = client.dict("d").mirror()
+        mirror.update(n=1, large="x" * 2000)
+        for write in (lambda: mirror.set("n", 2), lambda: mirror.modify("n", lambda n: n + 1)):
+            with pytest.raises(CommandError, match="OOM"):
+                write()
+        assert mirror.setdefault("n") == mirror.pop("n") == 1
+        mirror.clear()
+        assert mirror == {}
