@@ -25,7 +25,7 @@ from raftkv.errors import CommandError, RaftKvError, StaleMirrorError
 # An idle mirror is refreshed this often, or four times within its bound.
 POLL_S_MAX: Final = 1.0
 # Least pause before a refresh for other clients' writes, so that a busy dict is read in batches.
-_REST_S: Final = 0.01
+_REST_S: Final = 0.05
 # Timeout of a refresh, short enough to leave a frozen leader early. It doubles with each failure.
 _TIMEOUT_S: Final = 1.0
 _TIMEOUT_S_PER_KEY: Final = 20e-6

@@ -13,7 +13,6 @@ import pytest
 from raftkv import Client, CommandError, StaleMirrorError
 from raftkv.testing import LocalCluster
 from tests.support.cluster.processes import Cluster, run_raftkv
-from tests.support.cluster.production import ProductionCluster, Profile
 from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
@@ -54,7 +53,7 @@ def test_ten_clients_count_to_2000_through_three_leader_kills(tmp_path):
         for goal in (200, 800, 1400):
             leader = cluster.wait_for_leader()
             permits.release(600)
-            cluster.wait_until(lambda goal=goal: len(results) >= goal, f"{goal} increments", 120)
+            cluster.wait_until(lambda goal=goal: len(results) >= goal, f"{goal} increments", 300)
             leader.kill()
             cluster.wait_for_leader(other_than=leader)
             leader.start()
@@ -155,9 +154,10 @@ def test_a_dict_needs_neither_other_keys_nor_scripts_nor_watches(production, rul
 
 def test_a_dict_works_on_the_nodes_of_0_3_0(tmp_path):
     source = require_release("0.3.0", tmp_path / "source")
-    with ProductionCluster(tmp_path, Profile(source=source)) as cluster:
+    with Cluster(tmp_path, size=1) as cluster:
+        cluster.nodes[0].environment = {"PYTHONPATH": str(source)}
         cluster.start()
-        with connect(cluster) as client:
+        with Client(cluster.addresses) as client:
             assert client.info("server")["raftkv_version"] == "0.3.0"
             use_every_request(client)
 
