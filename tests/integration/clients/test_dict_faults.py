@@ -142,6 +142,8 @@ def use_every_request(client):
 def test_the_app_user_can_use_a_dict_over_tls(production, via):
     with connect(production, via) as client:
         use_every_request(client)
+        if via == "gateway":  # Unless it is pinned, the client finds the nodes behind it.
+            use_every_request(client.node(production.entry(via)))
 
 
 @pytest.mark.parametrize("rules", ["~d +@all -@admin", "~* +@all -@scripting -kv|watch"])
@@ -150,6 +152,21 @@ def test_a_dict_needs_neither_other_keys_nor_scripts_nor_watches(production, rul
     assert production.wait_for_leader().call(*line.split()) == b"OK"
     with connect(production, user="narrow") as client:
         use_every_request(client)
+
+
+def test_a_write_succeeds_and_the_mirror_raises_if_it_cannot_read_it_back(production):
+    def allow(rules):
+        assert production.wait_for_leader().call("ACL", "SETUSER", "blind", *rules.split()) == b"OK"
+
+    allow(f"on >{production.app.password} ~* +@all")
+    with connect(production, user="blind") as client:
+        mirror = client.dict("own").mirror(bound_s=1000)
+        allow("-kv|get")
+        client.within(3).dict("own")["a"] = 1
+        with pytest.raises(StaleMirrorError, match=r"not caught up.*NOPERM"):
+            mirror.get("a")
+        allow("+kv|get")
+        wait_for(mirror, {"a": 1})
 
 
 def test_a_dict_works_on_the_nodes_of_0_3_0(tmp_path):

@@ -11,7 +11,9 @@ from raftkv.client.recipes.dict_values import StrictJson
 from raftkv.client.recipes.dicts import DictSteps, Modification
 from raftkv.client.recipes.mirrors import LocalCopy
 from raftkv.client.retry_policy import Pause
+from raftkv.kv.catalog.opcodes import Opcode
 from tests.support.client.store_driver import World
+from tests.support.kv.driver import apply
 
 
 @pytest.fixture
@@ -123,6 +125,14 @@ def test_a_refresh_decodes_only_the_changes_and_leaves_readers_their_version(wor
     world.drive(copy.refresh())
     assert (before, copy.values) == ({"a": [1], "b": [2]}, {"a": 3, "b": [2]})
     assert copy.values["b"] is before["b"]
+
+
+def test_a_refresh_recovers_from_a_compacted_history(world, copy):
+    world.execute("HDEL", "d", "a")
+    apply(world.store, [(int(Opcode.COMPACT), world.store.revision, 100, 10**6)])
+    world.execute("HSET", "d", "c", "3")
+    world.drive(copy.refresh())
+    assert copy.values == {"b": [2], "c": 3}
 
 
 def test_the_age_counts_from_the_request_not_from_a_late_reply(world, copy):
