@@ -15,8 +15,9 @@ import pytest
 from tests.support.cluster import fork_server
 from tests.support.cluster.browser import DESK, QUIET, WAIT_MS, check_is_local
 from tests.support.cluster.fixtures import shared_cluster
-from tests.support.cluster.processes import PATIENT, STEADY, Cluster
+from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.production import ProductionCluster
+from tests.support.cluster.stalls import STEADY
 from tests.support.programs import report_absence, require_tool
 
 if TYPE_CHECKING:
