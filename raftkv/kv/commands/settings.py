@@ -37,7 +37,7 @@ class SettingOrigin(enum.IntEnum):
 def configure(keyspace: Keyspace, command: Command) -> object:
     """Set or reset cluster-wide settings, all or none.
 
-    Operands: Source, then one or more of: name, value or nil to reset a run-time value.
+    Operands: SettingOrigin, then one or more of: name, value or nil to reset a run-time value.
     """
     source, names = SettingOrigin(command[1]), command[2::2]
     if not names or (source is SettingOrigin.FILE and names != (KEYSPACE_EVENTS,)):
