@@ -16,75 +16,24 @@ import pytest
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT
 from tests.tools.bench import costs, large_cases, large_commands, turns
-from tests.tools.bench.fsyncs import verdict
-from tests.tools.bench.goals import Goal, ratio_goals
-from tests.tools.bench.harness import loads, report
-from tests.tools.bench.harness.contenders import RaftKv, RawSyncObj, Redis
+from tests.tools.bench.harness import loads
 from tests.tools.bench.harness.cost_workloads import SHAPES, WORKS
-from tests.tools.bench.harness.loads import Measurement
 from tests.tools.bench.harness.report import Spread
+from tests.tools.bench.harness.variants import all_variants
+from tests.tools.bench.tail import Goal
 
 LIMIT_S = 300
-
-
-def measurement(contender: str, number: int, rate: float) -> Measurement:
-    return Measurement(
-        contender, "SET, 50 clients", number, rate, p50_ms=1.0, p95_ms=2.0, p99_ms=3.0, max_ms=4.0
-    )
-
-
-TURNS = [
-    measurement("raftkv-3", 1, 100.0), measurement("redis-always", 1, 200.0),
-    measurement("raftkv-3", 2, 90.0), measurement("redis-always", 2, 100.0),
-    measurement("raftkv-3", 3, 300.0), measurement("redis-always", 3, 200.0),
-    measurement("raftkv-3", 4, 1000.0),
-]  # fmt: skip
-
-
-def test_a_ratio_compares_within_a_round() -> None:
-    found = report.ratio(TURNS, "SET, 50 clients", "raftkv-3", "redis-always")
-    assert found == Spread(median=0.9, least=0.5, most=1.5)
-    assert report.ratio(TURNS, "SET, 50 clients", "raftkv-3", "etcd") is None
 
 
 def test_a_goal_is_met_by_the_median() -> None:
     value = Spread(2.0, 1.0, 9.0)
     assert Goal("", "", value, 2.0).is_met
-    assert not Goal("", "", value, 2.1).is_met
-    assert Goal("", "", value, 2.0, at_most=True).is_met
-    assert not Goal("", "", value, 1.9, at_most=True).is_met
-    assert Goal("", "", value, 4.0).share == 0.5
-    assert Goal("", "", value, 1.0, at_most=True).share == 0.5
-
-
-def test_a_goal_without_its_contender_is_not_met() -> None:
-    goals = ratio_goals(TURNS, {"etcd": "not installed: etcd"})
-    by_name = {one.name: one for one in goals}
-    assert by_name["SET, 50 clients: times redis-always"].is_met
-    absent = by_name["SET, 50 clients: times etcd"]
-    assert (absent.is_met, absent.figure) == (False, "not installed: etcd")
-
-
-def test_a_sync_counts_on_a_majority_only() -> None:
-    ours = RaftKv(3)
-    many = {"leader": 0.05, "follower n2": 0.05, "follower n3": 0.05}
-
-    def judged(*counts: float) -> str:
-        one = dict(zip(many, counts, strict=True))
-        return verdict(ours, {"SET, 1 client": one, "SET, 50 clients": many})
-
-    assert judged(1.0, 1.0, 0.0) == "yes: 1.00, 1.00, 0.00 a write; 50 clients: 20 writes a sync"
-    assert judged(1.0, 0.5, 0.5).startswith("**NO**")
-    assert verdict(ours, None) == "not counted"
-    assert verdict(RawSyncObj(tuned=True), None) == "none promised"
-    nothing = {"SET, 1 client": {"master": 0.0}, "SET, 50 clients": {"master": 0.0}}
-    assert verdict(Redis("none"), nothing) == "no: 0.00 a write"
+    assert not Goal("", "", value, 1.9).is_met
 
 
 def run_bench(name: str, directory: Path, *options: str) -> Any:
     done = subprocess.run(
-        [sys.executable, "-m", f"tests.tools.bench.{name}", "--out", str(directory), "--quick",
-         *options],
+        [sys.executable, "-m", f"tests.tools.bench.{name}", "--out", str(directory), *options],
         cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
@@ -106,50 +55,40 @@ def test_the_turns_of_a_batch_are_measured(tmp_path: Path) -> None:
     assert turns.load(group, leader, 2, reads=True) > 0
 
 
-@pytest.mark.long
-def test_a_short_run(tmp_path: Path) -> None:
-    require_tool("redis-benchmark")
-    names = "raftkv-3,redis-always,redis-wait,pysyncobj-tuned,echo"
-    facts = run_bench("run", tmp_path, "--seconds", "0.2", "--only", names)
-    measured = {(one["contender"], one["workload"]) for one in facts["measurements"]}
-    assert {name for name, _ in measured} >= {"raftkv-3", "redis-always", "redis-wait", "echo"}
-    assert len({workload for name, workload in measured if name == "raftkv-3"}) == 4
-    assert all(one["rate"] > 0 for one in facts["measurements"])
-
-
 def test_a_cost_is_compared_within_a_round() -> None:
     def turns_at(*processor_us):
         return [costs.Cost(1.0, 1.0, 1.0, one, one) for one in processor_us]
 
-    measured = {costs.OURS: turns_at(10, 90, 300), costs.REDIS: turns_at(20, 100, 200)}
-    assert costs.ratio(measured, costs.REDIS, "processor_us") == Spread(0.9, 0.5, 1.5)
-    assert costs.ratio(measured, costs.ETCD, "processor_us") is None
+    measured = {costs.OURS: turns_at(10, 90, 300), "Redis": turns_at(20, 100, 200)}
+    assert costs.ratio(measured, costs.OURS, "Redis", "processor_us") == Spread(0.9, 0.5, 1.5)
+    assert costs.ratio(measured, costs.OURS, "etcd", "processor_us") is None
 
 
 @pytest.mark.long
 def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
     require_tool("redis-benchmark")
-    facts = run_bench("costs", tmp_path)
-    assert set(facts["costs"]) == {work.name for work in WORKS if not work.missing()}
-    for by_server in facts["costs"].values():
-        assert set(by_server) == {costs.OURS, costs.REDIS}
+    facts = run_bench("costs", tmp_path, "--quick")
+    assert set(facts["workloads"]) == {work.name for work in WORKS if not work.missing()}
+    for by_server in facts["workloads"].values():
+        assert set(by_server) == {costs.OURS, "Redis"}
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
-    assert set(facts["bytes"]) == {shape.name for shape in SHAPES}
+    assert set(facts["memory"]) == {shape.name for shape in SHAPES}
+    for part, rows in (("failover", 1), ("restart", 4), ("cli", 5)):
+        assert [row[costs.OURS][0] > 0 for row in facts[part].values()] == [True] * rows
 
 
 @pytest.mark.long
-def test_a_short_start_up(tmp_path: Path) -> None:
-    facts = run_bench("startup", tmp_path)
-    assert len(facts["goals"]) == 6
-    assert all(one["value"]["median"] > 0 for one in facts["goals"])
+@pytest.mark.parametrize("variant", [one.name for one in all_variants()])
+def test_a_short_run_of_a_variant(tmp_path: Path, variant: str) -> None:
+    require_tool("redis-benchmark")
+    facts = run_bench("costs", tmp_path, "--quick", "--only", "1 client", "--variants", variant)
+    assert [row[variant][0]["rate"] > 0 for row in facts["workloads"].values()] == [True] * 4
 
 
 @pytest.mark.long
 def test_a_short_growth(tmp_path: Path) -> None:
-    facts = run_bench("growth", tmp_path, "--only", "keys", "--seconds", "0.2")
-    lines = [points for one in facts["series"] for points in one["lines"].values()]
-    assert len(lines) == 5
-    assert all(len(points) == 2 and points[1][1] > 0 for points in lines)
+    facts = run_bench("growth", tmp_path, "--keys", "50000", "--writes", "1")
+    assert [figure > 0 for figure in facts["figures"]["50000"]] == [True] * 3
 
 
 def test_a_load_program_that_fails_is_told() -> None:
@@ -159,7 +98,7 @@ def test_a_load_program_that_fails_is_told() -> None:
 
 @pytest.mark.long
 def test_a_short_long_tail(tmp_path: Path) -> None:
-    facts = run_bench("tail", tmp_path)
+    facts = run_bench("tail", tmp_path, "--quick")
     assert len(facts["turns"]) == 10
     assert all(one["busy"]["slice_ms"] > 0 for one in facts["turns"])
     assert all(one["busy"]["latency_p50_ms"] > 0 for one in facts["turns"])

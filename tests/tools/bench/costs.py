@@ -1,13 +1,15 @@
 """Measures what the work of applications costs: rate, latency, processor time and memory.
 
-    python -m tests.tools.bench.costs --out DIR [--against COMMIT_OR_DIRECTORY] [--only WORD,...]
+    python -m tests.tools.bench.costs --out DIR [--against COMMIT_OR_DIRECTORY]
+        [--parts PART ...] [--variants NAME ...] [--only WORD,...]
 
-Each workload runs in turn on three nodes of this checkout, three of another, one Redis with
-`appendfsync always`, and three etcd members if etcd has the operation. Servers that are not in
-turn are idle. Ratios are taken within a round, and the tables have the medians of all rounds.
-Processor time is that of the servers alone. Memory is the growth of one fresh node's resident set.
+Each workload runs in turn on three nodes of this checkout, three of another, each variant, one
+Redis with `appendfsync always`, and three etcd members if etcd has the operation. Servers that are
+not in turn are idle. Ratios are taken within a round, and the tables have the medians of all
+rounds. Processor time is that of the servers alone. Memory is the growth of one fresh node's
+resident set. `harness.durations` describes the other parts.
 
-Writes costs.json and costs.md to DIR. A round takes about three minutes.
+Writes costs.json and costs.md to DIR. A round of the workloads takes about three minutes.
 """
 
 from __future__ import annotations
@@ -20,42 +22,25 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any
 
-from tests.support.cluster.processes import PATIENT, Cluster
 from tests.support.cluster.wire import Wire
 from tests.support.releases import source_tree
-from tests.tools.bench.harness import report
+from tests.tools.bench.harness import durations, report
 from tests.tools.bench.harness.contenders import Contender, Etcd, RaftKv, Redis, running
 from tests.tools.bench.harness.cost_workloads import SHAPES, WORKS, Shape, Timing, Work, checked
-from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S, VALUE_BYTES, etcd_load, fill
+from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S
 from tests.tools.bench.harness.report import Spread, number, table
 from tests.tools.bench.harness.usage import processor_s, resident_bytes
+from tests.tools.bench.harness.variants import SETTINGS, Variant, all_variants
 
-OURS, OTHER, REDIS, ETCD = "ours", "other", "redis-always", "etcd"
-# A busy machine must not cause elections; the heartbeat keeps its default.
-SETTINGS = (*PATIENT, "writes.on_follower=proxy")
+OURS = RaftKv.name
+RESTART_KEYS = (100_000, 1_000_000)
+KILLS = 20
 FOLLOWERS_APPLY_S = 0.1
 ETCD_TURN_S = 1.5
 IDLE_S = 10.0
 FILL_DEPTH = 500
-
-
-class Checkout(RaftKv):
-    """A cluster that runs this source tree, or another."""
-
-    def __init__(self, source: Path | None, nodes: int = 3) -> None:
-        super().__init__(nodes, SETTINGS)
-        self.name = OURS if source is None else OTHER
-        self._source = source
-
-    def prepare(self, cluster: Cluster) -> None:
-        if self._source is not None:
-            for node in cluster.nodes:
-                node.environment = {"PYTHONPATH": str(self._source)}
-
-    @property
-    def follower_address(self) -> str:
-        return self.cluster.others(self.cluster.wait_for_leader())[0].client
 
 
 @dataclass(frozen=True)
@@ -79,7 +64,7 @@ def _processor_used(pids: Sequence[int], before: Sequence[float]) -> list[float]
 
 
 def _charged(server: Contender, run: Callable[[], tuple[Timing, int]]) -> Cost:
-    pids = list(server.processes().values())
+    pids = server.pids()
     before = [processor_s(pid) for pid in pids]
     timing, count = run()
     time.sleep(FOLLOWERS_APPLY_S)
@@ -88,10 +73,7 @@ def _charged(server: Contender, run: Callable[[], tuple[Timing, int]]) -> Cost:
 
 
 def _load_etcd(server: Etcd, work: Work) -> tuple[Timing, int]:
-    said = etcd_load(
-        server, work.etcd, "-clients", str(work.clients), "-seconds", str(ETCD_TURN_S),
-        "-keys", str(KEYS), "-value-bytes", str(VALUE_BYTES),
-    )  # fmt: skip
+    said = server.load(work.etcd, KEYS, "-clients", str(work.clients), "-seconds", str(ETCD_TURN_S))
     latency = said["latency_ms"]
     return Timing(said["rate"], latency["p50"], latency["p99"]), said["succeeded"]
 
@@ -101,10 +83,7 @@ def measure(server: Contender, work: Work, scale: float) -> Cost:
     if isinstance(server, Etcd):
         return _charged(server, lambda: _load_etcd(server, work))
     count = max(1, int(work.count * scale) // work.clients) * work.clients
-    address = server.address
-    if work.via_follower and isinstance(server, Checkout):
-        address = server.follower_address
-    with work.prepared(address, count) as run:
+    with work.prepared(server.address_for(work), count) as run:
         cost = _charged(server, lambda: (run(), count))
     wait_for_snapshot(server)  # or it would slow down the next server's turn
     return cost
@@ -128,8 +107,8 @@ def measure_rounds(
     for done in range(rounds):
         for work in works:
             for server in servers[:: -1 if done % 2 else 1]:
-                if work.etcd or not isinstance(server, Etcd):
-                    cost = measure(server, work, scale)
+                if adapted := server.adapt(work):
+                    cost = measure(server, adapted, scale)
                     costs[work.name].setdefault(server.name, []).append(cost)
         print(f"round {done + 1} of {rounds}", file=sys.stderr, flush=True)
     return costs
@@ -137,7 +116,7 @@ def measure_rounds(
 
 def idle_shares(servers: Sequence[Contender], seconds: float) -> dict[str, list[float]]:
     """Return the share of a core that each process uses without clients."""
-    pids = {server.name: list(server.processes().values()) for server in servers}
+    pids = {server.name: server.pids() for server in servers}
     before = {name: [processor_s(pid) for pid in own] for name, own in pids.items()}
     time.sleep(seconds)
     return {
@@ -148,7 +127,7 @@ def idle_shares(servers: Sequence[Contender], seconds: float) -> dict[str, list[
 
 def bytes_each(server: Contender, shape: Shape, scale: float) -> float:
     """Fill a fresh server with one shape; return the growth of its memory per item."""
-    (pid,) = server.processes().values()
+    (pid,) = server.pids()
     count = max(1, int(shape.count * scale) // FILL_DEPTH) * FILL_DEPTH
     before = resident_bytes(pid)
     with Wire(server.address) as wire:
@@ -162,11 +141,11 @@ def bytes_each(server: Contender, shape: Shape, scale: float) -> float:
 # ------------------------------------------------------------------- the tables
 
 
-def ratio(turns: dict[str, list[Cost]], theirs: str, metric: str) -> Spread | None:
-    """Return our metric divided by theirs, round by round; None if they did not run."""
-    if theirs not in turns:
+def ratio(turns: dict[str, list[Cost]], upper: str, lower: str, metric: str) -> Spread | None:
+    """Return one server's metric divided by another's, round by round; None if one did not run."""
+    if upper not in turns or lower not in turns:
         return None
-    pairs = zip(turns[OURS], turns[theirs], strict=True)
+    pairs = zip(turns[upper], turns[lower], strict=True)
     return Spread.of([getattr(left, metric) / getattr(right, metric) for left, right in pairs])
 
 
@@ -174,118 +153,168 @@ def _median(turns: Sequence[Cost], metric: str, digits: int = 0) -> str:
     return number(statistics.median(getattr(cost, metric) for cost in turns), digits)
 
 
-def _ratio_table(costs: Costs, titles: dict[str, str]) -> str:
-    compared = [(name, metric) for name in titles if name != OURS
-                for metric in ("rate", "processor_us")]  # fmt: skip
-    columns = [
-        f"{'rate' if metric == 'rate' else 'processor time'} beside {titles[name]}"
-        for name, metric in compared
-    ]
-    rows = [
-        [work, *(spread.text() if (spread := ratio(turns, *one)) else "-" for one in compared)]
-        for work, turns in costs.items()
-    ]
-    return table(["workload", *columns], rows)
+def _ratio_table(costs: Costs, upper: str, lower: str) -> str:
+    rows = []
+    for work, turns in costs.items():
+        spreads = [ratio(turns, upper, lower, one) for one in ("rate", "p50_ms", "processor_us")]
+        if all(spreads):
+            rows.append([work, *(spread.text() for spread in spreads)])
+    return table([f"{upper} beside {lower}", "rate", "p50", "processor time"], rows)
 
 
-def _figure_table(costs: Costs, titles: dict[str, str]) -> str:
+def _figure_table(costs: Costs) -> str:
     rows = [
-        [work, title, _median(turns[name], "rate"), _median(turns[name], "p50_ms", 2),
-         _median(turns[name], "p99_ms", 2), _median(turns[name], "processor_us", 1),
-         _median(turns[name], "leader_us", 1) if name in (OURS, OTHER) else "-"]
-        for work, turns in costs.items() for name, title in titles.items() if name in turns
+        [work, name, _median(turns, "rate"), _median(turns, "p50_ms", 2),
+         _median(turns, "p99_ms", 2), _median(turns, "processor_us", 1),
+         "-" if name in (Redis.name, Etcd.name) else _median(turns, "leader_us", 1)]
+        for work, by_server in costs.items() for name, turns in by_server.items()
     ]  # fmt: skip
     columns = ["workload", "server", "per second", "p50, ms", "p99, ms", "processor, µs"]
     return table([*columns, "on the leader"], rows)
 
 
-def _resource_table(
-    memory: dict[str, dict[str, float]], idle: dict[str, list[float]], titles: dict[str, str]
-) -> str:
-    rows = [
-        [f"bytes of a {shape}", *(number(sizes.get(name), 0) for name in titles)]
-        for shape, sizes in memory.items()
-    ]
-    shares = [", ".join(f"{share:.1%}" for share in idle[name]) for name in titles]
-    return table(["", *titles.values()], [*rows, ["share of a core when idle", *shares]])
+# -------------------------------------------------------------------- the parts
+
+PARTS = ("workloads", "memory", "idle", "failover", "restart", "cli")
+# The measurements of a part by row and server, and their tables.
+Result = tuple[dict[str, dict[str, Any]], str]
 
 
-# ------------------------------------------------------------------ the program
+def _result(title: str, found: dict[str, dict[str, Any]], cell: Callable[[Any], str]) -> Result:
+    rows = [[name, *map(cell, by_server.values())] for name, by_server in found.items()]
+    return found, table([title, *next(iter(found.values()), ())], rows)
+
+
+def _durations(samples: Sequence[tuple[str, str, float]]) -> Result:
+    found: dict[str, dict[str, list[float]]] = {}
+    for server, name, seconds in samples:
+        found.setdefault(name, {}).setdefault(server, []).append(seconds * 1000)
+    return _result("milliseconds", found, lambda times: Spread.of(times).text(0))
+
+
+def _selected(items: Sequence[Any], only: str) -> list[Any]:
+    return [item for item in items if any(word in item.name for word in only.split(","))]
+
+
+class Benchmark:
+    """Has a method for each of `PARTS`, which starts its own servers."""
+
+    def __init__(self, options: argparse.Namespace, directory: Path) -> None:
+        self._options = options
+        self._directory = directory
+        self._sources: list[Path | None] = [None]
+        if options.against:
+            self._sources.append(source_tree(options.against, directory / "source"))
+
+    def _trees(self, nodes: int = 3, settings: Sequence[str] = SETTINGS) -> list[RaftKv]:
+        return [RaftKv(nodes, settings, source) for source in self._sources]
+
+    def _scaled(self, count: int) -> int:
+        return max(1, int(count * self._options.scale))
+
+    def workloads(self) -> Result:
+        options = self._options
+        works = []
+        for work in _selected(WORKS, options.only):
+            if reason := work.missing():
+                print(f"{work.name} is left out: {reason}", file=sys.stderr)
+            else:
+                works.append(work)
+        if not works:
+            return {}, ""
+        variants = [one for one in all_variants() if one.name in options.variants]
+        wanted = [*self._trees(), *variants, Redis()]
+        if any(work.etcd for work in works) and not options.quick:
+            wanted.append(Etcd())
+        with running(wanted, self._directory) as servers:
+            for server in servers:
+                server.fill(min(KEYS, self._scaled(KEYS)))
+            costs = measure_rounds(servers, works, options.rounds, options.scale)
+        pairs = [
+            (one.name, OURS) if isinstance(one, Variant) else (OURS, one.name)
+            for one in servers[1:]
+        ]
+        tables = [*(_ratio_table(costs, *pair) for pair in pairs), _figure_table(costs)]
+        return costs, "\n".join(tables)
+
+    def memory(self) -> Result:
+        sizes = {}
+        for shape in _selected(SHAPES, self._options.only):
+            with running([*self._trees(1), Redis()], self._directory) as servers:
+                sizes[shape.name] = {
+                    server.name: bytes_each(server, shape, self._options.scale)
+                    for server in servers
+                }
+        return _result("bytes", sizes, lambda size: number(size, 0))
+
+    def idle(self) -> Result:
+        with running([*self._trees(), Redis()], self._directory) as servers:
+            found = {"share of a core": idle_shares(servers, IDLE_S * self._options.scale)}
+        return _result("idle", found, lambda shares: ", ".join(f"{one:.1%}" for one in shares))
+
+    def failover(self) -> Result:
+        samples = durations.failovers(self._scaled(KILLS), self._directory)
+        return _durations([(OURS, *sample) for sample in samples])
+
+    def restart(self) -> Result:
+        samples = []
+        with running(trees := self._trees(settings=()), self._directory):
+            for keys in map(self._scaled, RESTART_KEYS):
+                for tree in trees:
+                    tree.fill(keys)
+                for tree in trees * self._options.rounds:
+                    samples += [(tree.name, *sample) for sample in durations.restart(tree, keys)]
+        return _durations(samples)
+
+    def cli(self) -> Result:
+        samples = []
+        with running(trees := self._trees(settings=()), self._directory):
+            for tree in trees:
+                list(durations.commands(tree))  # warms the caches
+            for tree in trees * self._options.rounds:
+                samples += [(tree.name, *sample) for sample in durations.commands(tree)]
+        return _durations(samples)
 
 
 def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--out", type=Path, required=True, help="for the data and the results")
-    parser.add_argument("--against", help="a commit, or a directory with a raftkv package")
-    parser.add_argument("--only", default="", help="parts of the names of workloads and shapes")
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--scale", type=float, default=1.0, help="multiplies the request counts")
-    parser.add_argument("--quick", action="store_true", help="a smoke test, without etcd")
+    add = parser.add_argument
+    add("--out", type=Path, required=True, help="for the data and the results")
+    add("--against", help="a commit, or a directory with a raftkv package")
+    add("--parts", nargs="+", choices=PARTS, help="default: all; with --only, the first two")
+    add("--variants", nargs="+", choices=[one.name for one in all_variants()], default=[])
+    add("--only", default="", help="parts of the names of workloads and shapes, with commas")
+    add("--rounds", type=int, default=5)
+    add("--scale", type=float, default=1.0, help="multiplies the requests, keys and kills")
+    add("--quick", action="store_true", help="a smoke test, without etcd")
     options = parser.parse_args()
+    if not _selected([*WORKS, *SHAPES], options.only):
+        parser.error(f"no workload or shape has {options.only!r} in its name")
+    options.parts = options.parts or (PARTS[:2] if options.only else PARTS)
     if options.quick:
         options.rounds, options.scale = 1, 0.02
     return options
 
 
-def _sources(against: str | None, directory: Path) -> list[Path | None]:
-    if against is None:
-        return [None]
-    return [None, source_tree(against, directory / "source")]
-
-
-def _runnable(works: Sequence[Work]) -> list[Work]:
-    reasons = {work: work.missing() for work in works}
-    for work, reason in reasons.items():
-        if reason:
-            print(f"{work.name} is left out: {reason}", file=sys.stderr)
-    return [work for work in works if not reasons[work]]
-
-
-def main() -> int:
+def main() -> None:
     options = _parse_options()
-    words = options.only.split(",")
-    works = _runnable([work for work in WORKS if any(word in work.name for word in words)])
-    shapes = [shape for shape in SHAPES if any(word in shape.name for word in words)]
-    if not works and not shapes:
-        sys.exit(f"no workload or shape has {options.only!r} in its name")
     options.out.mkdir(parents=True, exist_ok=True)
-    machine = report.machine(options.out)
-    memory: dict[str, dict[str, float]] = {}
+    facts = {"machine": report.machine(options.out), "against": options.against}
+    other = f" The other tree is {options.against}." if options.against else ""
+    page = (
+        f"# What work costs\n\n{report.machine_line(facts['machine'])} Fifty clients unless "
+        f"stated; medians of {options.rounds} rounds, with their range.{other}\n"
+    )
     with tempfile.TemporaryDirectory(dir=options.out.resolve()) as name:
-        directory = Path(name)
-        sources = _sources(options.against, directory)
-        wanted: list[Contender] = [*map(Checkout, sources), Redis("always")]
-        if any(work.etcd for work in works) and not options.quick:
-            wanted.append(Etcd())
-        with running(wanted, directory) as (servers, _):
-            for server in servers:
-                fill(server, int(KEYS * min(1.0, options.scale)))
-            costs = measure_rounds(servers, works, options.rounds, options.scale)
-        with running(wanted[: len(sources) + 1], directory) as (fresh, _):
-            idle = idle_shares(fresh, IDLE_S * options.scale)
-        for shape in shapes:
-            alone = [*(Checkout(source, 1) for source in sources), Redis("always")]
-            with running(alone, directory) as (fresh, _):
-                memory[shape.name] = {
-                    server.name: bytes_each(server, shape, options.scale) for server in fresh
-                }
-    known = {OURS: "raftkv", OTHER: options.against, REDIS: "Redis", ETCD: "etcd"}
-    titles = {server.name: known[server.name] for server in servers}
-    page = "\n".join([
-        f"# What work costs\n\n{report.machine_line(machine)} Fifty clients unless stated; "
-        f"medians of {options.rounds} rounds, with the range of each ratio.\n",
-        _ratio_table(costs, titles),
-        _figure_table(costs, titles),
-        _resource_table(memory, idle, {name: titles[name] for name in idle}),
-    ])  # fmt: skip
-    turns = {
-        work: {server: list(map(asdict, rounds)) for server, rounds in by_server.items()}
-        for work, by_server in costs.items()
-    }
-    facts = {"machine": machine, "costs": turns, "bytes": memory, "idle": idle}
-    report.save(options.out, "costs", facts, page)
-    return 0
+        durations.keep_bytecode(Path(name))
+        benchmark = Benchmark(options, Path(name))
+        try:
+            for part in options.parts:
+                facts[part], tables = getattr(benchmark, part)()
+                page += f"\n{tables}" if facts[part] else ""
+        finally:
+            report.save(options.out, "costs", facts, page)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

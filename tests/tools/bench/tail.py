@@ -11,7 +11,7 @@ FLUSHALL. Limits apply to:
 * p99.9 of the loop lag on the worst node, above the control;
 * p99.9 of the client's latency, above the control.
 
-Writes tail.json, tail.md and tail.png to DIR, and exits with 1 if a limit is exceeded. Three rounds
+Writes tail.json and tail.md to DIR, and exits with 1 if a limit is exceeded. Three rounds
 take about five minutes. --quick uses few keys.
 """
 
@@ -28,8 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.cluster.processes import Cluster, ClusterNode
-from tests.tools.bench.goals import Goal
-from tests.tools.bench.harness import plots, report
+from tests.tools.bench.harness import report
 from tests.tools.bench.harness.contenders import RaftKv, running
 from tests.tools.bench.harness.latency_probe import LatencyProbe
 from tests.tools.bench.harness.probed_node import COLLECTOR, LAG, PROBE_FILE, WRITE_S, read_probes
@@ -169,6 +168,24 @@ def measure(ours: WatchedRaftKv, options: argparse.Namespace) -> list[Turn]:
 # -------------------------------------------------------------------- the verdict
 
 
+@dataclass(frozen=True)
+class Goal:
+    """A limit on the median of the rounds; `figure` has the underlying numbers."""
+
+    name: str
+    figure: str
+    value: Spread
+    limit: float
+
+    @property
+    def is_met(self) -> bool:
+        return self.value.median <= self.limit
+
+    def row(self) -> list[str]:
+        verdict = "met" if self.is_met else "**not met**"
+        return [self.name, self.figure, self.value.text(), f"{self.limit:g}", verdict]
+
+
 def by_work(turns: Sequence[Turn]) -> dict[str, list[Turn]]:
     """Return the rounds of each task."""
     found: dict[str, list[Turn]] = {}
@@ -192,13 +209,11 @@ def judge(turns: Sequence[Turn]) -> list[Goal]:
         goals += [
             Goal(f"{work}: longest slice in ms of processor time",
                  f"longest: {slowest.slice_name}; collector {slowest.collector_ms:.1f} ms",
-                 Spread.of([one.busy.slice_ms for one in rounds]), SLICE_MS_MAX, at_most=True),
+                 Spread.of([one.busy.slice_ms for one in rounds]), SLICE_MS_MAX),
             Goal(f"{work}: p99.9 of the loop's lag over the control in ms", f"{lag} ms",
-                 Spread.of([one.lag_over_ms for one in rounds]), OVER_CONTROL_MS_MAX,
-                 at_most=True),
+                 Spread.of([one.lag_over_ms for one in rounds]), OVER_CONTROL_MS_MAX),
             Goal(f"{work}: p99.9 of a client's latency over the control in ms", f"{latency} ms",
-                 Spread.of([one.latency_over_ms for one in rounds]), OVER_CONTROL_MS_MAX,
-                 at_most=True),
+                 Spread.of([one.latency_over_ms for one in rounds]), OVER_CONTROL_MS_MAX),
         ]  # fmt: skip
     return goals
 
@@ -239,14 +254,6 @@ def run(options: argparse.Namespace) -> bool:
         "turns": [dataclasses.asdict(one) for one in turns],
     }  # fmt: skip
     report.save(options.out, "tail", facts, make_page(facts, goals))
-    plots.plot_tail(
-        {
-            work: [(one.control.latency_p99_9_ms, one.busy.latency_p99_9_ms) for one in rounds]
-            for work, rounds in by_work(turns).items()
-        },
-        {work: [one.busy.slice_ms for one in rounds] for work, rounds in by_work(turns).items()},
-        options.out / "tail.png",
-    )
     return all(one.is_met for one in goals)
 
 

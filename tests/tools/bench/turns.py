@@ -36,7 +36,6 @@ from raftkv.replica.recovery import recover
 from raftkv.replica.replica import Replica
 from raftkv.seams import Failure
 from raftkv.storage.disk import RealDisk
-from raftkv.storage.encryption_keys import NO_KEYS, KeyRing
 from raftkv.types import NodeId
 from tests.support.repo import ROOT
 
@@ -101,20 +100,17 @@ class Wires:
 class Group:
     """Three replicas, each of which takes a turn when it is woken."""
 
-    def __init__(
-        self, directory: Path, *, keys: KeyRing = NO_KEYS, overrides: Sequence[str] = ()
-    ) -> None:
+    def __init__(self, directory: Path) -> None:
         self.replicas: dict[NodeId, Replica] = {}
         self._awake: dict[NodeId, None] = {}
         files = write_cluster(directory, nodes=3, base_port=7001)
         clock = SystemClock()
         for number, path in enumerate(files.configs):
             place = f"node.data_dir={directory / str(number)}"
-            config = load_config(path, overrides=[place, *overrides]).config
+            config = load_config(path, overrides=[place]).config
             node = config.node.id
             source = random.Random(number)
             disk = RealDisk(config.node.data_dir)
-            disk.keys = keys
             recovered = recover(config, disk, clock=clock, observer=Quiet(), random=source)
             self.replicas[node] = Replica(
                 config=config,
@@ -153,14 +149,12 @@ class Group:
         return next(replica for replica in self.replicas.values() if replica.is_leader)
 
 
-def load(
-    group: Group, leader: Replica, commands: int, *, reads: bool, batches: int = BATCHES
-) -> float:
+def load(group: Group, leader: Replica, commands: int, *, reads: bool) -> float:
     """Execute batches sequentially; return microseconds per batch."""
     answers = Answers()
-    keys = [b"key:%012d" % random.randrange(KEYS) for _ in range(batches * commands)]
+    keys = [b"key:%012d" % random.randrange(KEYS) for _ in range(BATCHES * commands)]
     begin_s = time.process_time()
-    for batch in range(batches):
+    for batch in range(BATCHES):
         for key in keys[batch * commands : (batch + 1) * commands]:
             if reads:
                 leader.reads.read([(Opcode.GET, key)], answers)
@@ -168,7 +162,7 @@ def load(
                 leader.writes.propose([(Opcode.SET, key, VALUE)], answers)
         wanted = (batch + 1) * commands
         group.run(lambda wanted=wanted: answers.count >= wanted)
-    return (time.process_time() - begin_s) / batches * 1e6
+    return (time.process_time() - begin_s) / BATCHES * 1e6
 
 
 @contextlib.contextmanager

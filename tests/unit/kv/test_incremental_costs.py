@@ -1,7 +1,7 @@
 """No piece of work on a million keys may stop the loop for long.
 
 Compares the longest piece with the whole work in the same run: the machine's
-speed does not matter. `python -m tests.tools.bench.kv_slices` prints the figures.
+speed does not matter.
 """
 
 from __future__ import annotations

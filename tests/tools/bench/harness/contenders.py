@@ -1,24 +1,29 @@
 """Starts and stops the servers under measurement, and finds their leaders.
 
-Owns their processes, data directories and ports. `missing` says why a server cannot run on this
-machine, in which case it is skipped. Each uses its default settings, except as its name indicates.
+Owns their processes and data directories. `missing` says why a server cannot run on this machine,
+in which case it is skipped.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
-from tests.support.cluster.processes import Cluster, ClusterNode
+from tests.support.cluster.processes import Cluster, node_environment
 from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
+from tests.tools.bench.harness.cost_workloads import Work
+from tests.tools.bench.harness.loads import VALUE_BYTES, bench_command, run_program
 
 START_S = 30.0
 # Where Debian's golang-etcd-server-dev puts the sources of etcd's own client.
@@ -30,35 +35,60 @@ class Contender:
     """One server or cluster.
 
     Attributes:
-        name: Identifier in tables and on the command line.
-        title: Display name.
-        speaks: `resp`, `etcd` or `library`.
-        fsyncs: Whether every acknowledged write is synced.
+        name: Identifies it in the results.
+        cleanup: Ends its processes when closed.
     """
 
     name = ""
-    title = ""
-    speaks = "resp"
-    fsyncs = False
+
+    def __init__(self) -> None:
+        self.cleanup = contextlib.ExitStack()
+        self._pids: list[int] = []
 
     def missing(self) -> str:
         """Return why it cannot run on this machine, if there is a reason."""
         return ""
 
     def start(self, directory: Path) -> None:
-        """Start it with its data under `directory`, and wait until it serves."""
-
-    def close(self) -> None:
-        """End its processes."""
+        """Start it with its data in `directory`, and wait until it serves."""
+        raise NotImplementedError
 
     @property
     def address(self) -> str:
         """The `host:port` that currently accepts writes."""
-        raise LookupError(f"{self.name} has no address")
+        raise NotImplementedError
 
-    def processes(self) -> dict[str, int]:
-        """Return the pid of every process, by role."""
-        return {}
+    def address_for(self, work: Work) -> str:
+        return self.address
+
+    def adapt(self, work: Work) -> Work | None:
+        """Return the workload as it is sent to this server; None if it does not apply."""
+        return work
+
+    def pids(self) -> list[int]:
+        return self._pids
+
+    def fill(self, keys: int) -> None:
+        """Write every key once, so that reads hit and the store has its full size."""
+        options = f"--in-order --clients 16 --pipeline 32 --requests {keys}"
+        run_program(bench_command("set", self.address, keys, options))
+
+    def _spawn(self, command: Sequence[str], log: Path, port: int) -> None:
+        """Start a process, and wait until it accepts connections."""
+        with log.open("ab") as output:
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
+                env=node_environment(),
+            )  # fmt: skip
+        self.cleanup.enter_context(process)
+        self.cleanup.callback(process.kill)
+        self._pids.append(process.pid)
+        end_s = time.monotonic() + START_S
+        while time.monotonic() < end_s and process.poll() is None:
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 1):
+                return
+            time.sleep(0.02)
+        raise RuntimeError(f"does not listen on {port}:\n{log.read_text(errors='replace')[-2000:]}")
 
 
 def _need(*programs: str) -> str:
@@ -66,165 +96,70 @@ def _need(*programs: str) -> str:
     return f"not installed: {', '.join(absent)}" if absent else ""
 
 
-def spawn(command: Sequence[str], log: Path, **environment: str) -> subprocess.Popen[bytes]:
-    """Start a process with its output redirected to a file."""
-    with log.open("ab") as output:
-        return subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd=ROOT,
-            env={**os.environ, **environment},
-        )  # fmt: skip
-
-
-def end(process: subprocess.Popen[bytes]) -> None:
-    """Terminate a process, and kill it if it does not exit."""
-    process.terminate()
-    try:
-        process.wait(10)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
-
-
-def wait_for_port(port: int, process: subprocess.Popen[bytes], log: Path) -> None:
-    """Wait until a port accepts connections.
-
-    Raises:
-        RuntimeError: The process exited, or the wait timed out.
-    """
-    end_s = time.monotonic() + START_S
-    while time.monotonic() < end_s and process.poll() is None:
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 1):
-            return
-        time.sleep(0.02)
-    raise RuntimeError(f"does not listen on {port}:\n{log.read_text(errors='replace')[-2000:]}")
-
-
 class RaftKv(Contender):
-    """A raftkv cluster with default settings."""
+    """A cluster that runs this source tree, or the one in `source`."""
 
-    fsyncs = True
+    name = "raftkv"
 
-    def __init__(self, nodes: int = 3, overrides: Sequence[str] = ()) -> None:
-        self.name = f"raftkv-{nodes}"
-        self.title = f"raftkv, {nodes} nodes" if nodes > 1 else "raftkv, 1 node"
-        self.size = nodes
+    def __init__(
+        self, nodes: int = 3, overrides: Sequence[str] = (), source: Path | None = None
+    ) -> None:
+        super().__init__()
+        self._size = nodes
         self._overrides = overrides
-        self._cluster: Cluster | None = None
-
-    @property
-    def cluster(self) -> Cluster:
-        assert self._cluster is not None
-        return self._cluster
+        self._source = source
+        if source is not None:
+            self.name = "other"
 
     def prepare(self, cluster: Cluster) -> None:
-        """Hook for customizing the cluster before it starts."""
+        """Customize the cluster before it starts."""
+        if self._source is not None:
+            for node in cluster.nodes:
+                node.environment = {"PYTHONPATH": str(self._source)}
 
     def start(self, directory: Path) -> None:
-        self._cluster = Cluster(directory, size=self.size, overrides=self._overrides)
-        self.prepare(self._cluster)
-        self._cluster.start()
-
-    def close(self) -> None:
-        if self._cluster is not None:
-            self._cluster.close()
+        self.cluster = Cluster(directory, size=self._size, overrides=self._overrides)
+        self.prepare(self.cleanup.enter_context(self.cluster))
+        self.cluster.start()
 
     @property
     def address(self) -> str:
         return self.cluster.wait_for_leader().client
 
-    def processes(self) -> dict[str, int]:
+    def address_for(self, work: Work) -> str:
+        return self.cluster.followers()[0].client if work.via_follower else self.address
+
+    def pids(self) -> list[int]:
+        """Return the process ids, the leader's first."""
         leader = self.cluster.wait_for_leader()
-        named = {"leader": leader.pid}
-        followers: list[ClusterNode] = self.cluster.others(leader)
-        return named | {f"follower {one.id}": one.pid for one in followers}
+        return [leader.pid, *(node.pid for node in self.cluster.others(leader)), *self._pids]
 
 
 class Redis(Contender):
-    """One Redis, unreplicated.
+    """One unreplicated Redis that syncs every write."""
 
-    Args:
-        sync: `none`, `everysec` or `always`.
-    """
-
-    def __init__(self, sync: str) -> None:
-        self.name = f"redis-{sync}"
-        self.title = "Redis, no AOF" if sync == "none" else f"Redis, appendfsync {sync}"
-        self.fsyncs = sync == "always"
-        self._sync = sync
-        self._processes: list[subprocess.Popen[bytes]] = []
-        self._port = 0
+    name = "Redis"
 
     def missing(self) -> str:
-        return _need("redis-server", "redis-benchmark")
-
-    def _spawn(self, directory: Path, port: int, *options: str) -> None:
-        directory.mkdir(parents=True, exist_ok=True)
-        aof = ["no"] if self._sync == "none" else ["yes", "--appendfsync", self._sync]
-        command = [
-            "redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory),
-            "--save", "", "--appendonly", *aof, *options,
-        ]  # fmt: skip
-        log = directory / "redis.log"
-        self._processes.append(spawn(command, log))
-        wait_for_port(port, self._processes[-1], log)
+        return _need("redis-server")
 
     def start(self, directory: Path) -> None:
         self._port = free_port()
-        self._spawn(directory, self._port)
-
-    def close(self) -> None:
-        while self._processes:
-            end(self._processes.pop(0))
+        command = [
+            "redis-server", "--port", str(self._port), "--bind", "127.0.0.1",
+            "--dir", str(directory), "--save", "", "--appendonly", "yes", "--appendfsync", "always",
+        ]  # fmt: skip
+        self._spawn(command, directory / "redis.log", self._port)
 
     @property
     def address(self) -> str:
         return f"127.0.0.1:{self._port}"
-
-    def processes(self) -> dict[str, int]:
-        return {"master": self._processes[0].pid}
-
-
-class RedisWithWait(Redis):
-    """One master and two replicas; each batch of writes ends with WAIT 1."""
-
-    def __init__(self) -> None:
-        super().__init__("none")
-        self.name = "redis-wait"
-        self.title = "Redis, 1+2, WAIT 1"
-        self.replicas = 2
-
-    def start(self, directory: Path) -> None:
-        super().start(directory / "master")
-        for number in range(self.replicas):
-            self._spawn(
-                directory / f"replica{number}", free_port(),
-                "--replicaof", f"127.0.0.1 {self._port}", "--repl-diskless-sync-delay", "0",
-            )  # fmt: skip
-        self._wait_for_replicas()
-
-    def _wait_for_replicas(self) -> None:
-        host, _, port = self.address.rpartition(":")
-        end_s = time.monotonic() + START_S
-        with socket.create_connection((host, int(port)), START_S) as connection:
-            while time.monotonic() < end_s:
-                connection.sendall(b"SET bench: 1\r\nWAIT %d 100\r\n" % self.replicas)
-                if connection.recv(4096).endswith(b":%d\r\n" % self.replicas):
-                    return
-        raise RuntimeError("the replicas of Redis do not follow")
 
 
 class Etcd(Contender):
     """Three etcd members, from Debian's package."""
 
     name = "etcd"
-    title = "etcd, 3 nodes"
-    speaks = "etcd"
-    fsyncs = True
-
-    def __init__(self) -> None:
-        self._processes: list[subprocess.Popen[bytes]] = []
-        self.endpoints: list[str] = []
-        self.load_program = Path()
 
     def missing(self) -> str:
         if absent := _need("etcd", "go"):
@@ -234,7 +169,6 @@ class Etcd(Contender):
         return ""
 
     def start(self, directory: Path) -> None:
-        directory.mkdir(parents=True)
         self.load_program = build_etcd_load(directory)
         first = free_port(6)
         self.endpoints = [f"127.0.0.1:{first + number}" for number in range(3)]
@@ -249,21 +183,24 @@ class Etcd(Contender):
                 "--initial-cluster", members, "--initial-cluster-state", "new",
                 "--quota-backend-bytes", str(8 * 1024**3), "--log-level", "error",
             ]  # fmt: skip
-            self._processes.append(spawn(command, directory / f"e{number}.log"))
-        for number, process in enumerate(self._processes):
-            port = int(self.endpoints[number].rpartition(":")[2])
-            wait_for_port(port, process, directory / f"e{number}.log")
-
-    def close(self) -> None:
-        for process in self._processes:
-            end(process)
+            self._spawn(command, directory / f"e{number}.log", first + number)
 
     @property
     def address(self) -> str:
         return ",".join(self.endpoints)
 
-    def processes(self) -> dict[str, int]:
-        return {f"member {number}": one.pid for number, one in enumerate(self._processes)}
+    def adapt(self, work: Work) -> Work | None:
+        return work if work.etcd else None
+
+    def fill(self, keys: int) -> None:
+        self.load("fill", keys)
+
+    def load(self, operation: str, keys: int, *options: str) -> Any:
+        """Run the load program once, and return its report."""
+        return json.loads(run_program([
+            str(self.load_program), "-endpoints", self.address, "-op", operation,
+            "-keys", str(keys), "-value-bytes", str(VALUE_BYTES), *options,
+        ]))  # fmt: skip
 
 
 def build_etcd_load(directory: Path) -> Path:
@@ -279,86 +216,17 @@ def build_etcd_load(directory: Path) -> Path:
     return program
 
 
-class RawSyncObj(Contender):
-    """PySyncObj's ReplDict in three processes, without fsync and without clients.
-
-    Args:
-        tuned: Use its fastest settings instead of the defaults.
-    """
-
-    speaks = "library"
-
-    def __init__(self, *, tuned: bool) -> None:
-        self.name = "pysyncobj-tuned" if tuned else "pysyncobj"
-        self.title = "PySyncObj, tuned" if tuned else "PySyncObj, as it comes"
-        self.tuned = tuned
-        self.base_port = 0
-
-    def start(self, directory: Path) -> None:
-        # Its processes last for one measurement.
-        self.base_port = free_port(3)
-
-
-class Echo(Contender):
-    """The control: replies without doing any work."""
-
-    name = "echo"
-    title = "echo server"
-
-    def __init__(self) -> None:
-        self._process: subprocess.Popen[bytes] | None = None
-        self._port = 0
-
-    def start(self, directory: Path) -> None:
-        directory.mkdir(parents=True)
-        self._port = free_port()
-        command = [sys.executable, "-m", "tests.tools.bench.harness.echo_server", str(self._port)]
-        self._process = spawn(command, directory / "echo.log")
-        wait_for_port(self._port, self._process, directory / "echo.log")
-
-    def close(self) -> None:
-        if self._process is not None:
-            end(self._process)
-
-    @property
-    def address(self) -> str:
-        return f"127.0.0.1:{self._port}"
-
-    def processes(self) -> dict[str, int]:
-        assert self._process is not None
-        return {"server": self._process.pid}
-
-
-def all_contenders() -> list[Contender]:
-    """Return one of each, in the order of the tables."""
-    return [
-        RaftKv(3), RaftKv(1), RaftKv(5),
-        Redis("always"), Redis("everysec"), Redis("none"), RedisWithWait(),
-        Etcd(), RawSyncObj(tuned=False), RawSyncObj(tuned=True), Echo(),
-    ]  # fmt: skip
-
-
 @contextlib.contextmanager
-def running(
-    contenders: Sequence[Contender], directory: Path
-) -> Iterator[tuple[list[Contender], dict[str, str]]]:
-    """Start the available contenders; yield them, and why the others are unavailable.
-
-    On exit, stops them and deletes their data.
-    """
-    directory = directory.resolve()  # the processes have another working directory
-    started: list[Contender] = []
-    absent: dict[str, str] = {}
-    try:
+def running(contenders: Sequence[Contender], directory: Path) -> Iterator[list[Contender]]:
+    """Start and yield the available contenders; then stop them and delete their data."""
+    started = []
+    with contextlib.ExitStack() as stack:
         for contender in contenders:
             if reason := contender.missing():
-                absent[contender.name] = reason
-                print(f"{contender.title} is left out: {reason}", file=sys.stderr, flush=True)
+                print(f"{contender.name} is left out: {reason}", file=sys.stderr, flush=True)
                 continue
+            own = stack.enter_context(tempfile.TemporaryDirectory(dir=directory.resolve()))
+            stack.enter_context(contender.cleanup)
+            contender.start(Path(own))
             started.append(contender)
-            contender.start(directory / contender.name)
-        yield started, absent
-    finally:
-        for contender in started:
-            contender.close()
-            shutil.rmtree(directory / contender.name, ignore_errors=True)
+        yield started

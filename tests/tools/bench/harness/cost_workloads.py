@@ -89,10 +89,12 @@ class Command(Work):
 
     Attributes:
         setup: Sent first. Its reply replaces `None` in `words`.
+        options: Further options of redis-benchmark; they override its address.
     """
 
     words: tuple[str | int | None, ...]
     pipeline: int = 1
+    options: tuple[str, ...] = ()
     setup: Request = ("PING",)
 
     @contextlib.contextmanager
@@ -104,7 +106,7 @@ class Command(Work):
         def run() -> Timing:
             output = run_program([
                 "redis-benchmark", "-h", host, "-p", port, "--csv", "-n", str(count),
-                "-c", str(self.clients), "-P", str(self.pipeline), "-r", str(KEYS),
+                "-c", str(self.clients), "-P", str(self.pipeline), "-r", str(KEYS), *self.options,
                 *(reply.decode() if word is None else str(word) for word in self.words),
             ])  # fmt: skip
             rate, _, _, p50, _, p99, _ = output.strip().replace('"', "").split(",")[-7:]
@@ -198,6 +200,12 @@ def _store_session(number: int) -> list[Request]:
     ]  # fmt: skip
 
 
+def _set_or_script(number: int) -> list[Request]:
+    if number % 10:
+        return [("SET", f"key:{number:012}", VALUE)]
+    return [("EVAL", RATE_LIMITER, 1, f"hits:{number}", 3600)]
+
+
 _SET = ("SET", f"key:{RANDOM}", VALUE)
 _GET = ("GET", f"key:{RANDOM}")
 _INCR = ("INCR", f"counter:{RANDOM}")
@@ -210,6 +218,9 @@ WORKS: tuple[Work, ...] = (
     Command(name="GET", count=40_000, words=_GET, etcd="range"),
     Command(name="SET, pipeline 16", count=80_000, words=_SET, pipeline=16),
     Command(name="GET, pipeline 16", count=240_000, words=_GET, pipeline=16),
+    Command(name="SET, 500 clients", count=15_000, words=_SET, clients=500),
+    Command(name="SET of 100 kB", count=500, words=("SET", "blob:1", VALUE * 1000)),
+    Command(name="new connection, 1 client", count=200, words=_GET, clients=1, options=("-k", "0")),
     Command(name="INCR", count=10_000, words=_INCR),
     Command(name="INCR through a follower", count=10_000, words=_INCR, via_follower=True),
     Command(name="SET with EX", count=10_000, words=("SET", f"cache:{RANDOM}", VALUE, "EX", 3600)),
@@ -221,6 +232,7 @@ WORKS: tuple[Work, ...] = (
     Command(name="XADD", count=10_000, words=("XADD", "stream", "*", "field", VALUE)),
     Command(name="Lua rate limiter", count=5_000, setup=("SCRIPT", "LOAD", RATE_LIMITER),
             words=("EVALSHA", None, 1, f"hits:{RANDOM}", 3600)),
+    Exchange(name="SET with 10 % scripts", count=10_000, requests=_set_or_script),
     Exchange(name="MULTI of 3, 10 clients", count=2_000, clients=10, requests=_store_session),
     Exchange(name="SETBIT in 1 MB, 10 clients", count=2_000, clients=10,
              requests=lambda number: [("SETBIT", "bits", number * 997 % BITMAP_BITS, 1)],

@@ -1,8 +1,4 @@
-"""Writes benchmark results as JSON and Markdown, with a description of the machine.
-
-Machine speed varies, so servers are compared within a round: `ratio` returns the median, minimum
-and maximum of the per-round ratios.
-"""
+"""Writes benchmark results as JSON and Markdown, with a description of the machine."""
 
 from __future__ import annotations
 
@@ -14,12 +10,10 @@ import shutil
 import statistics
 import subprocess
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Any
-
-from tests.tools.bench.harness.loads import Measurement
 
 FAST_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
@@ -38,35 +32,6 @@ class Spread:
 
     def text(self, digits: int = 2) -> str:
         return f"{self.median:,.{digits}f} ({self.least:,.{digits}f} to {self.most:,.{digits}f})"
-
-
-def of_rounds(
-    measurements: Sequence[Measurement], contender: str, workload: str
-) -> dict[int, Measurement]:
-    """Return the turns of one contender by round."""
-    return {
-        one.round: one
-        for one in measurements
-        if (one.contender, one.workload) == (contender, workload)
-    }
-
-
-def ratio(
-    measurements: Sequence[Measurement], workload: str, ours: str, theirs: str
-) -> Spread | None:
-    """Return our rate as a multiple of theirs, round by round; None without common rounds."""
-    left = of_rounds(measurements, ours, workload)
-    right = of_rounds(measurements, theirs, workload)
-    common = sorted(left.keys() & right.keys())
-    if not common:
-        return None
-    return Spread.of([left[number].rate / right[number].rate for number in common])
-
-
-def median_of(measurements: Sequence[Measurement], name: str) -> float | None:
-    """Return the median of one metric over the rounds; None if it is unknown."""
-    known = [value for one in measurements if (value := getattr(one, name)) is not None]
-    return statistics.median(known) if known else None
 
 
 # ------------------------------------------------------------------ the machine
@@ -147,7 +112,7 @@ def number(value: float | None, digits: int = 2) -> str:
 def save(directory: Path, name: str, facts: dict[str, Any], page: str) -> None:
     """Write `name`.json and `name`.md, and print the page."""
     directory.mkdir(parents=True, exist_ok=True)
-    text = json.dumps(facts, indent=1, ensure_ascii=False) + "\n"
+    text = json.dumps(facts, indent=1, ensure_ascii=False, default=asdict) + "\n"
     (directory / f"{name}.json").write_text(text, encoding="utf-8")
     (directory / f"{name}.md").write_text(page, encoding="utf-8")
     print(page)

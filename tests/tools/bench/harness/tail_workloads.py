@@ -6,6 +6,7 @@ import contextlib
 import os
 import shutil
 import socket
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,9 +15,8 @@ from typing import NamedTuple
 
 from tests.support.cluster.processes import ClusterNode
 from tests.support.cluster.wire import ReplyError, Wire, encode, split_address
-from tests.tools.bench.goals import take_snapshots
 from tests.tools.bench.harness.contenders import RaftKv
-from tests.tools.bench.harness.loads import KEY_PREFIX, VALUE_BYTES, Loader, Workload, fill
+from tests.tools.bench.harness.loads import KEY_PREFIX, VALUE_BYTES, bench_command, run_program
 
 LIMIT_S = 300.0
 # Pipeline depth for bulk writes.
@@ -94,10 +94,10 @@ class Works:
         with Wire(self._ours.address) as wire:
             held = wire.call("DBSIZE")
         if held < self._sizes.keys:
-            fill(self._ours, self._sizes.keys)
+            self._ours.fill(self._sizes.keys)
             self._cluster.wait_until_converged(LIMIT_S)
             # Finish the snapshots and segment deletions that the writes triggered.
-            take_snapshots(self._cluster)
+            self._snapshot()
 
     def wait_until_quiet(self) -> None:
         """Wait for snapshots that an earlier task triggered; they would distort the control run."""
@@ -114,11 +114,18 @@ class Works:
 
     def _write_log(self) -> None:
         """Write log entries for a snapshot to compact."""
-        fill(self._ours, self._sizes.away)
+        self._ours.fill(self._sizes.away)
 
     def _snapshot(self) -> None:
         """Take a snapshot on every node at once."""
-        take_snapshots(self._cluster)
+        with contextlib.ExitStack() as stack:
+            addresses = self._cluster.addresses
+            wires = [stack.enter_context(Wire(one, timeout_s=LIMIT_S)) for one in addresses]
+            for wire in wires:
+                wire.send(encode("RAFT", "SNAPSHOT"))
+            for wire in wires:
+                if not isinstance(reply := wire.read(), int):
+                    print(f"no snapshot at {wire.address}: {reply}", file=sys.stderr)
 
     def _wipe(self) -> None:
         """Stop a follower and delete its data."""
@@ -130,7 +137,7 @@ class Works:
         """Stop a follower and write while it is down."""
         self._node = self._cluster.followers()[0]
         self._node.kill()
-        fill(self._ours, self._sizes.away)
+        self._ours.fill(self._sizes.away)
 
     def _come_back(self) -> None:
         """Start the stopped node and wait until it has caught up."""
@@ -181,11 +188,9 @@ class Works:
 
     def _busy(self) -> None:
         """Send a fixed-rate load over many connections, with nine reads per write."""
-        workload = Workload(
-            name="busy", kind="mixed", clients=self._sizes.clients, keys=self._sizes.keys,
-            rate=self._busy_rate,
-        )  # fmt: skip
-        Loader(self._sizes.busy_s).of_bench(self._ours, workload, 1)
+        sizes = self._sizes
+        options = f"--clients {sizes.clients} --rate {self._busy_rate} --duration {sizes.busy_s}"
+        run_program(bench_command("mixed", self._ours.address, sizes.keys, options))
 
     def _add_user(self) -> None:
         """Create a user for the failed logins."""

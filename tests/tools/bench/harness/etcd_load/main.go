@@ -1,10 +1,9 @@
 // Loads etcd through its Go client and prints one line of JSON.
 //
 //	etcd_load -endpoints 127.0.0.1:2379,... -op put|range|fill [-clients 50] [-seconds 3]
-//	          [-keys 100000] [-value-bytes 100] [-rate 0]
+//	          [-keys 100000] [-value-bytes 100]
 //
-// A closed loop has one goroutine on each connection. With -rate, requests are due at
-// that rate whatever etcd does, and are measured from the time they were due. All
+// A closed loop has one goroutine on each connection. All
 // connections go to the leader, which is the fastest way to use etcd. Ranges are
 // linearizable, as they are by default. fill writes every key once, unmeasured.
 package main
@@ -27,7 +26,6 @@ import (
 
 const (
 	putsOfTransaction = 100
-	workersOfOpenLoop = 20 // on each connection
 	dialTimeout       = 5 * time.Second
 	requestTimeout    = 10 * time.Second
 )
@@ -39,7 +37,6 @@ var (
 	seconds    = flag.Float64("seconds", 3, "length of the run")
 	keys       = flag.Int("keys", 100000, "different keys")
 	valueBytes = flag.Int("value-bytes", 100, "size of a value")
-	rate       = flag.Float64("rate", 0, "requests a second of an open loop")
 )
 
 type summary struct {
@@ -125,59 +122,26 @@ func main() {
 	var results sync.Mutex
 	latencies := []float64{}
 	workers := sync.WaitGroup{}
-	each := 1
-	var due chan time.Time
-	if *rate > 0 {
-		each = workersOfOpenLoop
-		due = make(chan time.Time, int(*rate**seconds)+1)
-		go schedule(begin, due)
-	}
 	for number, client := range connections {
-		for worker := 0; worker < each; worker++ {
-			workers.Add(1)
-			go func(client *clientv3.Client, seed int64) {
-				defer workers.Done()
-				chance := rand.New(rand.NewSource(seed))
-				mine := make([]float64, 0, 100000)
-				for asked := next(due, end); !asked.IsZero(); asked = next(due, end) {
-					if ask(client, chance, value) != nil {
-						atomic.AddInt64(&failed, 1)
-						continue
-					}
-					mine = append(mine, float64(time.Since(asked).Nanoseconds())/1e6)
+		workers.Add(1)
+		go func(client *clientv3.Client, seed int64) {
+			defer workers.Done()
+			chance := rand.New(rand.NewSource(seed))
+			mine := make([]float64, 0, 100000)
+			for asked := time.Now(); asked.Before(end); asked = time.Now() {
+				if ask(client, chance, value) != nil {
+					atomic.AddInt64(&failed, 1)
+					continue
 				}
-				results.Lock()
-				latencies = append(latencies, mine...)
-				results.Unlock()
-			}(client, int64(number*each+worker))
-		}
+				mine = append(mine, float64(time.Since(asked).Nanoseconds())/1e6)
+			}
+			results.Lock()
+			latencies = append(latencies, mine...)
+			results.Unlock()
+		}(client, int64(number))
 	}
 	workers.Wait()
 	report(latencies, int(failed), time.Since(begin).Seconds())
-}
-
-// schedule hands out the times at which requests are due.
-func schedule(begin time.Time, due chan time.Time) {
-	count := int(*rate * *seconds)
-	for number := 0; number < count; number++ {
-		moment := begin.Add(time.Duration(float64(number) / *rate * 1e9))
-		if wait := time.Until(moment); wait > 0 {
-			time.Sleep(wait)
-		}
-		due <- moment
-	}
-	close(due)
-}
-
-// next returns when the next request was due, or the zero time at the end.
-func next(due chan time.Time, end time.Time) time.Time {
-	if due != nil {
-		return <-due
-	}
-	if now := time.Now(); now.Before(end) {
-		return now
-	}
-	return time.Time{}
 }
 
 func report(latencies []float64, failed int, took float64) {
