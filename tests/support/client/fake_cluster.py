@@ -1,6 +1,6 @@
 """A scripted cluster on three loopback ports, for tests of the client and the CLI.
 
-All nodes share one dict. A test can switch the leader, stop and start nodes, and script a node's
+All nodes share one store. A test can switch the leader, stop and start nodes, and script a node's
 response to the next data command (`act`). `executed` lists the executed commands, so a test can
 check that a write ran once or not at all.
 """
@@ -13,11 +13,18 @@ import socket
 import threading
 import time
 from collections import deque
+from collections.abc import Iterator, MutableMapping
 from typing import Any
 
 import hiredis
 
+from raftkv.errors import CommandError
+from raftkv.kv.store import KvStore
+from raftkv.resp import encoder
+from tests.support.client.store_driver import TABLE
 from tests.support.free_ports import free_port
+from tests.support.kv.commands import LIMITS
+from tests.support.kv.driver import apply
 
 Reply = Any
 
@@ -26,8 +33,14 @@ class Failing(Exception):
     """An error reply."""
 
 
+class Encoded(bytes):
+    """A reply that is RESP already."""
+
+
 def encode(value: Reply) -> bytes:
     """Encode a reply; maps as in RESP3."""
+    if isinstance(value, Encoded):
+        return value
     if value is None:
         return b"_\r\n"
     if isinstance(value, Failing):
@@ -156,10 +169,7 @@ class FakeNode:
         if cluster.leader is not self and not cluster.proxies:
             return encode(Failing(f"MOVED 0 {cluster.leader.address}"))
         with cluster.lock:
-            try:
-                reply = cluster.sessions.answer(self.name, request)
-            except Failing as failing:
-                reply = failing
+            reply = cluster.sessions.answer(self.name, request)
             if reply is NotImplemented:
                 reply = cluster.execute_here(self.name, request)
         return None if act == "drop after" else encode(reply)
@@ -227,16 +237,49 @@ class FakeSessions:
         return int(self.open.pop(int(words[0]), None) is not None)
 
 
+class Keys(MutableMapping[bytes, bytes]):
+    """A real store on the wall clock, whose strings a test reads and writes as in a dict."""
+
+    def __init__(self) -> None:
+        self._store = KvStore()
+        self._lock = threading.Lock()
+
+    def execute(self, *words: bytes) -> Any:
+        try:
+            if not hasattr(spec := TABLE.resolve(list(words)), "parse"):
+                return CommandError(f"ERR unknown command '{words[0].decode()}'")
+            command = spec.parse(list(words), LIMITS)
+        except CommandError as error:
+            return error
+        with self._lock:
+            return apply(self._store, [command], at_ms=time.time_ns() // 1_000_000)[0]
+
+    def __getitem__(self, key: bytes) -> bytes:
+        if (value := self.execute(b"GET", key)) is None:
+            raise KeyError(key)
+        return value
+
+    def __setitem__(self, key: bytes, value: bytes) -> None:
+        self.execute(b"SET", key, value)
+
+    def __delitem__(self, key: bytes) -> None:
+        if not self.execute(b"DEL", key):
+            raise KeyError(key)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.execute(b"KEYS", b"*"))
+
+    def __len__(self) -> int:
+        return self._store.key_count
+
+
 class FakeCluster:
-    """Three nodes with one dict; use as a context manager."""
+    """Three nodes with one store; use as a context manager."""
 
     def __init__(self, count: int = 3) -> None:
         self.nodes = [FakeNode(self, position) for position in range(count)]
         self.leader: FakeNode | None = self.nodes[0]
-        self.keys: dict[bytes, bytes] = {}
-        self.deadlines: dict[bytes, float] = {}
-        self.revision = 0
-        self.revisions: dict[bytes, tuple[bytes, int]] = {}
+        self.keys = Keys()
         self.executed: list[tuple[str, tuple[bytes, ...]]] = []
         self.sessions = FakeSessions(self)
         self.canned: dict[bytes, Reply] = {}
@@ -316,208 +359,20 @@ class FakeCluster:
     def execute_here(self, node: str, request: list[bytes]) -> Reply:
         """Execute a data command on a node, and record it."""
         self.executed.append((node, tuple(request)))
-        try:
-            return self.execute(request[0].upper(), request[1:])
-        except Failing as failing:
-            return failing
+        return self.execute(request[0].upper(), request[1:])
 
     def execute(self, name: bytes, arguments: list[bytes]) -> Reply:
-        """Run a data command on the shared dict."""
-        keys = self.keys
-        for key, deadline in list(self.deadlines.items()):
-            if deadline <= time.monotonic():
-                keys.pop(key, None)
-                del self.deadlines[key]
-        handler = getattr(self, "do_" + name.decode().lower(), None)
-        if handler is None:
-            raise Failing(f"ERR unknown command '{name.decode('utf-8', 'replace')}'")
-        return handler(*arguments)
-
-    def do_delex(self, key: bytes, *condition: bytes) -> Reply:
-        return self.do_del(key) if self.meets(key, list(condition)) else 0
-
-    def meets(self, key: bytes, condition: list[bytes]) -> bool:
-        """Whether the IFEQ and IFNE conditions hold."""
-        equal = not condition or self.keys.get(key) == condition[1]
-        return equal == (b"IFNE" not in condition)
-
-    def do_set(self, key: bytes, value: bytes, *options: bytes) -> Reply:
-        words = [option.upper() for option in options]
-        before = self.keys.get(key)
-        if words[:1] in ([b"IFEQ"], [b"IFNE"]) and not self.meets(key, list(options[:2])):
-            return None
-        if (b"NX" in words and before is not None) or (b"XX" in words and before is None):
-            return before if b"GET" in words else None
-        self.keys[key] = value
-        if b"KEEPTTL" not in words:
-            self.deadlines.pop(key, None)
-        for word, scale in ((b"EX", 1.0), (b"PX", 0.001)):
-            if word in words:
-                seconds = int(words[words.index(word) + 1]) * scale
-                self.deadlines[key] = time.monotonic() + seconds
-        return before if b"GET" in words else "OK"
-
-    def do_get(self, key: bytes) -> Reply:
-        return self.keys.get(key)
-
-    def do_getdel(self, key: bytes) -> Reply:
-        return self.keys.pop(key, None)
-
-    def do_del(self, *names: bytes) -> Reply:
-        return sum(self.keys.pop(key, None) is not None for key in names)
-
-    def do_exists(self, *names: bytes) -> Reply:
-        return sum(key in self.keys for key in names)
-
-    def do_mget(self, *names: bytes) -> Reply:
-        return [self.keys.get(key) for key in names]
-
-    def do_mset(self, *pairs: bytes) -> Reply:
-        self.keys.update(zip(pairs[::2], pairs[1::2], strict=True))
-        return "OK"
-
-    def do_incrby(self, key: bytes, amount: bytes) -> Reply:
-        try:
-            number = int(self.keys.get(key, b"0")) + int(amount)
-        except ValueError:
-            raise Failing("ERR value is not an integer or out of range") from None
-        self.keys[key] = b"%d" % number
-        return number
-
-    def do_incr(self, key: bytes) -> Reply:
-        return self.do_incrby(key, b"1")
-
-    def do_decrby(self, key: bytes, amount: bytes) -> Reply:
-        return self.do_incrby(key, b"%d" % -int(amount))
-
-    def do_decr(self, key: bytes) -> Reply:
-        return self.do_incrby(key, b"-1")
-
-    def do_incrbyfloat(self, key: bytes, amount: bytes) -> Reply:
-        number = float(self.keys.get(key, b"0")) + float(amount)
-        self.keys[key] = b"%.17g" % number
-        return self.keys[key]
-
-    def do_append(self, key: bytes, value: bytes) -> Reply:
-        self.keys[key] = self.keys.get(key, b"") + value
-        return len(self.keys[key])
-
-    def do_strlen(self, key: bytes) -> Reply:
-        return len(self.keys.get(key, b""))
-
-    def do_getrange(self, key: bytes, first: bytes, last: bytes) -> Reply:
-        value = self.keys.get(key, b"")
-        end = int(last) + 1 if int(last) >= 0 else len(value) + int(last) + 1
-        return value[int(first) : end]
-
-    def do_expire(self, key: bytes, seconds: bytes, *_: bytes) -> Reply:
-        if key not in self.keys:
-            return 0
-        self.deadlines[key] = time.monotonic() + int(seconds)
-        return 1
-
-    def do_ttl(self, key: bytes) -> Reply:
-        if key not in self.keys:
-            return -2
-        return round(self.deadlines[key] - time.monotonic()) if key in self.deadlines else -1
-
-    def do_pexpiretime(self, key: bytes) -> Reply:
-        return -1 if key in self.keys else -2
-
-    def do_persist(self, key: bytes) -> Reply:
-        return int(self.deadlines.pop(key, None) is not None)
-
-    def do_type(self, key: bytes) -> Reply:
-        return "string" if key in self.keys else "none"
-
-    def do_keys(self, pattern: bytes) -> Reply:
-        return [key for key in sorted(self.keys) if fnmatch.fnmatchcase(key, pattern)]
-
-    def do_scan(self, cursor: bytes, *options: bytes) -> Reply:
-        words = [option.upper() for option in options]
-        count = int(options[words.index(b"COUNT") + 1]) if b"COUNT" in words else 10
-        pattern = options[words.index(b"MATCH") + 1] if b"MATCH" in words else b"*"
-        names = sorted(self.keys)
-        first = int(cursor)
-        page = [key for key in names[first : first + count] if fnmatch.fnmatchcase(key, pattern)]
-        following = first + count if first + count < len(names) else 0
-        return [b"%d" % following, page]
-
-    def do_rename(self, source: bytes, target: bytes) -> Reply:
-        if source not in self.keys:
-            raise Failing("ERR no such key")
-        self.keys[target] = self.keys.pop(source)
-        return "OK"
-
-    def do_copy(self, source: bytes, target: bytes, *options: bytes) -> Reply:
-        if source not in self.keys or (target in self.keys and not options):
-            return 0
-        self.keys[target] = self.keys[source]
-        return 1
-
-    def do_dbsize(self) -> Reply:
-        return len(self.keys)
-
-    def do_flushall(self) -> Reply:
-        self.keys.clear()
-        return "OK"
-
-    def do_kv(self, subcommand: bytes, *words: bytes) -> Reply:
-        if subcommand.upper() == b"DBSIZE":
-            return 0
-        if subcommand.upper() == b"REVISIONS":
-            return [self.revision_of(key) for key in words]
-        if subcommand.upper() == b"RANGE":
-            return self.range_of(*words)
-        if subcommand.upper() == b"GET":
-            value = self.keys.get(words[0])
-            return None if value is None else [b"value", value, b"type", b"string"]
-        rest = list(words)
-        for _ in range(int(rest.pop(0))):
-            if self.revision_of(rest.pop(0)) != int(rest.pop(0)):
-                return None
-        replies = []
-        for _ in range(int(rest.pop(0))):
-            size = int(rest.pop(0))
-            request, rest = rest[:size], rest[size:]
-            try:
-                replies.append(self.execute(request[0].upper(), request[1:]))
-            except Failing as failing:
-                replies.append(failing)
-        return replies
-
-    def range_of(self, start: bytes, end: bytes, *words: bytes) -> Reply:
-        """Return one page of keys; REV is not validated."""
-        if start == b"PREFIX":
-            start, end = end, end + b"\xff"
-        flags = {b"KEYSONLY", b"COUNT"}
-        named = [word for word in words if word not in flags]
-        options = dict(zip(named[::2], named[1::2], strict=True))
-        first = max(start, options.get(b"FROM", b""))
-        keys = sorted(key for key in self.keys if key >= first and (not end or key < end))
-        if b"COUNT" in words:
-            return len(keys)
-        limit = int(options.get(b"LIMIT", 1000))
-        following = keys[limit] if len(keys) > limit else None
-        revision = int(options.get(b"REV", 99))
-        items: list[Reply] = [
-            key if b"KEYSONLY" in words else [key, self.keys[key], 1, 1, 1] for key in keys[:limit]
-        ]
-        return [b"revision", revision, b"more", 1, b"next", following, b"items", items]
-
-    def revision_of(self, key: bytes) -> int:
-        """Return a revision that changes whenever the value does."""
-        value = self.keys.get(key)
-        if value is None:
-            return 0
-        known = self.revisions.get(key)
-        if known is None or known[0] is not value:
-            self.revision += 1
-            self.revisions[key] = (value, self.revision)
-        return self.revisions[key][1]
-
-    def do_echo(self, message: bytes) -> Reply:
-        return message
-
-    def do_time(self) -> Reply:
-        return [b"1700000000", b"250000"]
+        """Run a data command on the shared store; keys are listed in sorted order."""
+        if name == b"ECHO":
+            return arguments[0]
+        if name == b"TIME":
+            return [b"1700000000", b"250000"]
+        if name == b"KEYS":
+            return sorted(self.keys.execute(name, *arguments))
+        if name == b"SCAN":
+            options = dict(zip(map(bytes.upper, arguments[1::2]), arguments[2::2], strict=True))
+            first = int(arguments[0])
+            end = first + int(options.get(b"COUNT", 10))
+            page = fnmatch.filter(sorted(self.keys)[first:end], options.get(b"MATCH", b"*"))
+            return [b"%d" % (end if end < len(self.keys) else 0), page]
+        return Encoded(encoder.encode(self.keys.execute(name, *arguments), 3))
