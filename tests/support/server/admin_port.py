@@ -29,6 +29,14 @@ from tests.support.server.harness import Node
 ELSEWHERE = {"X-Forwarded-For": "10.0.0.9"}
 
 
+def admin_server(port: int, **parts: Any) -> AdminServer:
+    """Return the admin server of a healthy leader without metrics."""
+    healthy = {"status": lambda: LEADER, "is_draining": lambda: False, "failure": lambda: ""}
+    return AdminServer(
+        address=f"127.0.0.1:{port}", version="1.2.3", metrics=bytes, **healthy, **parts
+    )
+
+
 class AdminPort:
     """The admin port of one node; `login` is a user and a password, if any."""
 
@@ -44,13 +52,8 @@ class AdminPort:
         )
         authenticator = AdminLogins(node.service)
         self.pages = LivePages(feed, names=tuple, origins=tuple, authenticator=authenticator)
-        self.server = AdminServer(
-            address=f"127.0.0.1:{self.port}",
-            version="1.2.3",
-            status=lambda: LEADER,
-            metrics=lambda: b"",
-            is_draining=lambda: False,
-            failure=lambda: "",
+        self.server = admin_server(
+            self.port,
             observer=node.observer,
             pages=self.pages,
             channels=Channels(

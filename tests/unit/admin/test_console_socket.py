@@ -12,11 +12,11 @@ import uvloop
 
 from raftkv.admin import console_socket
 from raftkv.admin.console_socket import CHANNELS_MAX, Channels
-from raftkv.admin.server import CONNECTIONS_MAX, AdminServer
+from raftkv.admin.server import CONNECTIONS_MAX
 from raftkv.admin.socket_transport import FRAME_BYTES_MAX, SocketTransport
 from raftkv.server.net import websocket_connection
 from tests.support.free_ports import free_port
-from tests.support.observe.statuses import LEADER
+from tests.support.server.admin_port import admin_server
 from tests.support.waiting import until
 
 ELSEWHERE = {"X-Forwarded-For": "10.0.0.9"}
@@ -66,16 +66,7 @@ class Served:
         self.channels = Channels(
             self, names=lambda: ["node1:7001"], pages=lambda: self.pages, observer=self
         )
-        self.server = AdminServer(
-            address=f"127.0.0.1:{self.port}",
-            version="1.2.3",
-            status=lambda: LEADER,
-            metrics=lambda: b"",
-            is_draining=lambda: False,
-            failure=lambda: "",
-            observer=self,
-            channels=self.channels,
-        )
+        self.server = admin_server(self.port, observer=self, channels=self.channels)
         self.session: aiohttp.ClientSession
         self.sockets: list[aiohttp.ClientWebSocketResponse] = []
 

@@ -17,12 +17,11 @@ from aiohttp import web
 from raftkv.admin import pages
 from raftkv.admin.feed import Feed
 from raftkv.admin.pages import LivePages
-from raftkv.admin.server import CONNECTIONS_MAX, AdminServer
+from raftkv.admin.server import CONNECTIONS_MAX
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
 from tests.support.observe.exchanges import Network
-from tests.support.observe.statuses import LEADER
-from tests.support.server.admin_port import raw_reply
+from tests.support.server.admin_port import admin_server, raw_reply
 from tests.support.waiting import until
 
 HTML = {"Accept": "text/html,*/*"}
@@ -44,16 +43,7 @@ class Served:
             self.feed, names=lambda: ["node1:7001"], origins=lambda: self.exchange.origins
         )
         self.port = free_port()
-        self.server = AdminServer(
-            address=f"127.0.0.1:{self.port}",
-            version="1.2.3",
-            status=lambda: LEADER,
-            metrics=lambda: b"",
-            is_draining=lambda: False,
-            failure=lambda: "",
-            observer=self.network,
-            pages=self.pages,
-        )
+        self.server = admin_server(self.port, observer=self.network, pages=self.pages)
         self.session: aiohttp.ClientSession
 
     def url(self, path: str) -> str:

@@ -36,9 +36,7 @@ def ask(cluster: Cluster, client: Client, line: str) -> None:
         ("ACL DELUSER default", "ERR The 'default' user cannot be removed"),
     ],
 )
-def test_acts_are_noted_with_what_came_of_them(line: str, result: str | None) -> None:
-    node = Node()
-    client = node.client()
+def test_acts_are_noted_with_what_came_of_them(line, result, node, client):
     assert client.ask("CLIENT SETNAME me") == b"OK"
     client.send(line)
     node.replica.turn()
@@ -52,9 +50,7 @@ def test_acts_are_noted_with_what_came_of_them(line: str, result: str | None) ->
     }  # fmt: skip
 
 
-def test_others_are_not_noted_and_stay_in_runs() -> None:
-    node = Node()
-    client = node.client()
+def test_others_are_not_noted_and_stay_in_runs(node, client):
     client.send(pipeline("SET a 1", "FLUSHALL", "SET b 1", "GET b"))
     for _ in "1234":
         node.replica.turn()
@@ -79,9 +75,7 @@ def test_through_another_node_only_that_of_the_client_notes_it() -> None:
     ]
 
 
-def test_inside_of_others() -> None:
-    node = Node()
-    client = node.client()
+def test_inside_of_others(node, client):
     client.ask("KV SESSION OPEN")
     assert client.ask("KV ONCE 1 1 1 FLUSHALL") == b"OK"
     client.send(pipeline("MULTI", "SET a 1", "FLUSHALL", "PUBLISH a b", "EXEC"))
@@ -136,9 +130,7 @@ def exec_of(*requests: str, watched: tuple[str, ...] = ()) -> list[str]:
     return words
 
 
-def test_transactions_as_libraries_write_them() -> None:
-    node = Node()
-    client = node.client()
+def test_transactions_as_libraries_write_them(node, client):
     client.ask("KV SESSION OPEN")
     assert client.ask(encode(*exec_of("SET a 1", "FlushAll", "KV FLUSHDB 3"))) == [b"OK"] * 3
     assert client.ask(encode("KV", "ONCE", "1", "1", "1", *exec_of("SWAPDB 0 1"))) == [b"OK"]
@@ -169,9 +161,7 @@ def test_of_both_branches_it_is_known_which_was_taken(name: str) -> None:
     ]
 
 
-def test_what_a_script_did_is_noted_once_it_has_taken_effect() -> None:
-    node = Node()
-    client = node.client()
+def test_what_a_script_did_is_noted_once_it_has_taken_effect(node, client):
     assert client.ask(encode("EVAL", "return redis.call('flushall', 'async')", "0")) == b"OK"
     assert client.ask(encode("EVAL", "return redis.call('SET', 'a', 'flushall')", "0")) == b"OK"
     acts = [fields for name, fields in node.observer.events if name == "audit"]
@@ -180,9 +170,7 @@ def test_what_a_script_did_is_noted_once_it_has_taken_effect() -> None:
     ]
 
 
-def test_no_other_act_can_be_inside_of_anything() -> None:
-    node = Node()
-    client = node.client()
+def test_no_other_act_can_be_inside_of_anything(node, client):
     acts = [one for one in standard_commands().all() if one.is_audited and not one.subcommands]
     for act in acts:
         name = act.name.replace("|", " ").upper()

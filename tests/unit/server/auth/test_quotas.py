@@ -26,9 +26,7 @@ def answers(client: Client, lines: list[str]) -> list[Any]:
     return client.replies()
 
 
-def test_without_limits_nobody_has_a_quota() -> None:
-    node = Node()
-    client = node.client()
+def test_without_limits_nobody_has_a_quota(client):
     assert answers(client, ["SET k v"] * 1000) == [b"OK"] * 1000
     assert (client.connection.quotas, client.transport.reading) == ((), True)
 
@@ -203,9 +201,7 @@ def test_buffers_of_one_user_make_room_among_themselves() -> None:
     assert node.service.statistics.connections_evicted == 1
 
 
-def test_limits_change_while_the_node_runs() -> None:
-    node = Node()
-    client = node.client()
+def test_limits_change_while_the_node_runs(node, client):
     assert client.ask("CONFIG GET user-*-max") == [
         *(b"user-clients-max", b"0"),
         *(b"user-buffer-bytes-max", b"0"),

@@ -37,9 +37,7 @@ class TestAtOnce:
         ask(node, "RPUSH l a b c", "ZADD z 1 x 2 y")
         assert ask(node, line) == [reply]
 
-    def test_scores_are_doubles_in_resp3(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_scores_are_doubles_in_resp3(self, node, client):
         client.send(pipeline("HELLO 3", "ZADD z 1.5 x", "BZPOPMIN z 0"))
         settle(node)
         assert client.replies()[-1] == [b"z", b"x", 1.5]
@@ -191,9 +189,7 @@ class TestWaiting:
         settle(node)
         assert (first.replies(), second.replies()) == ([b"1"], [[b"b", b"1"]])
 
-    def test_what_is_behind_on_the_connection_waits_too(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_what_is_behind_on_the_connection_waits_too(self, node, client):
         client.send(pipeline("SET a 1", "BLPOP l 0", "INCR a", "GET a"))
         settle(node)
         assert client.replies() == [b"OK"]
@@ -318,9 +314,7 @@ class TestEnd:
         settle(node)
         assert len(node.service.blocked) == 0
 
-    def test_the_end_of_a_connection_is_noticed_while_requests_wait_behind(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_the_end_of_a_connection_is_noticed_while_requests_wait_behind(self, node, client):
         client.send(pipeline("BLPOP l 0", "GET a"))
         settle(node)
         assert client.transport.reading
@@ -407,9 +401,7 @@ class TestLeadership:
         assert client.transport.closed
         assert len(node.service.blocked) == 0
 
-    def test_the_first_attempt_may_time_out_as_any_write(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_the_first_attempt_may_time_out_as_any_write(self, node, client):
         client.send("BLPOP l 0")
         node.replica.fail_all(TIMEOUT)
         assert client.replies() == ["UNKNOWN timeout"]

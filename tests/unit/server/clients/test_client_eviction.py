@@ -97,9 +97,7 @@ def test_the_rest_of_an_evicted_request_is_not_executed() -> None:
     assert other.replies() == [0]
 
 
-def test_without_a_limit_nobody_goes() -> None:
-    node = Node()
-    client = node.client()
+def test_without_a_limit_nobody_goes(node, client):
     assert client.ask("CONFIG GET maxmemory-clients") == [b"maxmemory-clients", b"%d" % (1 << 30)]
     assert client.ask("CONFIG SET maxmemory-clients 0") == b"OK"
     unfinished(client, 2_000_000)
@@ -123,18 +121,14 @@ def test_many_holders_are_added_up_now_and_then(monkeypatch: pytest.MonkeyPatch)
     assert node.service.clients.memory.held_bytes > before
 
 
-def test_a_client_that_leaves_holds_nothing() -> None:
-    node = Node()
-    client = node.client()
+def test_a_client_that_leaves_holds_nothing(node, client):
     unfinished(client, 100_000)
     client.lose()
     assert client.connection.held_bytes() == 0
     assert not node.service.clients.memory.holders
 
 
-def test_a_wait_keeps_nothing_but_its_own_request() -> None:
-    node = Node()
-    client = node.client()
+def test_a_wait_keeps_nothing_but_its_own_request(node, client):
     client.send(encode("SET", "large", b"x" * 500_000) + encode("BLPOP", "nokey", "0"))
     node.replica.turn()
     blocked = client.connection.stream.backlog.blocked
@@ -142,9 +136,7 @@ def test_a_wait_keeps_nothing_but_its_own_request() -> None:
     assert blocked.requests == [[b"BLPOP", b"nokey", b"0"]]
 
 
-def test_long_names_and_keys_that_are_waited_for_count() -> None:
-    node = Node()
-    client = node.client()
+def test_long_names_and_keys_that_are_waited_for_count(node, client):
     assert client.ask(encode("CLIENT", "SETNAME", "n" * 100_000)) == b"OK"
     node.wait(50)
     assert node.service.clients.memory.held_bytes == 100_000

@@ -34,11 +34,6 @@ def selected(node: Node, database: int) -> Client:
     return client
 
 
-@pytest.fixture
-def node() -> Node:
-    return Node()
-
-
 def test_each_database_has_its_own_keys(node: Node) -> None:
     zero, three, five = node.client(), selected(node, 3), selected(node, 5)
     for number, client in enumerate((zero, three, five)):

@@ -34,9 +34,7 @@ def settle(cluster: Cluster) -> None:
 
 
 class TestQueueing:
-    def test_a_transaction_is_one_command_of_the_log(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_transaction_is_one_command_of_the_log(self, node, client):
         assert ask(client, "MULTI", "SET a 1", "INCR a", "GET a", "EXEC") == [
             *(b"OK", QUEUED, QUEUED, QUEUED),
             [b"OK", 2, b"2"],
@@ -44,17 +42,13 @@ class TestQueueing:
         assert node.shared.store.applied_index == 1
         assert node.shared.store.revision == 1
 
-    def test_nothing_is_executed_before_exec(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_nothing_is_executed_before_exec(self, node, client):
         assert ask(client, "MULTI", "SET a 1") == [b"OK", QUEUED]
         assert node.client().ask("GET a") is None
         assert ask(client, "DISCARD", "GET a") == [b"OK", None]
 
     @pytest.mark.parametrize("byte_by_byte", [False, True])
-    def test_commands_before_and_behind_keep_their_order(self, byte_by_byte: bool) -> None:
-        node = Node()
-        client = node.client()
+    def test_commands_before_and_behind_keep_their_order(self, byte_by_byte, node, client):
         lines = ("SET a 1", "MULTI", "INCR a", "EXEC", "INCR a", "GET a", "MULTI", "GET a", "EXEC")
         data = pipeline(*lines)
         for at in range(0, len(data), 1 if byte_by_byte else len(data)):
@@ -63,9 +57,7 @@ class TestQueueing:
             node.replica.turn()
         assert client.replies() == [*(b"OK", b"OK", QUEUED, [2], 3, b"3", b"OK", QUEUED, [b"3"])]
 
-    def test_many_queued_commands_take_one_pass(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_many_queued_commands_take_one_pass(self, client):
         replies = ask(client, "MULTI", *["INCR n"] * 3000, "EXEC", turns=12)
         assert replies[-1] == list(range(1, 3001))
 
@@ -84,9 +76,7 @@ class TestQueueing:
             ("KV TXN 0 0 0", NOT_INSIDE),
         ],
     )
-    def test_what_is_refused_at_once_aborts_exec(self, line: str, reply: str) -> None:
-        node = Node()
-        client = node.client()
+    def test_what_is_refused_at_once_aborts_exec(self, line, reply, node, client):
         assert ask(client, "MULTI", "SET a 1", line, "SET b 1", "EXEC", "GET a") == [
             *(b"OK", QUEUED, reply, QUEUED, ABORTED, None)
         ]
@@ -141,9 +131,7 @@ class TestQueueing:
             b"OK",
         ]
 
-    def test_quit_and_reset_are_carried_out_at_once(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_quit_and_reset_are_carried_out_at_once(self, node, client):
         assert ask(client, "MULTI", "SET a 1", "RESET", "EXEC") == [
             *(b"OK", QUEUED, b"RESET", "ERR EXEC without MULTI")
         ]
@@ -264,33 +252,25 @@ class TestWatch:
         client = Node().client()
         assert ask(client, "WATCH a", "SET a 1", "MULTI", "EXEC", turns=8)[-1] is None
 
-    def test_the_first_watch_of_a_key_counts(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_the_first_watch_of_a_key_counts(self, node, client):
         ask(client, "WATCH a")
         node.client().ask("SET a 1")
         assert ask(client, "WATCH a", "MULTI", "EXEC")[-1] is None
 
     @pytest.mark.parametrize("ends", [("UNWATCH",), ("MULTI", "DISCARD"), ("RESET",)])
-    def test_what_ends_watching(self, ends: tuple[str, ...]) -> None:
-        node = Node()
-        client = node.client()
+    def test_what_ends_watching(self, ends, node, client):
         ask(client, "WATCH a")
         node.client().ask("SET a 1")
         assert ask(client, *ends, "MULTI", "GET a", "EXEC")[-1] == [b"1"]
         assert node.service.memory_budget.used_bytes == 0
 
-    def test_it_waits_for_writes_before_it_and_all_behind_waits_for_it(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_it_waits_for_writes_before_it_and_all_behind_waits_for_it(self, node, client):
         client.send(pipeline("SET a 1", "WATCH a", "MULTI", "INCR a", "EXEC"))
         for _ in range(6):
             node.replica.turn()
         assert client.replies() == [b"OK", b"OK", b"OK", QUEUED, [2]]
 
-    def test_an_expired_key_has_changed(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_an_expired_key_has_changed(self, node, client):
         ask(client, "SET a 1 PX 1000", "WATCH a")
         node.clock.advance(1001)
         assert ask(client, "MULTI", "SET b 1", "EXEC")[-1] is None
@@ -309,9 +289,7 @@ class TestWatch:
         client.send("GET a")
         assert client.replies() == [None]
 
-    def test_a_failure_of_the_read_leaves_nothing_watched(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_failure_of_the_read_leaves_nothing_watched(self, node, client):
         client.send("WATCH a")
         node.replica.fail_all(DISCARDED)
         assert client.connection.transaction.watched == {}
@@ -436,9 +414,7 @@ class TestFollower:
 
 
 class TestOutcomes:
-    def test_an_unknown_exec_ends_the_stream(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_an_unknown_exec_ends_the_stream(self, node, client):
         client.send(pipeline("MULTI", "SET a 1", "EXEC"))
         node.replica.fail_all(TIMEOUT)
         assert client.replies() == [b"OK", QUEUED, "UNKNOWN timeout"]
@@ -584,9 +560,7 @@ def test_a_transaction_that_grows_beyond_an_entry_is_refused() -> None:
     assert reply.startswith("ERR transaction exceeds the maximum log entry size (8192 bytes): see")
 
 
-def test_errors_without_text_of_utf8_do_not_leave_the_log_unreadable() -> None:
-    node = Node()
-    client = node.client()
+def test_errors_without_text_of_utf8_do_not_leave_the_log_unreadable(node, client):
     client.send(encode("KV", "EXEC", "0", "1", "3", "GETEX", b"k", b"\xff\xfe"))
     node.replica.turn()
     assert client.replies() == [["ERR syntax error"]]

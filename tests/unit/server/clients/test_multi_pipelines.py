@@ -14,18 +14,14 @@ LINES = [
 ]
 
 
-def test_all_replies_of_a_transaction_share_one_write():
-    node = Node()
-    client = node.client()
+def test_all_replies_of_a_transaction_share_one_write(node, client):
     client.send(pipeline("MULTI", "INCR a", "INCR a", "EXEC"))
     node.replica.turn()
     assert client.replies() == [b"OK", b"QUEUED", b"QUEUED", [1, 2]]
     assert client.transport.writes == 1
 
 
-def test_replies_that_the_client_may_be_waiting_for_are_not_deferred():
-    node = Node()
-    client = node.client()
+def test_replies_that_the_client_may_be_waiting_for_are_not_deferred(node, client):
     client.send(pipeline("MULTI", "INCR a"))
     assert client.replies() == [b"OK", b"QUEUED"]
     assert client.ask("EXEC") == [1]

@@ -72,9 +72,7 @@ def test_reports_alone_need_no_leader_and_are_limited():
     assert (f"at most {REPORTS_MAX} INFO" in refusal, reply) == (True, ABORTED)
 
 
-def test_a_client_may_leave_before_its_reports_are_filled_in():
-    node = Node()
-    client = node.client()
+def test_a_client_may_leave_before_its_reports_are_filled_in(node, client):
     client.send(pipeline("MULTI", "SET a 1", "INFO all", "EXEC"))
     client.lose()
     assert node.client().ask("INCR a") == 2

@@ -92,9 +92,7 @@ BAD_INPUT = [
 
 
 @pytest.mark.parametrize(("line", "reply"), BAD_INPUT, ids=[line for line, _ in BAD_INPUT])
-def test_bad_input_is_refused_and_changes_nothing(line: str, reply: str) -> None:
-    node = Node()
-    client = node.client()
+def test_bad_input_is_refused_and_changes_nothing(line, reply, node, client):
     assert client.ask(line) == reply
     assert node.shared.store.revision == 0
     assert client.ask("KV SESSION OPEN") == 1
@@ -278,9 +276,7 @@ def test_session_commands_are_rejected_in_multi() -> None:
     assert reply == "ERR Command not allowed inside a transaction"
 
 
-def test_pipelined_kv_once_is_one_run() -> None:
-    node = Node()
-    client = node.client()
+def test_pipelined_kv_once_is_one_run(node, client):
     client.ask("KV SESSION OPEN")
     client.send(pipeline("KV ONCE 1 1 1 INCR n", "KV ONCE 1 2 1 INCR n", "GET n", "INCR n"))
     node.replica.turn()
@@ -325,9 +321,7 @@ class TestRouting:
         assert leader.ask("GET n") is None
 
     @pytest.mark.parametrize("failure", [TIMEOUT, DISCARDED])
-    def test_failures_are_reported_as_for_any_write(self, failure: object) -> None:
-        node = Node()
-        client = node.client()
+    def test_failures_are_reported_as_for_any_write(self, failure, node, client):
         client.send("KV ONCE 1 1 1 INCR n")
         node.replica.fail_all(failure)  # type: ignore[arg-type]
         (reply,) = client.replies()

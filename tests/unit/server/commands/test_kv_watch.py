@@ -57,9 +57,7 @@ class TestWatching:
              [[b"delete", b"user:1", None, None, 0, 0, 0, b"eve"]]],
         ]  # fmt: skip
 
-    def test_changes_come_as_messages_in_resp2(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_changes_come_as_messages_in_resp2(self, node, client):
         assert client.ask("KV WATCH KEY k") == [b"watch", 1, b"revision", 0]
         assert client.ask("GET k").startswith("ERR Can't execute 'get'")
         put(node, "RPUSH k a b")
@@ -265,9 +263,7 @@ class TestCompaction:
 
 
 class TestKeyspaceNotifications:
-    def test_off_by_default(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_off_by_default(self, client):
         assert client.ask("CONFIG GET notify-keyspace-events") == [b"notify-keyspace-events", b""]
         for flags, shown in (("KEA", b"AKE"), ("g$lshzxetdK", b"AK"), ("xE", b"xE"), ("n", b"n")):
             assert client.ask(f"CONFIG SET notify-keyspace-events {flags}") == b"OK"
@@ -318,9 +314,7 @@ class TestKeyspaceNotifications:
             [b"pmessage", b"*", b"__keyevent@0__:set", b"j"],
         ]
 
-    def test_enabling_sends_no_earlier_events(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_enabling_sends_no_earlier_events(self, node, client):
         client.send(pipeline("PSUBSCRIBE *"))
         client.replies()
         put(node, "SET a 1")

@@ -204,9 +204,7 @@ class TestConfig:
         }
         assert client.ask("CONFIG GET nope") == []
 
-    def test_set_mutable_parameters(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_set_mutable_parameters(self, node, client):
         assert client.ask("CONFIG SET maxclients 1 timeout 5") == b"OK"
         assert node.client().transport.closed
         assert client.ask("CONFIG GET timeout") == [b"timeout", b"5"]
@@ -228,9 +226,7 @@ class TestConfig:
         assert client.ask(f"CONFIG SET {line}") == prefix + text
         assert client.ask("CONFIG GET timeout") == [b"timeout", b"0"]
 
-    def test_resetstat(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_resetstat(self, node, client):
         client.ask("GET a")
         assert client.ask("CONFIG RESETSTAT") == b"OK"
         assert node.service.statistics.connections_accepted == 0
@@ -246,9 +242,7 @@ class TestInfo:
         client.ask("PERSIST b")
         assert lines(client.ask("INFO keyspace"))["db0"] == "keys=3,expires=1,avg_ttl=100000"
 
-    def test_keyspace_hits_and_misses(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_keyspace_hits_and_misses(self, node, client):
         for line in ("SET a 1", "HSET h f v"):
             client.ask(line)
         reads = {
@@ -270,9 +264,7 @@ class TestInfo:
         fields = lines(client.ask("INFO stats"))
         assert (fields["keyspace_hits"], fields["keyspace_misses"]) == ("2", "1")
 
-    def test_fields_used_by_dashboards(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_fields_used_by_dashboards(self, node, client):
         node.replica.saving = SnapshotStats(
             in_progress=True, saved_ms=1_700_000_000_123, duration_ms=2500, changes=7, failed=True
         )
@@ -287,9 +279,7 @@ class TestInfo:
         assert expected.items() <= fields.items()
         assert int(fields["total_system_memory"]) > int(fields["used_memory"])
 
-    def test_rates_are_those_of_the_last_second(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_rates_are_those_of_the_last_second(self, node, client):
         node.wait(1000)
         for _ in range(50):
             client.ask("SET a 1")
@@ -300,9 +290,7 @@ class TestInfo:
         node.wait(2000)
         assert lines(client.ask("INFO stats"))["instantaneous_ops_per_sec"] == "0"
 
-    def test_default_sections_have_what_clients_read(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_default_sections_have_what_clients_read(self, client):
         client.ask("SET a 1")
         text = client.ask("INFO")
         fields = lines(text)
@@ -498,9 +486,7 @@ class TestRaft:
         _, second, third = client.ask("RAFT MEMBERS")
         assert b"match_index" not in {**second, **third}
 
-    def test_transfer_is_handed_to_the_replica(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_transfer_is_handed_to_the_replica(self, node, client):
         client.send(b"RAFT TRANSFER n2\r\n")
         target, slot = node.replica.transfers.pop()
         assert target == "n2"
@@ -512,9 +498,7 @@ class TestRaft:
         expected = "ERR wrong number of arguments for 'raft|transfer' command"
         assert client.ask("RAFT TRANSFER a b") == expected
 
-    def test_a_member_change_is_handed_to_the_replica(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_member_change_is_handed_to_the_replica(self, node, client):
         client.send(b"RAFT MEMBER add n4 h4:7001 h4:7101\r\n")
         change, slot = node.replica.changes.pop()
         assert (change.kind, change.node, change.client, change.peer) == (

@@ -119,9 +119,7 @@ class TestPause:
         node.replica.turn()
         assert client.replies() == [b"QUEUED", [b"OK"]]
 
-    def test_a_draining_node_replies_to_paused_requests(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_draining_node_replies_to_paused_requests(self, node, client):
         node.client().ask("CLIENT PAUSE 100000")
         client.send("SET a 1")
         client.connection.service.drain()

@@ -73,9 +73,7 @@ def test_the_client_that_hammers_comes_first_with_its_key():
     assert list(keys(top(viewer, "RAFT TOP 1"))) == [(0, b"hot")]
 
 
-def test_no_request_is_looked_at_before_the_first_viewer_or_after_the_last():
-    node = Node()
-    client = node.client()
+def test_no_request_is_looked_at_before_the_first_viewer_or_after_the_last(node, client):
     assert not is_hooked(client)
     first, second = watching(node), watching(node)
     later = node.client()
@@ -164,9 +162,7 @@ def test_the_keys_of_each_kind_of_request(data, expected):
     assert keys(measured(viewer)) == expected
 
 
-def test_a_database_that_was_selected_earlier_and_a_mistyped_password():
-    node = Node()
-    client = node.client()
+def test_a_database_that_was_selected_earlier_and_a_mistyped_password(node, client):
     run(client, "SELECT 5")
     viewer = watching(node)
     assert run(client, pipeline("SET a 1", "GET a", "hunter2"))[:2] == [b"OK", b"1"]

@@ -3,12 +3,7 @@
 import pytest
 
 from raftkv.server.diagnostics.traces import STEPS_MAX
-from tests.support.server.harness import Node, pipeline
-
-
-@pytest.fixture
-def node():
-    return Node()
+from tests.support.server.harness import pipeline
 
 
 @pytest.fixture

@@ -161,9 +161,7 @@ class TestReadonly:
         client.send(pipeline("READONLY", "GET a"))
         assert client.replies() == [b"OK", None]
 
-    def test_on_the_leader_reads_stay_linearizable(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_on_the_leader_reads_stay_linearizable(self, node, client):
         client.send(pipeline("READONLY", "GET a"))
         assert node.replica.asked == [("read", [(3, b"a")])]
 
@@ -325,9 +323,7 @@ class TestDeadline:
         node.replica.turn()
         assert client.replies() == [b"OK"]
 
-    def test_the_wait_before_a_refusal_counts(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_the_wait_before_a_refusal_counts(self, node, client):
         client.send("GET a")
         node.wait(1500)
         node.replica.lead(None)
@@ -355,9 +351,7 @@ class TestDeadline:
 class TestNotLeaderFailure:
     """The replica refuses a run: it was certainly not proposed."""
 
-    def test_is_redirected_when_the_new_leader_is_known(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_is_redirected_when_the_new_leader_is_known(self, node, client):
         client.send(pipeline("SET a 1", "SET b 1"))
         node.replica.is_leader = False
         node.replica.leader = node.replica.configuration.member("n3")
@@ -367,9 +361,7 @@ class TestNotLeaderFailure:
             f"MOVED {key_slot(b'b')} 127.0.0.1:7003",
         ]
 
-    def test_is_held_when_no_leader_is_known(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_is_held_when_no_leader_is_known(self, node, client):
         client.send("SET a 1")
         node.replica.is_leader = node.replica.has_leader = False
         node.replica.fail_all(NOT_LEADER)
@@ -377,9 +369,7 @@ class TestNotLeaderFailure:
         node.replica.lead("n3")
         assert client.replies() == [f"MOVED {key_slot(b'a')} 127.0.0.1:7003"]
 
-    def test_later_runs_of_the_pipeline_keep_their_order(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_later_runs_of_the_pipeline_keep_their_order(self, node, client):
         client.send("SET a 1")
         client.send("SET a 2")
         node.replica.is_leader = node.replica.has_leader = False
@@ -389,9 +379,7 @@ class TestNotLeaderFailure:
         assert client.replies() == [b"OK", b"OK"]
         assert node.shared.store.execute((3, b"a")) == b"2"
 
-    def test_is_refused_when_a_later_command_was_carried_out(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_is_refused_when_a_later_command_was_carried_out(self, node, client):
         client.send("SET a 1")
         client.send("SET a 2")
         (_, first), second = node.replica.proposed
@@ -402,17 +390,13 @@ class TestNotLeaderFailure:
         node.replica.turn()
         assert client.replies() == ["NOTAPPLIED not leader", b"OK"]
 
-    def test_is_refused_in_front_of_a_local_reply(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_is_refused_in_front_of_a_local_reply(self, node, client):
         client.send(pipeline("SET a 1", "CLIENT SETNAME a"))
         node.replica.is_leader = node.replica.has_leader = False
         node.replica.fail_all(NOT_LEADER)
         assert client.replies() == ["NOTAPPLIED not leader", b"OK"]
 
-    def test_of_a_sliced_read(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_of_a_sliced_read(self, node, client):
         client.send(pipeline("KEYS *", "GET a"))
         node.replica.is_leader = False
         node.replica.leader = node.replica.configuration.member("n3")
@@ -434,9 +418,7 @@ class TestStepDown:
         assert not reading.transport.closed
         assert not proxied.transport.closed
 
-    def test_after_what_can_be_answered(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_after_what_can_be_answered(self, node, client):
         client.send(pipeline("SET a 1"))
         node.replica.lead("n2")
         assert not client.transport.closed
@@ -445,9 +427,7 @@ class TestStepDown:
         assert client.replies() == ["UNKNOWN leadership lost"]
         assert client.transport.closed
 
-    def test_a_held_read_is_redirected_first(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_held_read_is_redirected_first(self, node, client):
         client.send("GET a")
         node.replica.lead(None)
         node.replica.fail_all(NOT_LEADER)
@@ -456,9 +436,7 @@ class TestStepDown:
         assert client.replies() == [f"MOVED {key_slot(b'a')} 127.0.0.1:7002"]
         assert client.transport.closed
 
-    def test_a_held_read_is_refused_in_time(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_held_read_is_refused_in_time(self, node, client):
         client.send("GET a")
         node.replica.lead(None)
         node.replica.fail_all(NOT_LEADER)

@@ -95,9 +95,7 @@ def test_what_info_and_config_say() -> None:
     assert config[4:6] == [b"maxmemory-policy", b"noeviction"]
 
 
-def test_a_client_that_waits_to_move_is_refused_when_its_turn_comes() -> None:
-    node = Node()
-    client = node.client()
+def test_a_client_that_waits_to_move_is_refused_when_its_turn_comes(node, client):
     client.send("BLMOVE l m LEFT LEFT 0")
     node.replica.turn()
     ask(node, "RPUSH l x")[:0]

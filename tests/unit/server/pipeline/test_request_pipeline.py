@@ -44,9 +44,7 @@ def kinds(node: Node) -> list[tuple[str, int]]:
 
 
 class TestRuns:
-    def test_consecutive_writes_are_one_run_and_one_write_to_the_socket(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_consecutive_writes_are_one_run_and_one_write_to_the_socket(self, node, client):
         client.send(pipeline("SET a 1", "SET b 2", "INCR a", "DEL b"))
         assert kinds(node) == [("propose", 4)]
         assert client.transport.writes == 0
@@ -84,25 +82,19 @@ class TestRuns:
             replies += answered
         assert replies == [b"OK"] * 4 + [b"1"] * 4
 
-    def test_consecutive_reads_are_one_run(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_consecutive_reads_are_one_run(self, node, client):
         client.send(pipeline("GET a", "EXISTS a", "TTL a"))
         assert kinds(node) == [("read", 3)]
         node.replica.turn()
         assert client.replies() == [None, 0, -2]
 
-    def test_a_read_behind_own_writes_of_the_chunk_goes_through_the_log(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_read_behind_own_writes_of_the_chunk_goes_through_the_log(self, node, client):
         client.send(pipeline("SET a 1", "GET a", "SET a 2", "GET a"))
         assert kinds(node) == [("propose", 4)]
         node.replica.turn()
         assert client.replies() == [b"OK", b"1", b"OK", b"2"]
 
-    def test_a_read_behind_own_unapplied_writes_goes_through_the_log(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_read_behind_own_unapplied_writes_goes_through_the_log(self, node, client):
         client.send("SET a 1")
         client.send("GET a")
         assert kinds(node) == [("propose", 1), ("propose", 1)]
@@ -117,17 +109,13 @@ class TestRuns:
         node.client().send("GET a")
         assert kinds(node) == [("propose", 1), ("read", 1)]
 
-    def test_a_few_reads_before_a_write_of_the_chunk_join_its_run(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_few_reads_before_a_write_of_the_chunk_join_its_run(self, node, client):
         client.send(pipeline("GET a", "GET a", "SET a 1", "GET a"))
         assert kinds(node) == [("propose", 4)]
         node.replica.turn()
         assert client.replies() == [None, None, b"OK", b"1"]
 
-    def test_many_reads_before_a_write_are_read_and_the_write_waits(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_many_reads_before_a_write_are_read_and_the_write_waits(self, node, client):
         client.send(pipeline(*["GET a"] * 65, "SET a 1", "GET a"))
         assert kinds(node) == [("read", 65)]
         assert not client.transport.reading
@@ -138,9 +126,7 @@ class TestRuns:
         node.replica.turn()
         assert client.replies() == [b"OK", b"1"]
 
-    def test_a_write_behind_unanswered_reads_waits_for_them(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_write_behind_unanswered_reads_waits_for_them(self, node, client):
         client.send("GET a")
         client.send("SET a 1")
         client.send("GET a")
@@ -156,9 +142,7 @@ class TestRuns:
         assert client.ask("gEt a") == b"1"
         assert client.ask("oBJECT encoding a") == b"int"
 
-    def test_counts_of_calls(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_counts_of_calls(self, node, client):
         client.send(pipeline("SET a 1", "set a 1", "Set a 1", "GET", "PING"))
         node.replica.turn()
         table = node.service.context.table
@@ -168,9 +152,7 @@ class TestRuns:
 
 
 class TestLocalReplies:
-    def test_take_their_place_in_order(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_take_their_place_in_order(self, node, client):
         client.send(pipeline("PING", "SET a 1", "PING", "GET a", "NOPE", "ECHO x"))
         assert client.replies() == [b"PONG"]
         node.replica.turn()
@@ -193,9 +175,7 @@ class TestLocalReplies:
         assert client.replies() == [b"OK", *[b"PONG"] * 50]
         assert client.transport.reading
 
-    def test_wait_within_limits_of_bytes(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_wait_within_limits_of_bytes(self, node, client):
         client.send("SET a 1")
         big = b"x" * 400_000
         for _ in range(5):
@@ -205,9 +185,7 @@ class TestLocalReplies:
         node.replica.turn()
         assert client.replies() == [b"OK", *[big] * 5]
 
-    def test_errors_of_the_parsers_do_not_stop_the_pipeline(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_errors_of_the_parsers_do_not_stop_the_pipeline(self, node, client):
         client.send(pipeline("SET a 1", "SET a 1 NOPE", "SET a 2", "INCRBY a x", "GET a"))
         node.replica.turn()
         assert client.replies() == [
@@ -221,9 +199,7 @@ class TestLocalReplies:
 
 
 class TestProtocolVersions:
-    def test_replies_use_the_version_at_the_time_of_the_request(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_replies_use_the_version_at_the_time_of_the_request(self, node, client):
         client.send(pipeline("GET a", "HELLO 3", "GET a", "HELLO 2", "GET a"))
         node.replica.turn()
         written = bytes(client.transport.written)
@@ -233,9 +209,7 @@ class TestProtocolVersions:
 
 
 class TestSliced:
-    def test_waits_for_what_is_before_and_holds_up_what_is_behind(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_waits_for_what_is_before_and_holds_up_what_is_behind(self, node, client):
         client.send(pipeline("SET a 1", "KEYS *", "SET b 1", "GET b"))
         assert kinds(node) == [("propose", 1)]
         node.replica.turn()
@@ -245,9 +219,7 @@ class TestSliced:
         node.replica.turn()
         assert client.replies() == [b"OK", [b"a"], b"OK", b"1"]
 
-    def test_many_in_a_row_with_answers_at_once_do_not_recurse(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_many_in_a_row_with_answers_at_once_do_not_recurse(self, node, client):
         replica = node.replica
 
         def answer_at_once(command, slot, *, linearizable):  # type: ignore[no-untyped-def]
@@ -259,9 +231,7 @@ class TestSliced:
             replica.end_turn()
         assert client.replies() == [[]] * 3000
 
-    def test_snapshot_holds_up_what_is_behind(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_snapshot_holds_up_what_is_behind(self, node, client):
         client.send(pipeline("RAFT SNAPSHOT", "PING"))
         assert client.replies() == []
         node.replica.turn()
@@ -286,9 +256,7 @@ class TestStaleReads:
         client.send("GET a")
         assert client.replies() == [b"1"]
 
-    def test_are_chosen_for_a_connection(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_are_chosen_for_a_connection(self, node, client):
         assert client.ask("RAFT READS stale") == b"OK"
         client.send("GET a")
         assert client.replies() == [None]
@@ -318,9 +286,7 @@ class TestBackPressure:
         assert kinds(node) == [("propose", 100)] * 10
         assert client.transport.reading
 
-    def test_ten_thousand_tiny_requests(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_ten_thousand_tiny_requests(self, node, client):
         client.send(pipeline(*["PING", "INCR n"] * 5000))
         while not client.transport.reading:
             node.replica.turn()
@@ -329,9 +295,7 @@ class TestBackPressure:
         assert len(replies) == 10_000
         assert replies[-2:] == [b"PONG", 5000]
 
-    def test_a_replica_that_does_not_accept_stops_reading(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_replica_that_does_not_accept_stops_reading(self, node, client):
         node.replica.accept(False)
         assert not client.transport.reading
         late = node.client()
@@ -340,9 +304,7 @@ class TestBackPressure:
         assert client.transport.reading
         assert late.transport.reading
 
-    def test_a_slow_reader_is_not_read(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_slow_reader_is_not_read(self, client):
         client.connection.pause_writing()
         assert not client.transport.reading
         client.connection.resume_writing()
@@ -465,9 +427,7 @@ DEFINITE = {
 
 class TestFailures:
     @pytest.mark.parametrize(("failure", "text"), DEFINITE.items(), ids=DEFINITE.values())
-    def test_definite_ones_go_on(self, failure: Failure, text: str) -> None:
-        node = Node()
-        client = node.client()
+    def test_definite_ones_go_on(self, failure, text, node, client):
         client.send(pipeline("SET a 1", "SET b 1"))
         node.replica.fail_all(failure)
         assert client.replies() == [text, text]
@@ -487,9 +447,7 @@ class TestFailures:
         assert client.transport.closed
         assert node.shared.store.key_count == 0
 
-    def test_runs_already_proposed_behind_an_unknown_one_get_their_own_outcome(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_runs_already_proposed_behind_an_unknown_one_get_their_own_outcome(self, node, client):
         client.send("SET a 1")
         client.send("SET b 1")
         (_, first), second = node.replica.proposed
@@ -524,9 +482,7 @@ class TestFailures:
         assert client.transport.aborted
         assert other.replies() == [None]
 
-    def test_answers_for_a_connection_that_is_gone_are_dropped(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_answers_for_a_connection_that_is_gone_are_dropped(self, node, client):
         client.send(pipeline("SET a 1", "KEYS *", "SET b 1"))
         client.lose()
         node.replica.turn()
@@ -557,9 +513,7 @@ class TestFailures:
 
 
 class TestClosing:
-    def test_quit_answers_what_is_before_and_drops_what_is_behind(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_quit_answers_what_is_before_and_drops_what_is_behind(self, node, client):
         client.send(pipeline("SET a 1", "QUIT", "SET b 1"))
         client.send("SET c 1")
         assert not client.transport.closed
@@ -568,9 +522,7 @@ class TestClosing:
         assert client.transport.closed
         assert node.shared.store.key_count == 1
 
-    def test_half_closed_is_answered_first(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_half_closed_is_answered_first(self, node, client):
         client.send(pipeline("GET a", "SET a 1", *["GET a"] * 2))
         assert client.connection.eof_received() is True
         node.replica.turn()
@@ -578,9 +530,7 @@ class TestClosing:
         assert client.replies() == [None, b"OK", b"1", b"1"]
         assert client.transport.closed
 
-    def test_half_closed_without_requests_is_closed(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_half_closed_without_requests_is_closed(self, node, client):
         client.connection.eof_received()
         node.wait(50)
         assert client.transport.closed
@@ -622,9 +572,7 @@ class TestClosing:
             taken += 1
         assert taken == 2 + LEFT_MAX
 
-    def test_protocol_error_is_answered_in_order_and_closes(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_protocol_error_is_answered_in_order_and_closes(self, node, client):
         client.send(
             pipeline("SET a 1", "KEYS *", "GET a") + b"*1\r\n:1\r\n" + encode("SET", "b", "1")
         )
@@ -663,9 +611,7 @@ class TestClosing:
         assert node.service.statistics.connections_refused == 1
 
 
-def test_counters_for_metrics() -> None:
-    node = Node()
-    client = node.client()
+def test_counters_for_metrics(node, client):
     client.send(pipeline("SET a 1", "PING", "NOPE"))
     counters = node.listener.counters()
     assert counters["commands"] == 2
@@ -798,9 +744,7 @@ def test_a_long_answer_waits_for_a_client_that_takes_nothing() -> None:
     assert len(client.replies()[0]) == 20_000
 
 
-def test_many_cheap_requests_are_answered_in_passes() -> None:
-    node = Node()
-    client = node.client()
+def test_many_cheap_requests_are_answered_in_passes(node, client):
     client.send(pipeline(*["PING"] * 5000, "ECHO end"))
     replies = client.replies()
     assert len(replies) >= 1000
@@ -811,10 +755,8 @@ def test_many_cheap_requests_are_answered_in_passes() -> None:
     assert client.transport.reading
 
 
-def test_scans_are_read_one_at_a_time() -> None:
+def test_scans_are_read_one_at_a_time(node, client):
     """A run of them would hold the loop for seconds, and in the log that of every node."""
-    node = Node()
-    client = node.client()
     client.send(pipeline("SET k v", *["SCAN 0"] * 3, "GET k"))
     assert kinds(node) == [("propose", 1)]
     # The turn that confirms the first also starts the second.

@@ -110,9 +110,7 @@ def test_a_failed_write_is_not_announced(name, failure):
     assert client.replies()[1:] == [f"NOTAPPLIED {reason}"] * 2
 
 
-def test_waiting_messages_are_bounded_in_size():
-    node = Node()
-    client = node.client()
+def test_waiting_messages_are_bounded_in_size(node, client):
     client.send(encode("INCR", "n") + encode("PUBLISH", "c", bytes(600_000)) * 3)
     assert not client.transport.reading
     node.replica.turn()
@@ -150,9 +148,7 @@ def test_a_read_round_does_not_cover_requests_that_arrive_after_it_began(later, 
     assert node.replica.reading or node.replica.sliced[0][2]
 
 
-def test_a_failed_read_round_covers_nothing():
-    node = Node()
-    client = node.client()
+def test_a_failed_read_round_covers_nothing(node, client):
     client.send(pipeline(READ_ONLY, READ_ONLY))
     node.replica.fail_all(OVERLOADED)
     assert (len(node.replica.reading), node.replica.executed) == (1, 0)

@@ -48,9 +48,7 @@ def test_it_needs_the_permission_for_config_set_and_no_other():
     assert ask(cluster, other, f"CONFIG SET {NAME} KEA") == b"OK"
 
 
-def test_no_parameter_changes_if_the_entry_fails():
-    node = Node()
-    client = node.client()
+def test_no_parameter_changes_if_the_entry_fails(node, client):
     client.send(f"CONFIG SET timeout 9 {NAME} KEA")
     node.replica.proposed.pop()[1].fail(TIMEOUT)
     node.replica.turn()
@@ -59,9 +57,7 @@ def test_no_parameter_changes_if_the_entry_fails():
     assert node.client().ask("CONFIG GET timeout")[1] == b"0"
 
 
-def test_nothing_runs_after_an_unknown_outcome():
-    node = Node()
-    client = node.client()
+def test_nothing_runs_after_an_unknown_outcome(node, client):
     client.send(pipeline("CONFIG SET maxmemory 1gb", "SET a 1"))
     node.replica.proposed.pop()[1].fail(TIMEOUT)
     for _ in range(3):
@@ -132,9 +128,7 @@ def test_several_settings_of_the_cluster_are_one_command_in_the_log():
 
 
 @pytest.mark.parametrize("wrong", ["timeout -1", "history-revisions x", "loglevel loud", "port 1"])
-def test_one_wrong_value_changes_no_other(wrong):
-    node = Node()
-    client = node.client()
+def test_one_wrong_value_changes_no_other(wrong, node, client):
     before = client.ask("CONFIG GET *")
     reply = client.ask(f"CONFIG SET maxmemory 1gb maxclients 7 {wrong}")
     assert reply.startswith(

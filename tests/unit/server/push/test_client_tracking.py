@@ -85,9 +85,7 @@ class TestWhatIsTold:
         other.ask("SET a 2")
         assert told(client) == [[b"a"]]
 
-    def test_reads_behind_it_in_the_same_piece_count(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_reads_behind_it_in_the_same_piece_count(self, node, client):
         client.ask("HELLO 3")
         client.send(pipeline("CLIENT TRACKING ON", "GET a", "GET b"))
         node.replica.turn()
@@ -110,9 +108,7 @@ class TestWhatIsTold:
         other.ask("SET a 2")
         assert not node.service.push.tracking
 
-    def test_in_resp2_nothing_is_told(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_in_resp2_nothing_is_told(self, node, client):
         client.ask("CLIENT TRACKING ON")
         client.ask("GET a")
         node.client().ask("SET a 1")

@@ -162,9 +162,7 @@ class TestModes:
         client = listening(Node("n2"), "SUBSCRIBE a")
         assert client.ask("SET k v").startswith("ERR Can't execute 'set'")
 
-    def test_resp3_takes_everything_and_pushes(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_resp3_takes_everything_and_pushes(self, node, client):
         client.send(pipeline("HELLO 3", "SUBSCRIBE a"))
         assert bytes(client.transport.written).endswith(
             b">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"
@@ -232,9 +230,7 @@ class TestOrder:
         assert client.replies() == [b"OK", 1]
         assert heard(listener) == [[b"message", b"a", b"k"]]
 
-    def test_a_subscription_begins_behind_what_was_sent_before(self) -> None:
-        node = Node()
-        client = node.client()
+    def test_a_subscription_begins_behind_what_was_sent_before(self, node, client):
         client.send(pipeline("GET k", "SUBSCRIBE a"))
         publisher = node.client()
         assert publisher.ask("PING") == b"PONG"
