@@ -9,6 +9,8 @@ from __future__ import annotations
 import random
 import secrets
 import time
+from collections.abc import Callable
+from functools import partial
 
 from raftkv.client.conversations import Environment
 from raftkv.client.leases import LEASE_ID_MAX
@@ -16,10 +18,11 @@ from raftkv.client.recipes.locks import MARK_BYTES
 
 _BOOT_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", None)
 
-
-def boot_s() -> float:
-    """Return monotonic seconds, including time spent suspended where possible."""
-    return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
+# Returns monotonic seconds, including time spent suspended where possible. It is not a Python
+# function, because every read of a mirror calls it.
+boot_s: Callable[[], float] = (
+    time.monotonic if _BOOT_CLOCK is None else partial(time.clock_gettime, _BOOT_CLOCK)
+)
 
 
 def new_lease_id() -> int:
