@@ -26,6 +26,8 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.support.cluster.damage import in_identity, in_snapshot, in_wal
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.retries import fill
@@ -53,20 +55,6 @@ SETTINGS = (
 )
 
 Choose = Callable[[Path, random.Random], Place]
-
-
-def in_wal(data_dir: Path, source: random.Random) -> Place:
-    return covered_by_sync(data_dir).choose(source)
-
-
-def in_snapshot(data_dir: Path, source: random.Random) -> Place:
-    newest = snapshots(data_dir)[-1]
-    return Place(newest, source.randrange(newest.stat().st_size))
-
-
-def in_identity(data_dir: Path, source: random.Random) -> Place:
-    path = data_dir / "identity"
-    return Place(path, source.randrange(path.stat().st_size))
 
 
 class BitRot:

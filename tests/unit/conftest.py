@@ -1,5 +1,8 @@
 """Fixtures that the unit tests of several packages share."""
 
+import subprocess
+import sys
+
 import pytest
 
 from raftkv import Client
@@ -20,3 +23,13 @@ def client(address):
     with Client(address) as made:
         made.flushall()
         yield made
+
+
+@pytest.fixture
+def child():
+    """A process that waits until its standard input ends."""
+    with subprocess.Popen(
+        [sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE
+    ) as process:
+        yield process
+        process.kill()

@@ -15,6 +15,9 @@ from tests.support.cluster.damage import (
     covered_by_sync,
     digest_of,
     flip_bit,
+    in_identity,
+    in_snapshot,
+    in_wal,
     parse_report,
     segments,
     snapshots,
@@ -59,28 +62,14 @@ def refuse_to_start(node: ClusterNode) -> Report:
     return report
 
 
-def in_wal(node: ClusterNode, source: random.Random) -> Place:
-    return covered_by_sync(node.data_dir).choose(source)
-
-
-def in_snapshot(node: ClusterNode, source: random.Random) -> Place:
-    newest = snapshots(node.data_dir)[-1]
-    return Place(newest, source.randrange(newest.stat().st_size))
-
-
-def in_identity(node: ClusterNode, source: random.Random) -> Place:
-    path = node.data_dir / "identity"
-    return Place(path, source.randrange(path.stat().st_size))
-
-
 @pytest.mark.parametrize("choose", [in_wal, in_snapshot, in_identity])
 def test_a_flipped_bit_stops_the_node_and_the_advice_brings_it_back(
-    cluster: Cluster, choose: Callable[[ClusterNode, random.Random], Place]
+    cluster: Cluster, choose: Callable[[Path, random.Random], Place]
 ) -> None:
     victim = cluster.followers()[0]
     assert victim.stop() == 0
     source = random.Random(choose.__name__)
-    place = choose(victim, source)
+    place = choose(victim.data_dir, source)
     flip_bit(place, source.randrange(8))
     report = refuse_to_start(victim)
     assert report.file == place.path

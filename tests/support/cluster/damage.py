@@ -151,3 +151,17 @@ def digest_of(data_dir: Path) -> str:
             digest.update(str(path.relative_to(data_dir)).encode() + b"\0")
             digest.update(path.read_bytes())
     return digest.hexdigest()
+
+
+def in_wal(data_dir: Path, source: random.Random) -> Place:
+    return covered_by_sync(data_dir).choose(source)
+
+
+def in_snapshot(data_dir: Path, source: random.Random) -> Place:
+    newest = snapshots(data_dir)[-1]
+    return Place(newest, source.randrange(newest.stat().st_size))
+
+
+def in_identity(data_dir: Path, source: random.Random) -> Place:
+    path = data_dir / "identity"
+    return Place(path, source.randrange(path.stat().st_size))

@@ -2,24 +2,12 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from raftkv.deploy import processes
 from raftkv.deploy.processes import ProcessRecord, identity_of, load_record, save_record
-
-
-@pytest.fixture
-def child() -> Iterator[subprocess.Popen[bytes]]:
-    """A process that waits until its standard input ends."""
-    with subprocess.Popen(
-        [sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE
-    ) as process:
-        yield process
-        process.kill()
 
 
 def test_a_process_is_recognised(child: subprocess.Popen[bytes], tmp_path: Path) -> None:

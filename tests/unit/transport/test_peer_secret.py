@@ -14,12 +14,7 @@ from raftkv.transport.peer_secret import (
     SECRET_BYTES_MIN,
     load_secrets,
 )
-
-
-def write(path: Path, content: bytes, mode: int = 0o600) -> str:
-    path.write_bytes(content)
-    path.chmod(mode)
-    return str(path)
+from tests.support.secret_files import write
 
 
 def load_secret(path: str) -> bytes:

@@ -4,7 +4,6 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -31,16 +30,6 @@ def port() -> int:
 @pytest.fixture
 def cluster_here(tmp_path: Path, port: int) -> ClusterDirectory:
     return make_cluster(tmp_path / "here", nodes=3, base_port=port)
-
-
-@pytest.fixture
-def child() -> Iterator[subprocess.Popen[bytes]]:
-    """A process that stops when asked."""
-    with subprocess.Popen(
-        [sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE
-    ) as process:
-        yield process
-        process.kill()
 
 
 def test_a_cluster_is_made_once_and_found_again(cluster_here: ClusterDirectory, port: int) -> None:

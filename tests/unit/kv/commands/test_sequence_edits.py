@@ -7,26 +7,19 @@ import struct
 
 import pytest
 
-from raftkv.config.schema import Limits
 from raftkv.kv.algorithms import persistent_list
-from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.sorted_sets import SortedSet
 from raftkv.kv.state.edits import pack, unpack
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
-from tests.support.kv.commands import multi
+from tests.support.kv.commands import multi, parsed
 from tests.support.kv.driver import apply, check_invariants, reload
 from tests.support.kv.edits import check_edits, content, entry_at, whole_versions
 
 KEYS = (b"l", b"other", b"z", b"same")
 SIZE = 300
-
-
-def parsed(line):
-    words = line.encode().split()
-    return PARSERS[words[0]](words, Limits())
 
 
 def filled():

@@ -18,15 +18,11 @@ from raftkv.kv.state import edits
 from tests.support.cases import first_short
 from tests.support.differential.draw import Draw
 from tests.support.differential.streams import KEYS, stream_request
+from tests.support.kv.commands import parsed
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices, store_at
 from tests.support.kv.edits import content, entry_at, whole_versions
 
 SIZE = 600
-
-
-def parsed(line):
-    request = line.encode().split()
-    return PARSERS[request[0]](request, Limits())
 
 
 def run(store, *lines, at_ms=1):

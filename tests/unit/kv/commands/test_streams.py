@@ -15,13 +15,8 @@ from raftkv.kv.state.collection import PART_BYTES, PART_ELEMENTS, parts_of
 from raftkv.kv.store import KvStore
 from tests.support.differential.draw import Draw
 from tests.support.differential.streams import stream_request
-from tests.support.kv.commands import multi
+from tests.support.kv.commands import multi, parsed
 from tests.support.kv.driver import apply, check_invariants, reload, snapshot_slices
-
-
-def parsed(line: str) -> tuple:
-    words = line.encode().split()
-    return PARSERS[words[0]](words, Limits())
 
 
 def filled(seed: int, count: int) -> KvStore:

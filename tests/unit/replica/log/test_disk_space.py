@@ -39,6 +39,9 @@ class FakeWal:
     def missing_bytes(self, _needed_bytes: int = 0) -> int:
         return SEGMENT
 
+    def can_take_segment(self, _needed_bytes: int) -> bool:
+        return self.error is None
+
     def needs_segment(self) -> bool:
         return not self.prepared
 
@@ -158,3 +161,41 @@ def test_it_says_where_how_much_is_missing_and_what_to_do_before_writes_are_refu
     for _, fields in one.observer.events[:2]:
         assert (fields["path"], fields["missing_bytes"]) == ("/data", SEGMENT)
         assert "free that much" in str(fields["advice"])
+
+
+def test_the_state_does_not_come_and_go_with_the_size_of_a_write() -> None:
+    one = Setting(room=100)
+    wal, guard = one.wal, one.guard
+    wal.error = DiskFullError("no space")
+    assert not guard.check(50)
+    assert not guard.full
+    assert guard.check(200)
+    for size in (0, 50, 200, 10):
+        assert not guard.check(size)
+        assert guard.full
+    # Space has returned, but the guard does not check again immediately.
+    wal.error = None
+    assert not guard.check(10)
+    one.clock.now = RETRY_MS
+    assert guard.check(10)
+    assert not guard.full
+    assert one.observer.names() == ["disk_full", "disk_space_returned"]
+    assert not one.worker.jobs
+
+
+def test_a_disk_that_fills_up_while_the_worker_is_busy_is_seen_before_a_write() -> None:
+    """A rotation that finds no space would stop the node, although the disk has not failed."""
+    one = Setting(room=100)
+    wal, guard = one.wal, one.guard
+    guard.prepare()
+    assert not guard.check(200)
+    assert not guard.full
+    wal.error = DiskFullError("no space")
+    assert guard.check(200)
+    assert guard.full
+    one.worker.run_all()
+    assert not guard.check(200)
+    wal.error = None
+    one.clock.now = RETRY_MS
+    assert guard.check(200)
+    assert not guard.full
