@@ -6,6 +6,7 @@ in which case it is skipped.
 
 from __future__ import annotations
 
+import abc
 import contextlib
 import json
 import os
@@ -31,7 +32,7 @@ GO_PATH = "/usr/share/gocode"
 ETCD_LOAD = ROOT / "tests" / "tools" / "bench" / "harness" / "etcd_load" / "main.go"
 
 
-class Contender:
+class Contender(abc.ABC):
     """One server or cluster.
 
     Attributes:
@@ -49,14 +50,14 @@ class Contender:
         """Return why it cannot run on this machine, if there is a reason."""
         return ""
 
+    @abc.abstractmethod
     def start(self, directory: Path) -> None:
         """Start it with its data in `directory`, and wait until it serves."""
-        raise NotImplementedError
 
     @property
+    @abc.abstractmethod
     def address(self) -> str:
         """The `host:port` that currently accepts writes."""
-        raise NotImplementedError
 
     def address_for(self, work: Work) -> str:
         return self.address
