@@ -81,8 +81,11 @@ def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
 @pytest.mark.parametrize("variant", [one.name for one in all_variants()])
 def test_a_short_run_of_a_variant(tmp_path: Path, variant: str) -> None:
     require_tool("redis-benchmark")
-    facts = run_bench("costs", tmp_path, "--quick", "--only", "1 client", "--variants", variant)
-    assert [row[variant][0]["rate"] > 0 for row in facts["workloads"].values()] == [True] * 4
+    only = "1 client,lockstep,connection"
+    facts = run_bench("costs", tmp_path, "--quick", "--only", only, "--variants", variant)
+    rates = [row[variant][0]["rate"] for row in facts["workloads"].values() if variant in row]
+    assert len(rates) >= 3
+    assert min(rates) > 0
 
 
 @pytest.mark.long

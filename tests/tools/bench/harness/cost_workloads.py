@@ -9,6 +9,7 @@ import abc
 import contextlib
 import json
 import os
+import ssl
 import statistics
 import subprocess
 import sys
@@ -89,7 +90,7 @@ class Command(Work):
 
     Attributes:
         setup: Sent first. Its reply replaces `None` in `words`.
-        options: Further options of redis-benchmark; they override its address.
+        options: Further options of redis-benchmark.
     """
 
     words: tuple[str | int | None, ...]
@@ -117,9 +118,10 @@ class Command(Work):
 
 @dataclass(frozen=True, kw_only=True)
 class Exchange(Work):
-    """Requests that redis-benchmark cannot build, sent by all clients in lockstep."""
+    """Requests that all clients send in lockstep, on connections opened beforehand."""
 
     requests: Callable[[int], list[Request]]
+    tls: ssl.SSLContext | None = None
     setup: Request = ("PING",)
 
     @contextlib.contextmanager
@@ -138,9 +140,30 @@ class Exchange(Work):
             return Timing.of(latencies, time.perf_counter() - started)
 
         with contextlib.ExitStack() as stack:
-            wires = [stack.enter_context(Wire(address)) for _ in range(self.clients)]
+            wires = [stack.enter_context(Wire(address, self.tls)) for _ in range(self.clients)]
             checked([wires[0].call(*self.setup)])
             yield run
+
+
+@dataclass(frozen=True, kw_only=True)
+class Connect(Work):
+    """A new connection for one PING."""
+
+    clients: int = 1
+    tls: ssl.SSLContext | None = None
+
+    @contextlib.contextmanager
+    def prepared(self, address: str, count: int) -> Iterator[Callable[[], Timing]]:
+        def run() -> Timing:
+            latencies = []
+            for _ in range(count):
+                started = time.perf_counter()
+                with Wire(address, self.tls) as wire:
+                    checked([wire.call("PING")])
+                latencies.append(time.perf_counter() - started)
+            return Timing.of(latencies, sum(latencies))
+
+        yield run
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -220,7 +243,6 @@ WORKS: tuple[Work, ...] = (
     Command(name="GET, pipeline 16", count=240_000, words=_GET, pipeline=16),
     Command(name="SET, 500 clients", count=15_000, words=_SET, clients=500),
     Command(name="SET of 100 kB", count=500, words=("SET", "blob:1", VALUE * 1000)),
-    Command(name="new connection, 1 client", count=200, words=_GET, clients=1, options=("-k", "0")),
     Command(name="INCR", count=10_000, words=_INCR),
     Command(name="INCR through a follower", count=10_000, words=_INCR, via_follower=True),
     Command(name="SET with EX", count=10_000, words=("SET", f"cache:{RANDOM}", VALUE, "EX", 3600)),
@@ -232,7 +254,12 @@ WORKS: tuple[Work, ...] = (
     Command(name="XADD", count=10_000, words=("XADD", "stream", "*", "field", VALUE)),
     Command(name="Lua rate limiter", count=5_000, setup=("SCRIPT", "LOAD", RATE_LIMITER),
             words=("EVALSHA", None, 1, f"hits:{RANDOM}", 3600)),
-    Exchange(name="SET with 10 % scripts", count=10_000, requests=_set_or_script),
+    Connect(name="new connection", count=200),
+    Exchange(name="GET in lockstep", count=20_000,
+             requests=lambda number: [("GET", f"key:{number:012}")]),
+    Exchange(name="SET in lockstep", count=10_000,
+             requests=lambda number: [("SET", f"key:{number:012}", VALUE)]),
+    Exchange(name="SET in lockstep with 10 % scripts", count=10_000, requests=_set_or_script),
     Exchange(name="MULTI of 3, 10 clients", count=2_000, clients=10, requests=_store_session),
     Exchange(name="SETBIT in 1 MB, 10 clients", count=2_000, clients=10,
              requests=lambda number: [("SETBIT", "bits", number * 997 % BITMAP_BITS, 1)],

@@ -8,11 +8,11 @@ from pathlib import Path
 
 from raftkv.storage.encryption_keys import add_data_key
 from tests.support.cluster.processes import PATIENT, Cluster
-from tests.support.cluster.tls import address_of, encrypt, make_certificates
+from tests.support.cluster.tls import address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import call
 from tests.support.free_ports import free_port
 from tests.tools.bench.harness.contenders import RaftKv
-from tests.tools.bench.harness.cost_workloads import Command, Work, checked
+from tests.tools.bench.harness.cost_workloads import Command, Connect, Exchange, Work, checked
 
 # A busy machine must not cause elections; the heartbeat keeps its default.
 SETTINGS = (*PATIENT, "writes.on_follower=proxy")
@@ -24,10 +24,6 @@ class Variant(RaftKv):
         self.name = name
 
 
-def _with_options(work: Work, *options: str) -> Work | None:
-    return replace(work, options=(*work.options, *options)) if isinstance(work, Command) else None
-
-
 class Tls(Variant):
     """Clients use the leader's TLS port."""
 
@@ -35,11 +31,13 @@ class Tls(Variant):
         encrypt(cluster, make_certificates(cluster.directory / "tls"))
 
     def adapt(self, work: Work) -> Work | None:
-        if work.via_follower:
+        # redis-benchmark would count the handshakes, and hangs if one times out.
+        if not isinstance(work, Exchange | Connect):
             return None
-        port = address_of(self.cluster.wait_for_leader()).rpartition(":")[2]
-        cacert = self.cluster.directory / "tls" / "ca.pem"
-        return _with_options(work, "-p", port, "--tls", "--cacert", str(cacert))
+        return replace(work, tls=client_context(self.cluster.directory / "tls"))
+
+    def address_for(self, work: Work) -> str:
+        return address_of(self.cluster.wait_for_leader())
 
 
 class Acl(Variant):
@@ -61,7 +59,8 @@ class Acl(Variant):
         checked([node.call("AUTH", "app", self.PASSWORD) for node in self.cluster.nodes])
 
     def adapt(self, work: Work) -> Work | None:
-        return _with_options(work, "--user", "app", "-a", self.PASSWORD)
+        login = ("--user", "app", "-a", self.PASSWORD)
+        return replace(work, options=login) if isinstance(work, Command) else None
 
 
 class Encryption(Variant):
