@@ -104,7 +104,7 @@ def delay_of_the_news(cluster: Cluster, page: Page) -> float:
     page.goto(f"http://{cluster.others(leader)[0].admin}/")
     headline(page, "All is well")
     leader.kill()
-    told = f"/(?!{leader.id})n\\d has led since/.test(document.body.innerText) && Date.now()"
+    told = f"/(?!{leader.id})n\\d has been the leader/.test(document.body.innerText) && Date.now()"
     told_ms = page.wait_for_function(f"() => {told}").json_value()
     log = cluster.wait_for_leader(other_than=leader).log_since_start()
     elected = re.findall(r"(\S+) INFO leader_changed role=leader", log)[-1]
