@@ -215,12 +215,9 @@ class Dialer:
                 # Not `wait_for`: in Python 3.11 it swallows a cancellation that arrives together
                 # with the connection.
                 async with asyncio.timeout(self._connect_timeout_s / len(endpoints)):
-                    if not options:
-                        await loop.create_connection(lambda: link, *endpoint.address[:2])
-                        return
                     connected = await endpoint.connect()
                 # The TLS handshake is CPU-bound, so the connect timeout does not apply to it.
-                self._is_in_tls_handshake = True
+                self._is_in_tls_handshake = bool(options)
                 try:
                     await loop.create_connection(lambda: link, sock=connected, **options)
                 except BaseException:

@@ -179,3 +179,17 @@ async def test_another_service_at_the_address_counts_as_a_refusal() -> None:
         refused = dialing.observer.named("peer_link_refused")[0]
         assert refused["address"] == f"127.0.0.1:{port}"
     await server.wait_closed()
+
+
+async def test_a_plain_link_is_dialed_with_its_ipv6_scope(monkeypatch) -> None:
+    dialed = []
+
+    async def refuse(endpoint):
+        dialed.append(endpoint.address)
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr("raftkv.resolver.SocketAddress.connect", refuse)
+    peer = replace(member("n1", port := free_port()), peer=f"[::1%1]:{port}")
+    async with Cluster(Node("n2", free_port()), others=(peer,)):
+        await until(lambda: dialed)
+    assert dialed[0] == ("::1", port, 0, 1)
