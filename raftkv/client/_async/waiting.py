@@ -126,5 +126,10 @@ class Worker:
     async def end(self) -> None:
         """Cancel the task and wait for it to finish."""
         self._task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
+        current = asyncio.current_task()
+        before = current.cancelling() if current else 0
+        try:
             await self._task
+        except asyncio.CancelledError:
+            if current and current.cancelling() > before:
+                raise  # The caller was cancelled too.
