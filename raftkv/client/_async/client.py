@@ -20,7 +20,7 @@ from typing import Any, Generic, Literal, Self, TypeVar, cast, overload
 
 from raftkv.client import commands, retry_policy
 from raftkv.client import exactly_once as once
-from raftkv.client._async.dicts import AsyncDict
+from raftkv.client._async.dicts import AsyncDict, AsyncSharedState
 from raftkv.client._async.keeper import AsyncKeeper
 from raftkv.client._async.methods import AsyncMethods
 from raftkv.client._async.pool import AsyncPool
@@ -30,7 +30,6 @@ from raftkv.client._async.waiting import caller, finished, for_each, sleep
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client.calls import Call
 from raftkv.client.pipeline import Commands, results_of
-from raftkv.client.pool import WeakRegistry
 from raftkv.client.protocol import (
     Argument,
     encode_request,
@@ -178,7 +177,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         if exactly_once and not keep_state:
             self._sessions = Sessions(deadline_s)
         self._keeper: AsyncKeeper | None = None
-        self._refreshers: WeakRegistry[AsyncRefresher] = WeakRegistry()
+        self._dicts = AsyncSharedState()
         self._deadline_s = deadline_s
         self._reach_s_max = reach_s_max
         self.decode = decode
@@ -521,4 +520,4 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         background = self.reading("linearizable").in_background()
         steps = DictSteps(name, codec or StrictJson())
         new_refresher = partial(AsyncRefresher, background, self._pool)
-        return AsyncDict(self, writer, steps, self._refreshers, new_refresher)
+        return AsyncDict(self, writer, steps, self._dicts, new_refresher)

@@ -41,6 +41,8 @@ class AsyncRefresher:
         self._client = client
         self._pool = pool
         self._is_stopped = False
+        self._may_watch = True
+        self._opened = 0
         self.begin()
         reset_after_fork(self)
 
@@ -53,14 +55,21 @@ class AsyncRefresher:
         # Callers that wait for a refresh, each with the time after which it must have begun.
         self._waiting: dict[Wakeup, float] = {}
         self.has_started = False
-        self.copy.require(boot_s())
+        # A forked child has no watch until its first use.
+        self.copy.needs_reload = True
 
     async def load(self) -> None:
         """Load the copy and raise any error; the first `catch_up` then starts the workers."""
         await drive(self._client, self.copy.refresh())
+        self._opened = self._pool.opened
 
-    async def catch_up(self, longest_s: float) -> None:
-        """Wait until the copy holds all writes so far; failing that, it refuses reads till then."""
+    async def resume(self, longest_s: float) -> None:
+        """Start the workers of a forked child; wait briefly if the copy is within its bound."""
+        is_usable = boot_s() + POLL_S_MAX - self.copy.confirmed_s < self.copy.bound_s
+        await self.catch_up(POLL_S_MAX if is_usable else longest_s, is_required=False)
+
+    async def catch_up(self, longest_s: float, *, is_required: bool = True) -> None:
+        """Wait until the copy holds all writes so far; if required, it refuses reads till then."""
         now_s, wakeup = boot_s(), Wakeup()
         try:
             self._waiting[wakeup] = now_s
@@ -69,9 +78,10 @@ class AsyncRefresher:
             while self.copy.confirmed_s <= now_s and not self._is_stopped:
                 left_s = now_s + longest_s - boot_s()
                 if left_s <= 0:
-                    self.copy.require(now_s)
+                    if is_required:
+                        self.copy.require(now_s)
                     break
-                await wakeup.wait(left_s)
+                await wakeup.wait(min(left_s, POLL_S_MAX))
             self.has_started = True
         finally:
             self._waiting.pop(wakeup, None)
@@ -112,10 +122,16 @@ class AsyncRefresher:
                     await self._wakeup.wait(wait_s)
                     continue
                 with suppress(RaftKvError):
-                    await drive(self._client.within_at_most(copy.timeout_s()), copy.refresh())
+                    client = self._client.within_at_most(copy.timeout_s())
+                    await drive(client, copy.refresh(self._has_reconnected))
                 self._wake_waiting()
         finally:
             self.stop()
+
+    def _has_reconnected(self) -> bool:
+        """Whether the nodes may have restarted since the last call, with no watch to notice it."""
+        before, self._opened = self._opened, self._pool.opened
+        return self._opened != before and not self._may_watch
 
     async def _watch(self) -> None:
         while not self._is_stopped:
@@ -123,6 +139,7 @@ class AsyncRefresher:
                 await self._follow(await self._client.watch(self.copy.name))
             except RaftKvError as error:
                 if isinstance(error, CommandError) and error.code == "NOPERM":
+                    self._may_watch = False
                     return  # Polling alone keeps the bound.
                 await sleep(POLL_S_MAX)
 

@@ -21,7 +21,7 @@ from typing import Any, Generic, Literal, Self, TypeVar, cast, overload
 
 from raftkv.client import commands, retry_policy
 from raftkv.client import exactly_once as once
-from raftkv.client._sync.dicts import Dict
+from raftkv.client._sync.dicts import Dict, SharedState
 from raftkv.client._sync.keeper import Keeper
 from raftkv.client._sync.methods import Methods
 from raftkv.client._sync.pool import Pool
@@ -31,7 +31,6 @@ from raftkv.client._sync.waiting import caller, finished, for_each, sleep
 from raftkv.client._sync.watch import Watch
 from raftkv.client.calls import Call
 from raftkv.client.pipeline import Commands, results_of
-from raftkv.client.pool import WeakRegistry
 from raftkv.client.protocol import (
     Argument,
     encode_request,
@@ -179,7 +178,7 @@ class Client(Methods[V], Recipes[V]):
         if exactly_once and not keep_state:
             self._sessions = Sessions(deadline_s)
         self._keeper: Keeper | None = None
-        self._refreshers: WeakRegistry[Refresher] = WeakRegistry()
+        self._dicts = SharedState()
         self._deadline_s = deadline_s
         self._reach_s_max = reach_s_max
         self.decode = decode
@@ -517,4 +516,4 @@ class Client(Methods[V], Recipes[V]):
         background = self.reading("linearizable").in_background()
         steps = DictSteps(name, codec or StrictJson())
         new_refresher = partial(Refresher, background, self._pool)
-        return Dict(self, writer, steps, self._refreshers, new_refresher)
+        return Dict(self, writer, steps, self._dicts, new_refresher)

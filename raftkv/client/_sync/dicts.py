@@ -17,14 +17,15 @@ from collections.abc import (
     MutableMapping,
     ValuesView,
 )
-from typing import Any, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 from raftkv.client._sync.driver import CallRunner, drive
+from raftkv.client._sync.pool import wait_for_turn
 from raftkv.client._sync.refresher import Refresher
-from raftkv.client._sync.waiting import finished
+from raftkv.client._sync.waiting import Wakeup, finished, reset_after_fork
 from raftkv.client.conversations import Steps
 from raftkv.client.environment import REAL_ENV, boot_s, new_mark
-from raftkv.client.pool import WeakRegistry
+from raftkv.client.pool import Permits, WeakRegistry
 from raftkv.client.protocol import decode_text
 from raftkv.client.recipes.dict_values import Encoded, decode_value
 from raftkv.client.recipes.dicts import MISSING, DictSteps, Modification
@@ -33,6 +34,29 @@ from raftkv.errors import DecodeError
 
 T = TypeVar("T")
 
+# Timeout for releasing the turn of a `modify` that has failed.
+_GIVE_UP_S: Final = 1.0
+
+
+class SharedState:
+    """What the dicts of one client share.
+
+    Attributes:
+        refreshers: Those of all its mirrors.
+        queues: The callers of `modify`, by hash and key.
+    """
+
+    queues: weakref.WeakValueDictionary[tuple[bytes, str], Permits[Wakeup]]
+
+    def __init__(self) -> None:
+        self.refreshers: WeakRegistry[Refresher] = WeakRegistry()
+        self.begin()
+        reset_after_fork(self)
+
+    def begin(self) -> None:
+        """Forget the callers, which a forked child does not have."""
+        self.queues = weakref.WeakValueDictionary()
+
 
 class _Writable(MutableMapping[str, Any]):
     """The writes of a dict and of its mirrors. Each is atomic.
@@ -40,32 +64,33 @@ class _Writable(MutableMapping[str, Any]):
     Args:
         writer: A client view with linearizable reads.
         steps: The operations.
-        refreshers: Those of all the client's mirrors.
+        shared: The state of all the client's dicts.
     """
 
-    def __init__(
-        self, writer: CallRunner, steps: DictSteps, refreshers: WeakRegistry[Refresher]
-    ) -> None:
+    def __init__(self, writer: CallRunner, steps: DictSteps, shared: SharedState) -> None:
         self._writer = writer
         self._steps = steps
-        self._refreshers = refreshers
+        self._shared = shared
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {decode_text(self._steps.name)!r}>"
 
-    def _write(self, steps: Steps[T]) -> T:
+    def _run(self, steps: Steps[T]) -> T:
         try:
-            result = drive(self._writer, steps)
+            return drive(self._writer, steps)
         except (KeyError, DecodeError):
             # These too tell the caller something about the dict, which no mirror may contradict.
             self._update_mirrors()
             raise
+
+    def _write(self, steps: Steps[T]) -> T:
+        result = self._run(steps)
         self._update_mirrors()
         return result
 
     def _update_mirrors(self) -> None:
         end_s = boot_s() + self._writer.deadline_s
-        for refresher in self._refreshers.all():
+        for refresher in self._shared.refreshers.all():
             if refresher.copy.name == self._steps.name:
                 refresher.catch_up(end_s - boot_s())
 
@@ -83,7 +108,8 @@ class _Writable(MutableMapping[str, Any]):
     def update(self, other: Any = (), /, **values: Any) -> None:
         """Store all items of a mapping or of an iterable of pairs at once."""
         items = other.items() if isinstance(other, Mapping) else other
-        self._write(self._steps.update(dict(items, **values)))
+        if content := dict(items, **values):
+            self._write(self._steps.update(content))
 
     def setdefault(self, key: str, default: Any = None) -> Any:
         """Store `default` if the key is missing, and return the key's value."""
@@ -119,11 +145,23 @@ class _Writable(MutableMapping[str, Any]):
         """
         end_s = boot_s() + self._writer.deadline_s
         change = Modification(self._steps, key, new_mark(), end_s=end_s, env=REAL_ENV)
-        while True:
-            value = finished(function(drive(self._writer, change.read(default))))
-            if drive(self._writer, change.write(value)):
-                self._update_mirrors()
-                return value
+        queue = self._shared.queues.setdefault((self._steps.name, key), Permits(1))
+        ticket = object()
+        try:
+            # The queue only avoids conflicts, so a caller may go on without its turn.
+            wait_for_turn(queue, ticket, self._writer.deadline_s / 2)
+            while True:
+                value = finished(function(self._run(change.read(default))))
+                if drive(self._writer, change.write(value)):
+                    break
+        except Exception:
+            drive(self._writer.within_at_most(_GIVE_UP_S), change.give_up())
+            raise
+        finally:
+            queue.callers.pop(ticket, None)
+            queue.wake_next()
+        self._update_mirrors()
+        return value
 
 
 class Dict(_Writable):
@@ -135,10 +173,10 @@ class Dict(_Writable):
 
     def __init__(
         self, reader: CallRunner, writer: CallRunner, steps: DictSteps,
-        refreshers: WeakRegistry[Refresher],
+        shared: SharedState,
         new_refresher: Callable[[LocalCopy], Refresher],
     ) -> None:  # fmt: skip
-        super().__init__(writer, steps, refreshers)
+        super().__init__(writer, steps, shared)
         self._reader = reader
         self._new_refresher = new_refresher
 
@@ -193,9 +231,9 @@ class Dict(_Writable):
         """
         steps = self._steps
         refresher = self._new_refresher(LocalCopy(steps.name, steps.codec, bound_s, boot_s))
-        mirror = Mirror(self._writer, steps, self._refreshers, refresher)
+        mirror = Mirror(self._writer, steps, self._shared, refresher)
         refresher.load()
-        self._refreshers.add(refresher)
+        self._shared.refreshers.add(refresher)
         refresher.catch_up(self._writer.deadline_s)
         return mirror
 
@@ -208,19 +246,19 @@ class Mirror(_Writable, Mapping[str, Any]):
     """
 
     def __init__(
-        self, writer: CallRunner, steps: DictSteps, refreshers: WeakRegistry[Refresher],
+        self, writer: CallRunner, steps: DictSteps, shared: SharedState,
         refresher: Refresher,
     ) -> None:  # fmt: skip
-        super().__init__(writer, steps, refreshers)
+        super().__init__(writer, steps, shared)
         self._refresher = refresher
         self._copy = refresher.copy
         weakref.finalize(self, refresher.stop).atexit = False
 
     def _values(self) -> dict[str, Any]:
+        if not self._refresher.has_started:  # This is a forked child.
+            self._refresher.resume(self._writer.deadline_s)
         copy = self._copy
         if not copy.required_s < copy.confirmed_s > boot_s() - copy.bound_s:
-            if not self._refresher.has_started:  # This is a forked child.
-                self._refresher.catch_up(self._writer.deadline_s)
             copy.check()
         return copy.values
 

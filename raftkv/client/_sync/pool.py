@@ -41,7 +41,7 @@ class _Closable(Protocol):
     def close(self) -> None: ...
 
 
-def _wait_for_turn(permits: Permits[Wakeup], caller: object, longest_s: float) -> bool:
+def wait_for_turn(permits: Permits[Wakeup], caller: object, longest_s: float) -> bool:
     """Queue for a permit, and return False on timeout. The caller must leave the queue itself."""
     permits.callers[caller] = None
     if permits.has_turn(caller):
@@ -69,6 +69,8 @@ class Pool:
     def __init__(self, connections_max: int, *, keep_state: bool, tls: Tls | None = None) -> None:
         self.is_closed = False
         self.tls = tls
+        # Number of connections opened so far.
+        self.opened = 0
         self._connections_max = connections_max
         self._keep_state = keep_state
         self._loop: object = None
@@ -159,7 +161,7 @@ class Pool:
         if turn_s_max is None or caller in permits.callers:
             return self._run_conversation(begin(), route, None)
         try:
-            if not _wait_for_turn(permits, caller, turn_s_max):
+            if not wait_for_turn(permits, caller, turn_s_max):
                 raise ConnectFailedError("no connection became free before the deadline")
             return self._run_conversation(begin(), route, caller)
         finally:
@@ -244,7 +246,7 @@ class Pool:
         permits = self._connecting.setdefault(effect.address, ConnectPermits())
         queued_s = time.monotonic()
         try:
-            if not _wait_for_turn(permits, caller, end_s - queued_s):
+            if not wait_for_turn(permits, caller, end_s - queued_s):
                 raise TimeoutError
             if self.is_closed:
                 raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
@@ -279,6 +281,7 @@ class Pool:
 
         try:
             self._open.add(connection)
+            self.opened += 1
             check = ClusterCheck(route.cluster_id, route.login)
             while check.request:
                 replies = ask(check.request, 1)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Mapping
+from contextlib import suppress
 from copy import deepcopy
 from typing import Any, Final
 
@@ -21,7 +22,7 @@ from raftkv.client.collection_commands import (
     build_hlen,
     build_hset,
 )
-from raftkv.client.commands import Text, build_unlink, make_call
+from raftkv.client.commands import Text, build_delete, build_get, build_unlink, make_call
 from raftkv.client.conversations import Ask, Environment, Steps, run
 from raftkv.client.lease_commands import txn_call
 from raftkv.client.protocol import decode_text, encode_argument
@@ -29,7 +30,7 @@ from raftkv.client.recipes.dict_values import Codec, decode_value, encode_value,
 from raftkv.client.replies import to_optional, to_optional_integer, to_optional_list
 from raftkv.client.retry_policy import Pause
 from raftkv.client.transactions import execution
-from raftkv.errors import CommandError, NotAppliedError
+from raftkv.errors import CommandError, NotAppliedError, RaftKvError
 
 # Stands for an omitted default; None is a value like any other.
 MISSING: Final[Any] = object()
@@ -51,8 +52,8 @@ local field, existed, old, new, caller, turn_ms = unpack(ARGV)
 local turn = redis.call('GET', KEYS[2])
 if turn and turn ~= caller then return nil end
 if redis.call('HGET', KEYS[1], field) == (existed == '1' and old) then
-  redis.call('HSET', KEYS[1], field, new)
   if turn then redis.call('DEL', KEYS[2]) end
+  redis.call('HSET', KEYS[1], field, new)
   return 1
 end
 if turn or turn_ms == '0' then return nil end
@@ -104,9 +105,8 @@ class DictSteps:
         return {key: decode_value(self.codec, key, data) for key, data in pairs}
 
     def update(self, items: Mapping[str, Any]) -> Steps[None]:
-        if items:
-            fields = {field_of(key): encode_value(self.codec, items[key]) for key in items}
-            yield Ask(build_hset(self.name, mapping=fields))
+        fields = {field_of(key): encode_value(self.codec, items[key]) for key in items}
+        yield Ask(build_hset(self.name, mapping=fields))
 
     def delete(self, key: object) -> Steps[None]:
         if not isinstance(key, str) or not (yield Ask(build_hdel(self.name, key))):
@@ -168,6 +168,8 @@ class Modification:
         self._key = key
         self._field = field_of(key)
         self._mark = mark
+        self._turn_key = b"%b/turn/%08x" % (steps.name, zlib.crc32(self._field))
+        self._has_turn = False
         self._end_s = end_s
         self._env = env
         self._conflicts = 0
@@ -199,6 +201,7 @@ class Modification:
         if result == _STORED:
             return True
         self._conflicts += 1
+        self._has_turn |= result == _HAS_TURN
         if self._env.clock() >= self._end_s:
             raise NotAppliedError(f"{self._key!r} kept changing until the deadline")
         if result != _HAS_TURN:
@@ -206,13 +209,18 @@ class Modification:
             yield Pause(longest_s * self._env.rand())
         return False
 
+    def give_up(self) -> Steps[None]:
+        """Release the turn, if this caller has one, so that others need not wait for its expiry."""
+        with suppress(RaftKvError):
+            if self._has_turn and (yield Ask(build_get(self._turn_key))) == self._mark:
+                yield Ask(build_delete(self._turn_key))
+
     def _set_if_same_value(self, new: bytes) -> Steps[int | None]:
         name, now_s, turn_s = self._dict.name, self._env.clock(), 0.0
         if self._conflicts >= _CONFLICTS_BEFORE_TURN and now_s < self._end_s:
             turn_s = _TURN_S + 2 * (now_s - self._read_s)
-        turn_key = b"%b/turn/%08x" % (name, zlib.crc32(self._field))
         call = make_call(
-            to_optional_integer, "EVAL", _COMPARE_AND_SET, 2, name, turn_key, self._field,
+            to_optional_integer, "EVAL", _COMPARE_AND_SET, 2, name, self._turn_key, self._field,
             int(self._old is not None), self._old or b"", new, self._mark, int(turn_s * 1000),
         )  # fmt: skip
         try:

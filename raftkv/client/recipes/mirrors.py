@@ -99,14 +99,22 @@ class LocalCopy:
         """Return the timeout for the requests of the next refresh."""
         return (_TIMEOUT_S + _TIMEOUT_S_PER_KEY * len(self.values)) * 2.0 ** min(self._failures, 16)
 
-    def refresh(self) -> Steps[None]:
-        """Bring the copy up to date; the client's reads must be linearizable."""
+    def refresh(self, has_reconnected: Callable[[], bool] = lambda: False) -> Steps[None]:
+        """Bring the copy up to date; the client's reads must be linearizable.
+
+        Args:
+            has_reconnected: Tells whether the reply may be from a cluster that was rebuilt.
+        """
         self.is_changed = False
         if self.needs_reload:
             self.needs_reload, self._revision = False, 0
         asked_s = self._clock()
         try:
-            self._apply((yield from self._read()))
+            entry = yield from self._read()
+            if (has_reconnected() or self.needs_reload) and self._revision:
+                self.needs_reload, self._revision = False, 0
+                entry = yield from self._read()
+            self._apply(entry)
             self.confirmed_s, self._failures, self._failure = asked_s, 0, ""
         except RaftKvError as error:
             self._failures, self._failure = self._failures + 1, f": {error}"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +16,7 @@ from raftkv import Client, CommandError, StaleMirrorError
 from raftkv.testing import LocalCluster
 from tests.support.cluster.processes import Cluster, run_raftkv
 from tests.support.programs import require_release
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -27,10 +30,7 @@ def content(mirror):
 
 
 def wait_for(mirror, wanted):
-    end_s = time.monotonic() + 30
-    while content(mirror) != wanted:
-        assert time.monotonic() < end_s, mirror.copy()
-        time.sleep(0.01)
+    wait_until(lambda: content(mirror) == wanted, limit_s=30, details=mirror.copy)
 
 
 def test_ten_clients_count_to_2000_through_three_leader_kills(tmp_path):
@@ -192,3 +192,42 @@ def test_a_full_store_still_serves_and_shrinks_a_dict():
         assert mirror.setdefault("n") == mirror.pop("n") == 1
         mirror.clear()
         assert mirror == {}
+
+
+# Forks with a mirror. The child evaluates one line of input, and then reads it.
+CHILD = """
+import math, os, sys, raftkv
+mirror = raftkv.Client(sys.argv[1]).dict("d").mirror(bound_s=math.inf)
+if os.fork():
+    sys.exit(os.wait()[1] != 0)
+print(flush=True)
+eval(input())
+print(mirror["a"])
+"""
+
+
+def forked_reader(node):
+    command, pipe = [sys.executable, "-c", CHILD, node.client], subprocess.PIPE
+    reader = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
+    reader.stdout.readline()
+    return reader
+
+
+def test_mirrors_without_a_watch_outlast_an_outage_and_notice_reused_revisions(tmp_path):
+    def start_with(value):
+        cluster.start()
+        node.call("HSET", "d", "a", value)
+        node.call("ACL", "SETUSER", "u", "on", ">p", "~*", "+@all", "-kv|watch")
+
+    with Cluster(tmp_path, size=1) as cluster, ExitStack() as stack:
+        (node,) = cluster.nodes
+        start_with(1)
+        mirror = stack.enter_context(Client(node.client, user="u", password="p")).dict("d").mirror()
+        early, late = (stack.enter_context(forked_reader(node)) for _ in range(2))
+        node.kill()
+        assert early.communicate("mirror.update({})", timeout=60)[0] == "1\n"
+        shutil.rmtree(node.data_dir)
+        start_with(2)
+        assert late.communicate("mirror.refresh()", timeout=60)[0] == "2\n"
+        mirror.refresh()
+        assert mirror == {"a": 2}

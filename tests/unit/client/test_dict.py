@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import MutableMapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 from hypothesis import settings
@@ -25,6 +26,7 @@ from raftkv import AsyncClient, Client, CommandError, DecodeError, StaleMirrorEr
 from raftkv.client.recipes import mirrors
 from tests.support.repo import ROOT
 from tests.support.server.serving import serving
+from tests.support.waiting import wait_until
 
 KEYS = st.sampled_from(["a", "b", "", "é", "self", "other", "\udcff"]) | st.text(max_size=2)
 SOUGHT = KEYS | st.sampled_from([1, None, b"a"])
@@ -50,11 +52,7 @@ def client(address):
         yield made
 
 
-def eventually(condition):
-    end_s = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < end_s
-        time.sleep(0.005)
+eventually = partial(wait_until, limit_s=20)
 
 
 def result_of(action, mapping):
@@ -317,3 +315,52 @@ def test_a_mirror_closes_with_its_event_loop_and_the_dict_moves_on(client, addre
 def test_a_bound_must_be_positive(client, bound_s):
     with pytest.raises(ValueError, match="bound_s"):
         client.dict("d").mirror(bound_s=bound_s)
+
+
+@pytest.mark.asyncio
+async def test_concurrent_modifications_of_one_client_do_not_conflict(client, address):
+    seen = []
+
+    def add(number):
+        seen.append(number)
+        return number + 1
+
+    async with AsyncClient(address, deadline_s=60) as other:
+        await asyncio.gather(*(other.dict("d").modify("n", add, 0) for _ in range(20)))
+    assert seen == list(range(20))
+
+
+def test_a_function_that_raises_gives_up_its_turn(client):
+    def conflict_until_turn(_):
+        if client.dbsize() == 2:
+            raise ValueError("sold out")
+        return client.hincrby("d", "n", 1)
+
+    with pytest.raises(ValueError, match="sold out"):
+        client.dict("d").modify("n", conflict_until_turn, 0)
+    assert client.dbsize() == 1
+
+
+def test_a_mirror_lacks_a_key_that_modify_found_missing(client):
+    with client.dict("d").mirror() as mirror:
+        mirror["k"] = 1
+        client.hdel("d", "k")
+        with pytest.raises(KeyError):
+            mirror.modify("k", abs)
+        assert "k" not in mirror
+
+
+def test_a_mirror_works_without_a_deadline(client, address):
+    with Client(address, deadline_s=math.inf) as other, other.dict("d").mirror() as mirror:
+        mirror["k"] = 1
+        assert mirror == {"k": 1}
+
+
+@pytest.mark.asyncio
+async def test_closing_a_mirror_does_not_swallow_a_cancellation(client, address):
+    async with AsyncClient(address) as other:
+        closing = asyncio.create_task((await other.dict("d").mirror()).close())
+        await asyncio.sleep(0)
+        closing.cancel()
+        await asyncio.wait([closing])
+        assert closing.cancelled()
