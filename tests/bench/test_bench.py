@@ -67,14 +67,19 @@ def test_a_cost_is_compared_within_a_round() -> None:
 @pytest.mark.long
 def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
     require_tool("redis-benchmark")
-    facts = run_bench("costs", tmp_path, "--quick")
+    facts = run_bench("costs", tmp_path, "--quick", "--parts", "workloads", "memory", "idle")
     assert set(facts["workloads"]) == {work.name for work in WORKS if not work.missing()}
     for by_server in facts["workloads"].values():
         assert set(by_server) == {costs.OURS, "Redis"}
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
     assert set(facts["memory"]) == {shape.name for shape in SHAPES}
-    for part, rows in (("failover", 1), ("restart", 4), ("cli", 5)):
-        assert [row[costs.OURS][0] > 0 for row in facts[part].values()] == [True] * rows
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("part", "rows"), [("failover", 1), ("restart", 4), ("cli", 5)])
+def test_a_short_run_of_a_duration(tmp_path: Path, part: str, rows: int) -> None:
+    facts = run_bench("costs", tmp_path, "--quick", "--parts", part)
+    assert [row[costs.OURS][0] > 0 for row in facts[part].values()] == [True] * rows
 
 
 @pytest.mark.long
