@@ -24,6 +24,8 @@
     +-- IdentityRefusedError           not a member, or another cluster; exit code 7
     +-- LeaseLostError                 a lease has ended
     +-- LockTimeoutError               a lock was not acquired in time
+    +-- StaleMirrorError               a mirror is too old to be read
+    +-- DecodeError                    a value of a dict cannot be decoded
 
 A definite error promises that the command has not been executed and never will
 be. An indefinite one promises nothing. Source: the distinction follows the
