@@ -327,7 +327,11 @@ def test_p_a_lone_client_waits_or_every_command_is_a_message() -> None:
 def functions(path: Path) -> set[str]:
     """Return the names of the functions in a file."""
     tree = ast.parse(path.read_text())
-    return {node.name for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)}
+    return {
+        node.name
+        for node in ast.walk(tree)
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+    }
 
 
 @pytest.mark.parametrize("finding", HALVES)
