@@ -44,6 +44,12 @@ class SocketAddress(NamedTuple):
     family: int
     address: tuple[Any, ...]
 
+    @property
+    def host(self) -> str:
+        """The numeric host, with its IPv6 scope if it has one."""
+        scope = self.address[3] if self.family == socket.AF_INET6 else 0
+        return f"{self.address[0]}%{scope}" if scope else str(self.address[0])
+
     async def connect(self) -> socket.socket:
         """Return a non-blocking socket that is connected to this address."""
         import asyncio  # The blocking client starts faster without it.

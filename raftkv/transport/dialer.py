@@ -215,9 +215,14 @@ class Dialer:
                 # Not `wait_for`: in Python 3.11 it swallows a cancellation that arrives together
                 # with the connection.
                 async with asyncio.timeout(self._connect_timeout_s / len(endpoints)):
+                    if not options:
+                        # Not with a socket of ours: if the link closes at once, uvloop 0.23
+                        # closes that descriptor twice.
+                        await loop.create_connection(lambda: link, endpoint.host, port)
+                        return
                     connected = await endpoint.connect()
                 # The TLS handshake is CPU-bound, so the connect timeout does not apply to it.
-                self._is_in_tls_handshake = bool(options)
+                self._is_in_tls_handshake = True
                 try:
                     await loop.create_connection(lambda: link, sock=connected, **options)
                 except BaseException:

@@ -181,15 +181,6 @@ async def test_another_service_at_the_address_counts_as_a_refusal() -> None:
     await server.wait_closed()
 
 
-async def test_a_plain_link_is_dialed_with_its_ipv6_scope(monkeypatch) -> None:
-    dialed = []
-
-    async def refuse(endpoint):
-        dialed.append(endpoint.address)
-        raise ConnectionRefusedError
-
-    monkeypatch.setattr("raftkv.resolver.SocketAddress.connect", refuse)
-    peer = replace(member("n1", port := free_port()), peer=f"[::1%1]:{port}")
-    async with Cluster(Node("n2", free_port()), others=(peer,)):
-        await until(lambda: dialed)
-    assert dialed[0] == ("::1", port, 0, 1)
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1", "::1%1"])
+async def test_a_resolved_host_keeps_its_ipv6_scope(host) -> None:
+    assert [endpoint.host for endpoint in await _resolve(host, 7101)] == [host]
