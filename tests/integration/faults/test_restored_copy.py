@@ -59,7 +59,7 @@ def test_the_last_holder_of_writes_is_told_how_to_save_them(tmp_path: Path, comp
             # The snapshot is older than what n1 has, so that the logs meet behind it.
             assert int(cluster.wait_for_leader().call("RAFT", "SNAPSHOT")) < 24
         first = cluster["n1"]
-        before = contents(first.data_dir)
+        before = data_files(first.data_dir)
         code, text = first.run_to_exit()
         assert code == 3
         assert "Delete nothing yet" in text
@@ -72,11 +72,12 @@ def test_the_last_holder_of_writes_is_told_how_to_save_them(tmp_path: Path, comp
         assert exported.returncode == 0, exported.stderr
         keys = {json.loads(line)["key"] for line in saved.read_text().splitlines()}
         assert keys == {"old", *(f"new:{number}" for number in range(20))}
-        assert contents(first.data_dir).keys() >= before.keys()
+        assert data_files(first.data_dir) >= before
 
 
-def contents(directory: Path) -> dict[str, bytes]:
-    return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+def data_files(directory: Path) -> set[Path]:
+    """Omit the empty, preallocated segment, which a start removes and a worker makes again."""
+    return {path for path in directory.rglob("*") if path.is_file()} - {directory / "wal/next"}
 
 
 def test_a_damaged_log_is_exported_up_to_its_damage(tmp_path: Path) -> None:
