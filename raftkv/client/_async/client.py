@@ -205,10 +205,12 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
     async def close(self) -> None:
         """Close the connections, watches, mirrors and session; later calls fail."""
         self._enter_loop()
-        if self._keeper is not None:
-            await self._keeper.stop()
-        self._close_session()
-        await self._pool.close()
+        try:
+            if self._keeper is not None:
+                await self._keeper.stop()
+        finally:
+            self._close_session()
+            await self._pool.close()
 
     aclose = close
 

@@ -118,10 +118,16 @@ class AsyncPool:
     async def close(self) -> None:
         """Close all watches and connections."""
         self.is_closed = True
-        for watch in self._watches.all():
-            await watch.close()
-        await self._disconnect()
-        self._cancel_loop_end()
+        watches = iter(self._watches.all())
+        try:
+            for watch in watches:
+                await watch.close()
+        finally:
+            # Some are left if the caller was cancelled or interrupted.
+            for watch in watches:
+                await watch.close()
+            await self._disconnect()
+            self._cancel_loop_end()
 
     async def _disconnect(self) -> None:
         self._idle.close()

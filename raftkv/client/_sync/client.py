@@ -206,10 +206,12 @@ class Client(Methods[V], Recipes[V]):
     def close(self) -> None:
         """Close the connections, watches, mirrors and session; later calls fail."""
         self._enter_loop()
-        if self._keeper is not None:
-            self._keeper.stop()
-        self._close_session()
-        self._pool.close()
+        try:
+            if self._keeper is not None:
+                self._keeper.stop()
+        finally:
+            self._close_session()
+            self._pool.close()
 
     def _enter_loop(self) -> None:
         if self._pool.enter_loop() and self._keeper is not None:

@@ -119,10 +119,16 @@ class Pool:
     def close(self) -> None:
         """Close all watches and connections."""
         self.is_closed = True
-        for watch in self._watches.all():
-            watch.close()
-        self._disconnect()
-        self._cancel_loop_end()
+        watches = iter(self._watches.all())
+        try:
+            for watch in watches:
+                watch.close()
+        finally:
+            # Some are left if the caller was cancelled or interrupted.
+            for watch in watches:
+                watch.close()
+            self._disconnect()
+            self._cancel_loop_end()
 
     def _disconnect(self) -> None:
         self._idle.close()

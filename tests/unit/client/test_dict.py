@@ -364,3 +364,19 @@ async def test_closing_a_mirror_does_not_swallow_a_cancellation(client, address)
         closing.cancel()
         await asyncio.wait([closing])
         assert closing.cancelled()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("exactly_once", [True, False])
+async def test_a_cancelled_close_still_closes_every_mirror(client, address, exactly_once):
+    async with AsyncClient(address, exactly_once=exactly_once) as other:
+        await other.incr("n")
+        opened = [await other.dict(name).mirror() for name in "ab"]
+        closing = asyncio.create_task(other.close())
+        await asyncio.sleep(0)
+        closing.cancel()
+        await asyncio.wait([closing])
+        assert closing.cancelled()
+        for mirror in opened:
+            with pytest.raises(StaleMirrorError, match="is closed"):
+                len(mirror)
