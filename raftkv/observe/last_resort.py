@@ -2,7 +2,7 @@
 
 A thread looks for progress: a pass of the event loop, another log entry or another command. If it
 finds none for too long, it prints all stacks and exits. If the thread itself cannot run, because C
-code holds the GIL, an alarm does the same. Neither counts a pause of the whole process.
+code holds the GIL, `hang_alarm` does the same. Neither counts a pause of the whole process.
 
 The entry in which the previous process ended gets as long as it needs, or a supervisor would turn
 a slow replay into a loop. Design: docs/adr/0070-supervision.md.
@@ -12,24 +12,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import faulthandler
 import os
-import signal
 import threading
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from raftkv.config.schema import Config
 from raftkv.kv.guard import GUARD
+from raftkv.observe.hang_alarm import STANDARD_ERROR, HangAlarm
 from raftkv.seams import Observer
 from raftkv.storage.apply_marker import APPLYING
 
-# The code that `faulthandler` exits with.
 EXIT_HUNG: Final = 1
-_STANDARD_ERROR: Final = 2
+_GRACE_S_MIN: Final = 2
 _LOOK_S: Final = 1.0
-# The limit is divided into at least this many looks, and the alarm is set this often.
+# The limit is divided into at least this many looks.
 _LOOKS_MIN: Final = 25
 # Looks without a pass of the loop after which the thread answers the supervisor.
 _VOUCH_LOOKS: Final = 10
@@ -69,9 +67,6 @@ class LastResort:
         self._vouch = vouch
         self._passes = 0
         self._is_stopped = threading.Event()
-        self._libc = ctypes.CDLL(None)
-        # Process 1 of a container is immune to a signal's default action.
-        self._has_alarm = hasattr(self._libc, "sysv_signal") and os.getpid() != 1
 
     @contextlib.contextmanager
     def watching(self, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
@@ -80,34 +75,34 @@ class LastResort:
             yield
             return
         self._count_pass(loop)
-        self._set_alarm()
-        thread = threading.Thread(target=self._watch, name="raftkv-last-resort", daemon=True)
+        alarm = HangAlarm(1.05 * self._limit_s, max(_GRACE_S_MIN, int(self._limit_s / 8)))
+        alarm.postpone(exits=not self._is_excused())
+        thread = threading.Thread(
+            target=self._watch, args=(alarm,), name="raftkv-last-resort", daemon=True
+        )
         thread.start()
         try:
             yield
         finally:
             self._is_stopped.set()
             thread.join(_LOOK_S)
-            faulthandler.cancel_dump_traceback_later()
-            signal.setitimer(signal.ITIMER_REAL, 0)
+            alarm.close()
 
     def _count_pass(self, loop: asyncio.AbstractEventLoop) -> None:
         self._passes += 1
         loop.call_later(self._look_s, self._count_pass, loop)
 
-    def _watch(self) -> None:
+    def _watch(self, alarm: HangAlarm) -> None:
         looks_max = round(self._limit_s / self._look_s)
-        looks = still_looks = blocked_looks = 0
+        still_looks = blocked_looks = 0
         seen = (0, 0, 0)
         while not self._is_stopped.wait(self._look_s):
             # If this thread ended, the alarm would end a healthy node.
             with contextlib.suppress(Exception):
                 before, seen = seen, (self._passes, APPLYING.entry[0], GUARD.command_count)
-                looks += 1
                 still_looks = still_looks + 1 if seen == before else 0
                 blocked_looks = blocked_looks + 1 if seen[0] == before[0] else 0
-                if not looks % (looks_max // _LOOKS_MIN):
-                    self._set_alarm()
+                alarm.postpone(exits=not self._is_excused())
                 APPLYING.save()
                 is_excused = seen[1] > 0 and self._is_excused()
                 if still_looks and not still_looks % looks_max:
@@ -118,7 +113,7 @@ class LastResort:
 
     def _report(self, index: int, *, exits: bool) -> None:
         try:
-            faulthandler.dump_traceback(_STANDARD_ERROR)
+            faulthandler.dump_traceback(STANDARD_ERROR)
             limit_ms = round(self._limit_s * 1000)
             self._observer.event("hung", hang_timeout_ms=limit_ms, log_index=index, exits=exits)
         finally:
@@ -126,17 +121,3 @@ class LastResort:
                 # Another thread writes the log.
                 self._is_stopped.wait(self._look_s)
                 os._exit(EXIT_HUNG)
-
-    def _set_alarm(self) -> None:
-        """Arrange for stacks and an end that need no GIL, unless this is called again in time."""
-        exits, delay_s = not self._is_excused(), 1.05 * self._limit_s
-        if exits and self._has_alarm:
-            # The first signal only restores the default action, so the second ends the process.
-            # A paused process receives just one when it resumes, and then has time to get here.
-            self._libc.sysv_signal(signal.SIGALRM, self._libc.abs)
-            signal.setitimer(signal.ITIMER_REAL, delay_s, max(self._limit_s / 8, _LOOK_S))
-        # This starts a thread, which fails at the limit on processes.
-        with contextlib.suppress(RuntimeError):
-            faulthandler.dump_traceback_later(
-                delay_s, file=_STANDARD_ERROR, exit=exits and not self._has_alarm
-            )
