@@ -39,6 +39,7 @@ __all__ = [
     "Address",
     "BackupConfig",
     "Choice",
+    "ClientsConfig",
     "Config",
     "DurabilityConfig",
     "FilePath",
@@ -171,6 +172,21 @@ class WritesConfig:
             "the leader and relay its reply. A connection can override this with `RAFT ROUTING`.",
         ),
     ] = "redirect"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientsConfig:
+    """[clients]: how the node presents itself to Redis clients."""
+
+    redis_mode: Annotated[
+        str,
+        Choice(
+            ("cluster", "standalone"),
+            "`cluster`: a node of a Redis Cluster with one shard. `standalone`: a single Redis "
+            "master, for clients that know one address; followers then proxy whatever "
+            "`writes.on_follower` says, and cluster clients cannot connect.",
+        ),
+    ] = "cluster"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -423,6 +439,7 @@ class Config:
     durability: DurabilityConfig = field(default_factory=DurabilityConfig)
     reads: ReadsConfig = field(default_factory=ReadsConfig)
     writes: WritesConfig = field(default_factory=WritesConfig)
+    clients: ClientsConfig = field(default_factory=ClientsConfig)
     timing: TimingConfig = field(default_factory=TimingConfig)
     limits: Limits = field(default_factory=Limits)
     security: SecurityConfig = field(default_factory=SecurityConfig)

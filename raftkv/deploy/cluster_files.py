@@ -141,6 +141,7 @@ def render_node_config(
     peer_secret_file: str,
     password_file: str = "",
     routing: str = "redirect",
+    standalone: bool = False,
 ) -> str:
     """Render a config file with the per-node settings and the commonly changed ones.
 
@@ -155,6 +156,9 @@ def render_node_config(
     if listen.client:
         client = f"client = {quoted(listen.client)}"
     relative = "" if data_dir.startswith("/") else "  # relative to the working directory"
+    clients = (
+        '[clients]\nredis_mode = "standalone"  # cluster | standalone\n\n' if standalone else ""
+    )
     return f"""\
 {FILE_HEADER}
 
@@ -181,7 +185,7 @@ level = "linearizable"  # linearizable | lease | bounded | stale
 [writes]
 on_follower = {quoted(routing)}  # redirect | proxy
 
-[timing]
+{clients}[timing]
 heartbeat_ms = 50
 election_timeout_ms = [300, 600]
 leader_wait_ms = 2000
@@ -201,6 +205,7 @@ def write_cluster(
     data_directory: str = DATA_DIRECTORY,
     working_directory: str | Path = ".",
     routing: str = "redirect",
+    standalone: bool = False,
     overwrite: bool = False,
     check: Callable[[Path, str], object] = lambda _path, _text: None,
 ) -> ClusterFiles:
@@ -215,6 +220,7 @@ def write_cluster(
         working_directory: Directory in which the nodes will start, used to resolve a relative
             `data_directory`.
         routing: The value of `writes.on_follower`.
+        standalone: Set `clients.redis_mode` to `standalone`.
         overwrite: Replace existing config files. An existing secret is always kept, since running
             nodes may be using it.
         check: Called with each config's path and text before anything is written; may raise.
@@ -237,6 +243,7 @@ def write_cluster(
             members=members,
             peer_secret_file=secret_file,
             routing=routing,
+            standalone=standalone,
         )
         for number, member in enumerate(members, start=1)
     }
@@ -260,6 +267,7 @@ def write_for_hosts(
     roles: RoleCounts = ALL_VOTERS,
     base_port: int = BASE_PORT,
     routing: str = "redirect",
+    standalone: bool = False,
     overwrite: bool = False,
 ) -> ClusterFiles:
     """Write the configs, secrets and profile for a cluster with one node per host.
@@ -270,6 +278,7 @@ def write_for_hosts(
         roles: As in `write_cluster`.
         base_port: Client port on every host.
         routing: As in `write_cluster`.
+        standalone: As in `write_cluster`.
         overwrite: As in `write_cluster`.
 
     Raises:
@@ -277,7 +286,9 @@ def write_for_hosts(
     """
     members = host_members(hosts, roles=roles, base_port=base_port)
     texts = {
-        Path(directory) / f"node{number}.toml": render_host_config(member, members, routing=routing)
+        Path(directory) / f"node{number}.toml": render_host_config(
+            member, members, routing=routing, standalone=standalone
+        )
         for number, member in enumerate(members, start=1)
     }
     texts[Path(directory) / PROFILE_NAME] = render_profile(members)
@@ -324,7 +335,12 @@ def host_members(hosts: Sequence[str], *, roles: RoleCounts, base_port: int) -> 
 
 
 def render_host_config(
-    member: Member, members: tuple[Member, ...], *, routing: str, tls: bool = False
+    member: Member,
+    members: tuple[Member, ...],
+    *,
+    routing: str,
+    standalone: bool = False,
+    tls: bool = False,
 ) -> str:
     """Render the config of a node on its own machine; with `tls`, it has no plain client port."""
     host, port = split_address(member.client)
@@ -342,6 +358,7 @@ def render_host_config(
         peer_secret_file=HOST_SECRET,
         password_file=HOST_PASSWORD,
         routing=routing,
+        standalone=standalone,
     )
 
 

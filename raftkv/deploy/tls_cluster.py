@@ -30,6 +30,7 @@ def write_with_tls(
     roles: RoleCounts,
     base_port: int,
     routing: str,
+    standalone: bool = False,
     overwrite: bool,
 ) -> ClusterFiles:
     """Like `cluster_files.write_for_hosts`, with certificates for `hosts` and `extra_hosts`.
@@ -45,7 +46,7 @@ def write_with_tls(
     homes = [directory / member.id for member in members]
     configs = {
         home / "node.toml": cluster_files.render_host_config(
-            member, members, routing=routing, tls=True
+            member, members, routing=routing, standalone=standalone, tls=True
         )
         + _tls_table(cluster)
         for home, member in zip(homes, members, strict=True)

@@ -290,6 +290,7 @@ def make_cluster(
     observers: int | None = None,
     witnesses: int | None = None,
     routing: str = "proxy",
+    standalone: bool = False,
     overrides: Sequence[str] = (),
 ) -> ClusterDirectory:
     """Return the cluster in a directory, creating it if necessary.
@@ -301,6 +302,7 @@ def make_cluster(
         observers: How many nodes are observers; None for the existing number, or none.
         witnesses: The same for witnesses.
         routing: `writes.on_follower` in the files of a new cluster.
+        standalone: Set `clients.redis_mode` to `standalone` in those files.
         overrides: Arguments for `--set` to check against the files; they are not written.
 
     Raises:
@@ -321,6 +323,7 @@ def make_cluster(
             base_port=base_port,
             working_directory=directory,
             routing=routing,
+            standalone=standalone,
             check=lambda path, text: parse_config(
                 text, source=str(path), environment=os.environ, overrides=overrides
             ),

@@ -24,6 +24,7 @@ OVERRIDES = click.option(
 )  # fmt: skip
 ROUTINGS = click.Choice(["proxy", "redirect"])
 ROUTING_HELP = "Whether a follower forwards requests to the leader, or replies MOVED."
+STANDALONE_HELP = "Make every node look like a single Redis server, not a Redis Cluster."
 OBSERVERS = click.option(
     "--observers", type=click.IntRange(0, 14), metavar="N",
     help="How many of the nodes are observers, which hold the data but never vote.",
@@ -56,6 +57,14 @@ def refuse(error: ConfigError) -> NoReturn:
     for problem in error.problems:
         click.echo(f"  {problem}", err=True)
     raise SystemExit(terminal.EXIT_USAGE)
+
+
+def check_routing(routing: str | None, *, standalone: bool) -> None:
+    """Raise a usage error if --routing contradicts --standalone."""
+    if standalone and routing == "redirect":
+        raise click.UsageError(
+            "--standalone needs --routing proxy: a single Redis never redirects."
+        )
 
 
 def load_file(path: str, overrides: tuple[str, ...]) -> LoadedConfig:
@@ -193,10 +202,11 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
 @click.option("--base-port", type=int, default=7001, show_default=True, metavar="PORT",
               help="Client port of the first node; with --hosts, of each node.")  # fmt: skip
 @click.option("--routing", type=ROUTINGS, default="proxy", show_default=True, help=ROUTING_HELP)
+@click.option("--standalone", is_flag=True, help=STANDALONE_HELP)
 @click.option("--force", is_flag=True, help="Replace existing config files, but never the secret.")
 def init(
     nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
-    base_port: int, routing: str, force: bool, tls: bool, cluster: str | None,
+    base_port: int, routing: str, standalone: bool, force: bool, tls: bool, cluster: str | None,
     extra_hosts: tuple[str, ...], days: int,
 ) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
@@ -206,6 +216,7 @@ def init(
     """
     from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
 
+    check_routing(routing, standalone=standalone)
     if tls and hosts is None:
         raise click.UsageError("--tls needs --hosts; for a local cluster, see `raftkv certs`.")
     source = click.get_current_context().get_parameter_source("days")
@@ -220,11 +231,17 @@ def init(
 
             files = write_with_tls(
                 directory, names, cluster=cluster, extra_hosts=extra_hosts, days=days, roles=roles,
-                base_port=base_port, routing=routing, overwrite=force,
+                base_port=base_port, routing=routing, standalone=standalone, overwrite=force,
             )  # fmt: skip
         elif hosts is not None:
             files = write_for_hosts(
-                directory, names, roles=roles, base_port=base_port, routing=routing, overwrite=force
+                directory,
+                names,
+                roles=roles,
+                base_port=base_port,
+                routing=routing,
+                standalone=standalone,
+                overwrite=force,
             )
         else:
             files = write_cluster(
@@ -233,6 +250,7 @@ def init(
                 roles=roles,
                 base_port=base_port,
                 routing=routing,
+                standalone=standalone,
                 overwrite=force,
             )
     except ConfigError as error:

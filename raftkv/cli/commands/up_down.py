@@ -34,7 +34,15 @@ from raftkv.cli.commands.local_cluster import (
     make_cluster,
     open_cluster,
 )
-from raftkv.cli.commands.node import OBSERVERS, ROUTING_HELP, ROUTINGS, WITNESSES, refuse
+from raftkv.cli.commands.node import (
+    OBSERVERS,
+    ROUTING_HELP,
+    ROUTINGS,
+    STANDALONE_HELP,
+    WITNESSES,
+    check_routing,
+    refuse,
+)
 from raftkv.cli.diagnosis import findings
 from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
@@ -94,6 +102,9 @@ def _exit_label(code: int) -> str:
 @click.option("--routing", type=ROUTINGS,
               help=f"{ROUTING_HELP} Written to new files; overrides existing ones for this run. "
                    "[default: proxy]")  # fmt: skip
+@click.option("--standalone", is_flag=True,
+              help=f"{STANDALONE_HELP} Written to new files; overrides existing ones for this "
+                   "run.")  # fmt: skip
 @click.option("--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
               help="Override one setting on every node for this run; may be repeated.")  # fmt: skip
 @click.option(
@@ -108,6 +119,7 @@ def up(
     directory: Path,
     base_port: int | None,
     routing: str | None,
+    standalone: bool,
     overrides: tuple[str, ...],
     detach: bool,
     restart: bool,
@@ -118,12 +130,15 @@ def up(
     port is in use or the cluster already runs.
     """
     if restart:
-        if nodes or observers or witnesses or base_port or routing or overrides:
+        if nodes or observers or witnesses or base_port or routing or standalone or overrides:
             raise click.UsageError(
                 "--restart keeps the settings of the running cluster, and takes only --dir"
             )
         _restart(directory)
         return
+    check_routing(routing, standalone=standalone)
+    if standalone:
+        overrides = ("clients.redis_mode=standalone", *overrides)
     if routing is not None:
         overrides = (f"writes.on_follower={routing}", *overrides)
     with _refusals():
@@ -136,6 +151,7 @@ def up(
             observers=observers,
             witnesses=witnesses,
             routing=routing or "proxy",
+            standalone=standalone,
             overrides=overrides,
         )
         cluster.check_free()

@@ -56,6 +56,8 @@ class ClientSession:
         acl_checker: The user's ACL checker, set by `accounts`; None if everything is allowed.
         is_tls: The client connected over TLS, so it can use only TLS addresses.
         is_page: The client is a browser page, which cannot follow redirects.
+        is_standalone: The client sees a single Redis master, so the default routing is `proxy`.
+        gateway: Address of the resuming gateway that the client comes through, or empty.
     """
 
     __slots__ = (
@@ -64,11 +66,13 @@ class ClientSession:
         "bound_ms",
         "database",
         "floor_index",
+        "gateway",
         "is_logged_in",
         "is_on_observer",
         "is_page",
         "is_relayed",
         "is_remote",
+        "is_standalone",
         "is_subscribed",
         "is_tls",
         "is_tracking",
@@ -92,6 +96,8 @@ class ClientSession:
         self.library_name = self.library_version = b""
         self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
         self.is_tracking = self.is_on_observer = self.is_remote = False
+        self.is_standalone = config.clients.redis_mode == "standalone"
+        self.gateway = ""
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()
@@ -106,7 +112,10 @@ class ClientSession:
         self.unconfirmed: UnconfirmedLogin | None = None
         self.name = b""
         self.proxied = (
-            self.is_page or self.is_on_observer or self._config.writes.on_follower == "proxy"
+            self.is_page
+            or self.is_on_observer
+            or self.is_standalone
+            or self._config.writes.on_follower == "proxy"
         )
         self.readonly = False
         self.floor_index = Index(0)
