@@ -12,8 +12,6 @@ Runs on the event loop's thread.
 
 from __future__ import annotations
 
-import contextlib
-import os
 import ssl
 from collections.abc import Callable, Mapping
 from typing import Final, Literal
@@ -26,7 +24,9 @@ from raftkv.transport.mesh_options import TlsContexts
 from raftkv.transport.peer_secret import load_secrets
 from raftkv.transport.tls_certificates import (
     Certificates,
+    FileStates,
     check_successor,
+    file_states,
     read_certificates,
     uses_tls,
 )
@@ -41,8 +41,6 @@ TLS_METRICS: Final[Mapping[str, str]] = {
     "files_refused": "1 while a changed certificate, CA or peer secret is invalid and not in use",
     "handshakes_failed_total": "Client connections whose TLS handshake failed",
 }
-
-_FileStates = tuple[tuple[int, int, int, int] | None, ...]
 
 
 class CredentialReloader:
@@ -122,21 +120,12 @@ class CredentialReloader:
 
     # ------------------------------------------------------------ changes
 
-    def _stat_files(self) -> _FileStates:
-        """Return the inode, size, mtime and mode of each file, to detect changes."""
+    def _stat_files(self) -> FileStates:
         files = self._config.tls
         paths = [self._config.security.peer_secret_file]
         if uses_tls(self._config):
             paths += [files.cert_file, files.key_file, files.ca_file]
-        found: list[tuple[int, int, int, int] | None] = []
-        for path in filter(None, paths):
-            status = None
-            with contextlib.suppress(OSError):
-                status = os.stat(path)
-            found.append(
-                status and (status.st_ino, status.st_size, status.st_mtime_ns, status.st_mode)
-            )
-        return tuple(found)
+        return file_states(paths)
 
     def poll(self, *, at_once: bool = False) -> None:
         """Reload the files if they have changed and are valid.
@@ -159,7 +148,7 @@ class CredentialReloader:
             self.refusal = problem
             self._observer.event("credentials_refused", reason=problem)
 
-    def _reload(self, seen: _FileStates) -> None:
+    def _reload(self, seen: FileStates) -> None:
         """Read all files, and switch to them only if all are valid."""
         config = self._config
         secrets = load_secrets(config.security.peer_secret_file)

@@ -9,9 +9,10 @@ Invariant: TLS sessions are never resumed, since resumption would skip certifica
 
 from __future__ import annotations
 
+import contextlib
 import os
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -30,6 +31,8 @@ _VERIFY_MODES: Final = {
     "optional": ssl.CERT_OPTIONAL,
     "required": ssl.CERT_REQUIRED,
 }
+
+FileStates = tuple[tuple[int, int, int, int] | None, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,35 +96,39 @@ def read_certificates(config: Config) -> Certificates:
         ConfigError: A file is invalid. The message has the setting, the path and the reason.
     """
     files = config.tls
-    content = {
-        path: _read_file(key, path, is_secret=is_secret) for key, path, is_secret in _files(files)
-    }
+    content = _read_files(files)
     admin = _server_context(files)
     certificate = _own_certificate(admin, files)
     clients = accepting = dialing = None
     if config.listen.client_tls:
         host, _ = split_address(client_address(config))
         _check_host(admin, files, host)
-        clients = _server_context(files)
-        clients.verify_mode = _VERIFY_MODES[files.client_certificates]
-        if clients.verify_mode is not ssl.CERT_NONE:
-            _trust(clients, files.ca_file)
+        clients = _clients_context(files)
     clusters = frozenset(
         cluster for cluster, node in _node_names(certificate) if node == config.node.id
     )
     if files.peers != "off":
         _check_identity(certificate, clusters, config)
         accepting, dialing = _peer_contexts(files)
-    dates = (ssl.cert_time_to_seconds(certificate[name]) for name in ("notBefore", "notAfter"))
-    public = [(path, content[path]) for path in (files.cert_file, files.ca_file) if path]
     return Certificates(
-        chain=(own_expiry(files.cert_file, *dates), *issuer_expiries(public)),
+        chain=_expiries(certificate, files, content),
         clusters=clusters,
         clients=clients,
         admin=admin if files.admin != "off" else None,
         accepting=accepting,
         dialing=dialing,
     )
+
+
+def read_listener(files: TlsConfig) -> tuple[ssl.SSLContext, tuple[CertificateExpiry, ...]]:
+    """Return the context and the chain for a client port that is not a node's.
+
+    Raises:
+        ConfigError: As for `read_certificates`.
+    """
+    content = _read_files(files)
+    certificate = _own_certificate(_server_context(files), files)
+    return _clients_context(files), _expiries(certificate, files, content)
 
 
 def check_successor(config: Config, old: Certificates, new: Certificates) -> None:
@@ -175,6 +182,17 @@ def _node_names(certificate: dict[str, Any]) -> Iterator[tuple[str, str]]:
 # ------------------------------------------------------------------- files
 
 
+def file_states(paths: Iterable[str]) -> FileStates:
+    """Return the inode, size, mtime and mode of each file, to detect changes."""
+    found: list[tuple[int, int, int, int] | None] = []
+    for path in filter(None, paths):
+        status = None
+        with contextlib.suppress(OSError):
+            status = os.stat(path)
+        found.append(status and (status.st_ino, status.st_size, status.st_mtime_ns, status.st_mode))
+    return tuple(found)
+
+
 def _files(files: TlsConfig) -> Iterator[tuple[str, str, bool]]:
     yield "tls.cert_file", files.cert_file, False
     yield "tls.key_file", files.key_file, True
@@ -184,6 +202,12 @@ def _files(files: TlsConfig) -> Iterator[tuple[str, str, bool]]:
 
 def _file_error(key: str, path: str, why: str) -> ConfigError:
     return ConfigError([f"{key}: {path} {why}"])
+
+
+def _read_files(files: TlsConfig) -> dict[str, bytes]:
+    return {
+        path: _read_file(key, path, is_secret=is_secret) for key, path, is_secret in _files(files)
+    }
 
 
 def _read_file(key: str, path: str, *, is_secret: bool) -> bytes:
@@ -203,6 +227,22 @@ def _server_context(files: TlsConfig) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_TICKET
     context.num_tickets = 0
     return context
+
+
+def _clients_context(files: TlsConfig) -> ssl.SSLContext:
+    context = _server_context(files)
+    context.verify_mode = _VERIFY_MODES[files.client_certificates]
+    if context.verify_mode is not ssl.CERT_NONE:
+        _trust(context, files.ca_file)
+    return context
+
+
+def _expiries(
+    certificate: dict[str, Any], files: TlsConfig, content: dict[str, bytes]
+) -> tuple[CertificateExpiry, ...]:
+    dates = (ssl.cert_time_to_seconds(certificate[name]) for name in ("notBefore", "notAfter"))
+    public = [(path, content[path]) for path in (files.cert_file, files.ca_file) if path]
+    return (own_expiry(files.cert_file, *dates), *issuer_expiries(public))
 
 
 def _load_own(context: ssl.SSLContext, files: TlsConfig) -> None:
