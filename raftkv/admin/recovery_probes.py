@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import socket
 import ssl
 import threading
@@ -18,6 +17,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from raftkv.admin.plain_http import REQUEST_BYTES_MAX, Exchange, json_response, request_line
 from raftkv.observe.systemd import STALL_S
 from raftkv.seams import Observer
 from raftkv.transport.fd_limit import Port
@@ -26,10 +26,6 @@ from raftkv.transport.listener import SocketListener
 # Most recoveries end sooner, and a closed port is what clients expect of a node that starts.
 DELAY_S: Final = 3.0
 REASON: Final = "recovering: this node is loading its data"
-# Limit: concurrent connections. A new one evicts the oldest.
-CONNECTIONS_MAX: Final = 16
-# Limit: the request line and headers.
-_REQUEST_BYTES_MAX: Final = 16 * 1024
 _BUSY_REASON: Final = "busy: this node is executing long commands"
 _ANSWERING_S: Final = 0.2
 _POLL_S: Final = 0.02
@@ -37,8 +33,7 @@ _POLL_S: Final = 0.02
 
 def response_to(request: bytes, stalled_s: float = 0.0, reason: str = REASON) -> bytes:
     """Return the HTTP response to a request: 503, except for `/livez` while recovery progresses."""
-    method, _, rest = request.partition(b" ")
-    path = rest.partition(b" ")[0].partition(b"?")[0]
+    method, path = request_line(request)
     document: dict[str, object]
     if path == b"/livez" and stalled_s > STALL_S:
         status = "503 Service Unavailable"
@@ -51,12 +46,7 @@ def response_to(request: bytes, stalled_s: float = 0.0, reason: str = REASON) ->
         document = {"ready": False, "reasons": [reason], "warnings": [], "leader": None}
     else:
         status, document = "503 Service Unavailable", {"error": reason}
-    body = json.dumps(document, indent=2) + "\n"
-    head = (
-        f"HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n"
-        "Cache-Control: no-store\r\nConnection: close\r\nServer: raftkv\r\n\r\n"
-    )
-    return (head if method == b"HEAD" else head + body).encode()
+    return json_response(method, status, document)
 
 
 def answer_waiting(
@@ -70,7 +60,7 @@ def answer_waiting(
             contextlib.suppress(OSError),
             plain if tls is None else tls().wrap_socket(plain, server_side=True) as connection,
         ):
-            request = connection.recv(_REQUEST_BYTES_MAX)
+            request = connection.recv(REQUEST_BYTES_MAX)
             connection.sendall(response_to(request, reason=_BUSY_REASON))
         if time.monotonic() > ends_s:
             return
@@ -91,37 +81,6 @@ class _Progress:
         return now_s - self._changed_s
 
 
-class _Probe(asyncio.Protocol):
-    """One connection, which gets one response."""
-
-    _transport: asyncio.Transport
-
-    def __init__(self, connections: list[asyncio.Transport], progress: _Progress) -> None:
-        self._progress = progress
-        self._connections = connections
-        self._request = b""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
-        self._connections.append(transport)
-        if len(self._connections) > CONNECTIONS_MAX:
-            self._connections.pop(0).abort()
-
-    def connection_lost(self, _error: Exception | None) -> None:
-        # After a failed TLS handshake, no connection was made.
-        if getattr(self, "_transport", None) in self._connections:
-            self._connections.remove(self._transport)
-
-    def data_received(self, data: bytes) -> None:
-        self._request += data
-        if b"\r\n\r\n" in self._request:
-            self._transport.write(response_to(self._request, self._progress.stalled_s()))
-            self._transport.close()
-        elif len(self._request) > _REQUEST_BYTES_MAX:
-            self._transport.abort()
-
-
 @contextlib.contextmanager
 def answering_probes(
     address: str,
@@ -137,7 +96,7 @@ def answering_probes(
         connections: list[asyncio.Transport] = []
         listener = SocketListener(
             address,
-            lambda: _Probe(connections, progress),
+            lambda: Exchange(connections, lambda head: response_to(head, progress.stalled_s())),
             observer,
             port=Port.ADMIN,
             tls=tls,

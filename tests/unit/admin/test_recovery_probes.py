@@ -11,7 +11,8 @@ import time
 import pytest
 
 from raftkv.admin import recovery_probes
-from raftkv.admin.recovery_probes import CONNECTIONS_MAX, REASON, answering_probes, response_to
+from raftkv.admin.plain_http import CONNECTIONS_MAX
+from raftkv.admin.recovery_probes import REASON, answering_probes, response_to
 from raftkv.deploy.ports import are_free
 from tests.support.fakes import FakeObserver
 from tests.support.free_ports import free_port
