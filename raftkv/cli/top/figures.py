@@ -26,6 +26,7 @@ class _Client(_Traffic):
     name: bytes
     user: bytes
     cmd: bytes
+    gateway: bytes = b""
 
 
 class _Source(_Traffic):
@@ -33,6 +34,7 @@ class _Source(_Traffic):
     name: bytes
     user: bytes
     connections: int
+    gateway: bytes = b""
 
 
 class _Key(msgspec.Struct):
@@ -133,11 +135,12 @@ class NodeRow:
 
 @dataclass(slots=True, kw_only=True)
 class ClientRow(ClientRates):
-    """The connections that have the same host, name and user, on all nodes."""
+    """The connections that have the same host, name, user and gateway, on all nodes."""
 
     host: bytes
     name: bytes
     user: bytes
+    gateway: bytes = b""
     connections: int = 0
     nodes: list[str] = field(default_factory=list)
 
@@ -152,6 +155,7 @@ class ConnectionRow(ClientRates):
     name: bytes
     user: bytes
     last_command: bytes
+    gateway: bytes = b""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -191,8 +195,12 @@ def figures_of(answers: Sequence[Answer]) -> Figures:
             continue
         scale = 1000 / sample.span_ms
         for source in sample.sources:
-            fresh = ClientRow(host=source.host, name=source.name, user=source.user)
-            client = clients.setdefault((source.host, source.name, source.user), fresh)
+            fresh = ClientRow(
+                host=source.host, name=source.name, user=source.user, gateway=source.gateway
+            )
+            client = clients.setdefault(
+                (source.host, source.name, source.user, source.gateway), fresh
+            )
             client.add(source, scale)
             client.connections += source.connections
             client.nodes.append(answer.node)
@@ -216,7 +224,7 @@ def figures_of(answers: Sequence[Answer]) -> Figures:
 def _connection(node: str, client: _Client, scale: float) -> ConnectionRow:
     row = ConnectionRow(
         node=node, id=client.id, address=client.addr, name=client.name, user=client.user,
-        last_command=client.cmd,
+        last_command=client.cmd, gateway=client.gateway,
     )  # fmt: skip
     row.add(client, scale)
     return row

@@ -52,6 +52,7 @@ _CONNECTIONS: Final = (
     *(_Column("connection", 0, True), _Column("node", 0, True), _Column("id")),
     *(_Column("name", 1, True), _Column("user", 2, True), *_RATES, _Column("last", 5, True)),
 )
+_GATEWAY: Final = _Column("gateway", 2, True)
 _KEYS: Final = (_Column("cmds/s"), _Column("reads/s", 2), _Column("writes/s", 1), _Column("db", 3))
 
 
@@ -102,7 +103,13 @@ def lines_of(
         room = max(2, height - len(lines) - 4)
         clients = clients[: max(room // 2, room - max(1, len(keys)))]
         keys = keys[: max(1, room - len(clients))]
-    lines += (StyledLine(), *_table(_CONNECTIONS if by_connection else _CLIENTS, clients, width))
+    columns: Sequence[_Column] = _CONNECTIONS if by_connection else _CLIENTS
+    listed = figures.connections if by_connection else figures.clients
+    gateways = [one.gateway for one in listed[: len(clients)]]
+    if any(gateways):
+        columns = (*columns, _GATEWAY)
+        clients = [(*cells, _name(one)) for cells, one in zip(clients, gateways, strict=True)]
+    lines += (StyledLine(), *_table(columns, clients, width))
     title = "key (sampled)" if figures.sampled else "key"
     lines += (StyledLine(), *_table((*_KEYS, _Column(title, 0, True)), keys, width))
     if not keys:

@@ -70,6 +70,7 @@ def _client(client: ClientHandle, traffic: Traffic) -> Fields:
         b"name": client.session.name[:NAME_BYTES_MAX],
         b"user": client.session.user[:NAME_BYTES_MAX],
         b"cmd": client.last_command,
+        b"gateway": client.session.gateway.encode(),
         **_traffic(traffic),
     }
 
@@ -79,6 +80,7 @@ def _source(source: Source, traffic: Traffic) -> Fields:
         b"host": source.host.encode(),
         b"name": source.name,
         b"user": source.user,
+        b"gateway": source.gateway.encode(),
         b"connections": traffic.connections,
         **_traffic(traffic),
     }

@@ -50,6 +50,7 @@ class Source(NamedTuple):
     host: str
     name: bytes
     user: bytes
+    gateway: str
 
 
 @dataclass(slots=True)
@@ -224,7 +225,9 @@ class Activity:
         """Add a connection's traffic to the interval; return the sum of its source."""
         session, interval = client.session, self._current
         host = client.client_address.rpartition(":")[0]
-        source = Source(host, session.name[:NAME_BYTES_MAX], session.user[:NAME_BYTES_MAX])
+        source = Source(
+            host, session.name[:NAME_BYTES_MAX], session.user[:NAME_BYTES_MAX], session.gateway
+        )
         found = interval.sources.get(source)
         if found is None:
             found = interval.sources[source] = Traffic()

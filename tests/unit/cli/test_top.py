@@ -13,10 +13,11 @@ from tests.support.server.harness import Node
 from tests.support.server.requests import settle
 
 
-def answer(name, span_ms, *keys, protocol=2):
+def answer(name, span_ms, *keys, protocol=2, gateway=""):
     """Return what a node reports after the client `web` has read these keys."""
     node = Node(name)
     viewer, client = node.client(), node.client("10.0.0.7")
+    client.connection.session.gateway = gateway
     viewer.ask(f"HELLO {protocol}")
     client.ask("CLIENT SETNAME web")
     viewer.ask("RAFT TOP")
@@ -46,6 +47,16 @@ def test_the_rates_of_nodes_with_different_spans_are_added_up():
         "cmds/s  reads/s  writes/s  db  key",
         "     4        4         0   0  a",
     ]
+
+
+@pytest.mark.parametrize("by_connection", [False, True])
+def test_the_same_address_behind_two_gateways_is_two_clients(by_connection):
+    def rows(*gateways):
+        figures = figures_of([answer("n1", 1000, "a", gateway=one) for one in gateways])
+        return texts(figures, by_connection=by_connection)
+
+    assert [row.split()[-1] for row in rows("a:1", "b:1") if "web" in row] == ["a:1", "b:1"]
+    assert not any("gateway" in row for row in rows(""))
 
 
 def test_keys_without_a_whole_name_are_not_added_up():

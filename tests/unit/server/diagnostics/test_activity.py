@@ -63,6 +63,7 @@ def test_the_client_that_hammers_comes_first_with_its_key():
     assert (report["span_ms"], report["sampled"], report["role"]) == (1000, 0, b"leader")
     assert (report["commands"], report["connections"]) == (11, 4)
     assert report["clients"][0] == {
+        "gateway": b"",
         "id": hammer.connection.number, "addr": b"10.0.0.2:50000", "name": b"batch",
         "user": b"default", "cmd": b"get", "commands": 10, "bytes_in": len(sent),
         "bytes_out": hammer.connection.usage.bytes_sent - received,
