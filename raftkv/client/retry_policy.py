@@ -77,6 +77,7 @@ _FINAL_REASONS = ("disk full", AFTER_UNKNOWN, FENCED, RESULT_TOO_LARGE, TOO_MANY
 # Errors that may be caused by nodes being down.
 _UNANSWERED = (ConnectFailedError, ConnectionLostError, DeadlineExceededError, NoLeaderError)
 _BEFORE_CLOSING = (OutcomeUnknownError, NotLeaderError)
+_NO_CLUSTER = "cluster support disabled"
 _TRANSIENT_CODES = frozenset({"TRYAGAIN", "LOADING"})
 
 
@@ -151,13 +152,24 @@ class Request(NamedTuple):
         return self.reads or self.repeats
 
 
+def _slots_query(route: Route) -> tuple[bytes, ...]:
+    """Return the request that lists the members; a node in standalone mode refuses CLUSTER."""
+    return (b"HELLO" if route.is_standalone else b"CLUSTER", b"SLOTS")
+
+
 def handshake(route: Route) -> tuple[bytes, int]:
     """Return the first requests of a new connection, and the number of replies to expect."""
     login = () if route.login is None else (b"AUTH", *route.login)
-    requests = [(b"HELLO", b"3", *login), (b"CLUSTER", b"SLOTS")]
+    requests = [(b"HELLO", b"3", *login), _slots_query(route)]
     if route.database:
         requests.insert(1, (b"SELECT", b"%d" % route.database))
     return b"".join(map(encode_request, requests)), len(requests)
+
+
+def handshake_follow_up(last_reply: object) -> bytes:
+    """Return a request whose reply replaces the last one of `handshake`; usually there is none."""
+    is_refused = isinstance(last_reply, CommandError) and _NO_CLUSTER in str(last_reply)
+    return encode_request((b"HELLO", b"SLOTS")) if is_refused else b""
 
 
 def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> str | None:
@@ -175,6 +187,7 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
         return str(selected[0])
     if isinstance(hello, RequestError) and "max number of clients" in str(hello):
         return str(hello)
+    route.is_standalone = isinstance(hello, dict) and hello.get(b"mode") == b"standalone"
     members, roles = _members_of(slots, reported_by=address)
     if members:
         route.learn(members, leader=members[0], all_members=True)
@@ -183,10 +196,10 @@ def accept_handshake(route: Route, address: str, replies: Sequence[object]) -> s
     return None
 
 
-def with_leader_check(exchange: Exchange) -> Exchange:
+def with_leader_check(route: Route, exchange: Exchange) -> Exchange:
     """Prepend a CLUSTER SLOTS query to the requests, to find the leader in the same round trip."""
     return exchange._replace(
-        payload=encode_request((b"CLUSTER", b"SLOTS")) + exchange.payload,
+        payload=encode_request(_slots_query(route)) + exchange.payload,
         reply_count=exchange.reply_count + 1,
     )
 
@@ -197,6 +210,8 @@ def accept_leader_check(
     """Learn the leader from the result of `with_leader_check`, and return the other replies."""
     slots = exchanged.replies[0] if exchanged.replies else None
     members, roles = _members_of(slots, reported_by=address)
+    if handshake_follow_up(slots):
+        route.is_standalone = True
     if members:
         route.learn(members, all_members=True)
         route.learn_roles(roles, address)

@@ -56,6 +56,7 @@ class Route:
         roles: What that node reported about the members' votes.
         witnesses: Addresses at which a witness answered; they are tried last.
         named: Target of the last redirect, whether or not it is reachable.
+        is_standalone: The node that was last connected to presents itself as a single Redis.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class Route:
         self.login = self._first_login = login
         self.addresses: tuple[str, ...] = tuple(addresses)
         self.leader: str | None = None
-        self.pinned = False
+        self.pinned = self.is_standalone = False
         self.members: tuple[str, ...] = ()
         self.roles = Roles()
         self.witnesses: frozenset[str] = frozenset()
@@ -93,7 +94,7 @@ class Route:
         route = Route(
             (address,), database=self.database, login=self.login, cluster_id=self.cluster_id
         )
-        route.pinned = True
+        route.pinned, route.is_standalone = True, self.is_standalone
         route._parent = self
         route._failures = self._failures
         return route

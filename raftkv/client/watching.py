@@ -314,6 +314,9 @@ class WatchState(Generic[V]):
     def _take_slots(self, reply: Any) -> None:
         refusal = retry_policy.accept_handshake(self._route, self._address, (self._hello, reply))
         self._leave = self._leave or refusal or ""
+        if follow_up := retry_policy.handshake_follow_up(reply):
+            self._unsent = follow_up
+            self._replies_due.append(self._take_slots)
 
     def _take_watch(self, reply: Any) -> None:
         if isinstance(reply, NotAppliedError):

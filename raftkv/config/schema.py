@@ -184,7 +184,7 @@ class ClientsConfig:
             ("cluster", "standalone"),
             "`cluster`: a node of a Redis Cluster with one shard. `standalone`: a single Redis "
             "master, for clients that know one address; followers then proxy whatever "
-            "`writes.on_follower` says, and cluster clients cannot connect.",
+            "`writes.on_follower` says, and cluster and Sentinel clients cannot connect.",
         ),
     ] = "cluster"
 

@@ -321,7 +321,7 @@ class CommandTable:
             return spec
         spec = self.by_command.get(arguments[0].lower())
         if spec is None:
-            raise CommandError(_unknown_command(arguments))
+            raise CommandError(unknown_command(arguments))
         if spec.subcommands:
             if len(arguments) == 1 and spec.arity == -1:
                 return spec
@@ -422,7 +422,7 @@ def printable(argument: bytes, size_max: int = _SHOWN_BYTES_MAX) -> str:
     return argument.split(b"\0", 1)[0][:size_max].decode("utf-8", "surrogateescape")
 
 
-def _unknown_command(arguments: list[bytes]) -> str:
+def unknown_command(arguments: list[bytes]) -> str:
     if isinstance(arguments, RefusedRequest):
         return arguments.error
     shown = ""

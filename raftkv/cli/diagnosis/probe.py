@@ -190,7 +190,11 @@ def _question(connection: Connection, login: Login | None, end_s: float) -> Repo
         return failed(
             address, ProbeFailure(Cause.OTHER, exchanged.detail.removeprefix(f"{address}: "))
         )
-    retry_policy.accept_handshake(route, address, replies[:count])
+    *greeted, slots = replies[:count]
+    if follow_up := retry_policy.handshake_follow_up(slots):
+        again = connection.exchange(follow_up, 1, reply_s_max=_left_s(end_s))
+        slots = next(iter(again.replies), slots)
+    retry_policy.accept_handshake(route, address, [*greeted, slots])
     reply, listed, *sections = replies[count : count + len(_QUESTIONS)]
     if isinstance(reply, RequestError):
         return _refused(address, reply)

@@ -221,10 +221,10 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
     def _close_session(self) -> None:
         """Send KV SESSION CLOSE without waiting; if that is lost, the session just expires."""
         session = self._sessions.current if self._sessions is not None else None
-        if session is None or self._route.leader is None:
+        if session is None:
             return
         payload = encode_request(close_request(session).arguments)
-        self._pool.send_and_close(self._route.leader, payload)
+        self._pool.send_and_close(self._route.choose(time.monotonic()), payload)
 
     def _view(
         self,

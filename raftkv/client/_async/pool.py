@@ -201,7 +201,7 @@ class AsyncPool:
         if self._keep_state or not route.begin_leader_check(effect.address, now_s):
             return await self._exchange(effect, route, caller, now_s)
         exchanged = await self._exchange(
-            retry_policy.with_leader_check(effect), route, caller, now_s
+            retry_policy.with_leader_check(route, effect), route, caller, now_s
         )
         return retry_policy.accept_leader_check(route, effect.address, exchanged, now_s)
 
@@ -296,6 +296,9 @@ class AsyncPool:
                 replies = await ask(check.request, 1)
                 check.receive(replies[0])
             replies = await ask(*retry_policy.handshake(route))
+            if follow_up := retry_policy.handshake_follow_up(replies[-1]):
+                slots = await ask(follow_up, 1)
+                replies = [*replies[:-1], *slots]
             if refusal := retry_policy.accept_handshake(route, effect.address, replies):
                 raise ConnectionError(refusal)
         except ConnectionError as error:

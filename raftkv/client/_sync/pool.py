@@ -199,7 +199,9 @@ class Pool:
         # A connection that keeps its state may be inside MULTI, and must stay with its node.
         if self._keep_state or not route.begin_leader_check(effect.address, now_s):
             return self._exchange(effect, route, caller, now_s)
-        exchanged = self._exchange(retry_policy.with_leader_check(effect), route, caller, now_s)
+        exchanged = self._exchange(
+            retry_policy.with_leader_check(route, effect), route, caller, now_s
+        )
         return retry_policy.accept_leader_check(route, effect.address, exchanged, now_s)
 
     def _exchange(
@@ -293,6 +295,9 @@ class Pool:
                 replies = ask(check.request, 1)
                 check.receive(replies[0])
             replies = ask(*retry_policy.handshake(route))
+            if follow_up := retry_policy.handshake_follow_up(replies[-1]):
+                slots = ask(follow_up, 1)
+                replies = [*replies[:-1], *slots]
             if refusal := retry_policy.accept_handshake(route, effect.address, replies):
                 raise ConnectionError(refusal)
         except ConnectionError as error:

@@ -11,8 +11,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from raftkv.cluster_ids import redis_id
+from raftkv.kv.algorithms.hash_slots import SLOT_COUNT
 from raftkv.server.cluster.leader_tracker import LeaderTracker
-from raftkv.types import Member
+from raftkv.types import Configuration, Member, MemberRole
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,3 +103,22 @@ def shard_nodes(leader_tracker: LeaderTracker, *, tls: bool | None = None) -> li
             )
         )
     return nodes
+
+
+def slot_map(nodes: list[ShardNode], configuration: Configuration) -> list[object]:
+    """Return the reply to CLUSTER SLOTS."""
+    listed = [
+        [node.host.encode(), node.port, node.cluster_id.encode(), _metadata(node, configuration)]
+        for node in nodes
+    ]
+    return [[0, SLOT_COUNT - 1, *listed]]
+
+
+def _metadata(node: ShardNode, configuration: Configuration) -> object:
+    """Return what tells a client whether the nodes that it reaches can form a quorum."""
+    fields = {}
+    if node.member.role is MemberRole.OBSERVER:
+        fields[b"role"] = b"observer"
+    if node.is_master and configuration.witnesses:
+        fields[b"witnesses"] = b"%d" % len(configuration.witnesses)
+    return fields or []

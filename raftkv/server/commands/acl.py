@@ -99,7 +99,7 @@ def handle_log(context: CommandContext, arguments: list[bytes]) -> object:
                 *(b"object", entry.subject),
                 *(b"username", entry.user),
                 *(b"age-seconds", (now_ms - entry.updated_ms) / 1000),
-                *(b"client-info", entry.client),
+                *(b"client-info", context.shown_clients(entry.client)),
                 *(b"entry-id", entry.number),
                 *(b"timestamp-created", entry.created_wall_ms),
                 *(b"timestamp-last-updated", entry.updated_wall_ms),

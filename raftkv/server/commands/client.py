@@ -141,7 +141,7 @@ def handle_setinfo(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     """CLIENT INFO"""
-    return Verbatim(context.client.describe(b"client|info"))
+    return Verbatim(context.shown_clients(context.client.describe(b"client|info")))
 
 
 def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
@@ -161,7 +161,7 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
     remote = context.node.remote_clients
     is_by_id = len(arguments) > 2 and arguments[2].lower() == b"id"
     if is_by_id or context.client.session.is_remote or not remote.is_available:
-        return Verbatim(own)
+        return Verbatim(context.shown_clients(own))
     kind = arguments[3].lower() if len(arguments) > 2 else None
 
     def finish(slot: Completion, rows: list[Row]) -> None:
@@ -170,7 +170,7 @@ def handle_list(context: CommandContext, arguments: list[bytes]) -> object:
             for _, is_subscribed, line in rows
             if kind in (None, b"pubsub" if is_subscribed else b"normal")
         )
-        slot.resolve([Verbatim(own + b"".join(lines))])
+        slot.resolve([Verbatim(context.shown_clients(own + b"".join(lines)))])
 
     return DeferredResult(lambda slot: remote.ask(partial(finish, slot)))
 
@@ -216,7 +216,9 @@ def handle_kill(context: CommandContext, arguments: list[bytes]) -> object:
         elif option == b"addr":
             clients = [other for other in clients if other.address == text]
         elif option == b"laddr":
-            clients = [other for other in clients if other.local_address == text]
+            clients = [
+                other for other in clients if (other.session.gateway or other.local_address) == text
+            ]
         elif option == b"type":
             clients = _of_type(clients, value)
         elif option == b"user":

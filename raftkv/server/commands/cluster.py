@@ -1,20 +1,22 @@
 """CLUSTER, READONLY, READWRITE and ASKING, for Redis Cluster clients.
 
 One shard owns all 16384 slots. Its master is the leader, or the last known leader during an
-election. Slots never move, so ASKING does nothing.
+election. Slots never move, so ASKING does nothing. In standalone mode, all of them are refused.
 """
 
 from __future__ import annotations
+
+from functools import wraps
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.hash_slots import SLOT_COUNT, key_slot
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.clients.runs import DeferredResult
-from raftkv.server.cluster.topology import ShardNode, cluster_node_id
+from raftkv.server.cluster.topology import ShardNode, cluster_node_id, slot_map
+from raftkv.server.command_table import Handler
 from raftkv.server.commands.connection import parse_integer
 from raftkv.server.commands.context import CommandContext
-from raftkv.types import Configuration, MemberRole
 
 _LAST_SLOT = SLOT_COUNT - 1
 
@@ -42,22 +44,7 @@ HELP
 
 def handle_slots(context: CommandContext, arguments: list[bytes]) -> object:
     """CLUSTER SLOTS"""
-    configuration = context.node.replica.configuration
-    nodes = [
-        [node.host.encode(), node.port, node.cluster_id.encode(), _metadata(node, configuration)]
-        for node in context.shard_nodes()
-    ]
-    return [[0, _LAST_SLOT, *nodes]]
-
-
-def _metadata(node: ShardNode, configuration: Configuration) -> object:
-    """Return what tells a client whether the nodes that it reaches can form a quorum."""
-    fields = {}
-    if node.member.role is MemberRole.OBSERVER:
-        fields[b"role"] = b"observer"
-    if node.is_master and configuration.witnesses:
-        fields[b"witnesses"] = b"%d" % len(configuration.witnesses)
-    return fields or []
+    return slot_map(context.shard_nodes(), context.node.replica.configuration)
 
 
 def handle_shards(context: CommandContext, arguments: list[bytes]) -> object:
@@ -172,7 +159,17 @@ def handle_asking(context: CommandContext, arguments: list[bytes]) -> object:
     return "OK"
 
 
-HANDLERS = {
+def _unless_standalone(handler: Handler) -> Handler:
+    @wraps(handler)
+    def handle(context: CommandContext, arguments: list[bytes]) -> object:
+        if context.is_standalone:
+            raise CommandError("ERR This instance has cluster support disabled")
+        return handler(context, arguments)
+
+    return handle
+
+
+_HANDLERS = {
     "cluster|slots": handle_slots,
     "cluster|shards": handle_shards,
     "cluster|nodes": handle_nodes,
@@ -186,3 +183,4 @@ HANDLERS = {
     "readwrite": handle_readwrite,
     "asking": handle_asking,
 }
+HANDLERS = {name: _unless_standalone(handler) for name, handler in _HANDLERS.items()}

@@ -25,6 +25,7 @@ RESETSTAT
     Reset statistics reported by the INFO command.
 HELP
     Print this help."""
+_USE_SETUSER = "set the password with ACL SETUSER default resetpass >PASSWORD"
 
 
 def _matching(names: list[str], patterns: list[bytes]) -> list[str]:
@@ -34,10 +35,13 @@ def _matching(names: list[str], patterns: list[bytes]) -> list[str]:
 
 def handle_get(context: CommandContext, arguments: list[bytes]) -> object:
     """CONFIG GET pattern [pattern ...]"""
-    return {
+    values = {
         name.encode(): context.node.parameters.get(name).encode()
         for name in _matching([*SETTINGS], arguments[2:])
     }
+    if context.is_standalone and b"cluster-enabled" in values:
+        values[b"cluster-enabled"] = b"no"
+    return values
 
 
 def handle_settings(context: CommandContext, arguments: list[bytes]) -> object:
@@ -69,6 +73,8 @@ def handle_set(context: CommandContext, arguments: list[bytes]) -> object:
     for position in range(2, len(arguments), 2):
         shown = arguments[position].decode("utf-8", "surrogateescape")
         name, value = shown.lower(), arguments[position + 1].decode("utf-8", "surrogateescape")
+        if name == "requirepass":
+            raise _failed(name, ValueError(_USE_SETUSER))
         if name not in SETTINGS:
             raise CommandError(
                 f"ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"

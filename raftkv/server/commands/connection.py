@@ -12,6 +12,7 @@ from raftkv.kv.scripts.shebang import REDIS_VERSION as REDIS_VERSION
 from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.client_control import NO_PASSWORD_SET
 from raftkv.server.clients.runs import DeferredResult, Run
+from raftkv.server.cluster.topology import slot_map
 from raftkv.server.commands.client import check_client_name
 from raftkv.server.commands.context import CommandContext
 
@@ -99,9 +100,11 @@ def handle_auth(context: CommandContext, arguments: list[bytes]) -> object:
 
 
 def handle_hello(context: CommandContext, arguments: list[bytes]) -> object:
-    """HELLO [protover [AUTH username password] [SETNAME clientname]] | HELLO CLUSTERID"""
+    """HELLO [protover [AUTH username password] [SETNAME clientname]] | HELLO CLUSTERID | SLOTS"""
     if len(arguments) == 2 and arguments[1].upper() == b"CLUSTERID":
         return context.node.replica.configuration.cluster_id.encode()
+    if len(arguments) == 2 and arguments[1].upper() == b"SLOTS":
+        return _slots(context)
     protocol = context.client.session.protocol
     name: bytes | None = None
     login: list[bytes] = []
@@ -142,16 +145,33 @@ def handle_hello(context: CommandContext, arguments: list[bytes]) -> object:
     return begin()
 
 
+def _slots(context: CommandContext) -> list[object]:
+    """Answer CLUSTER SLOTS in either mode, with its permission, so our client finds the nodes."""
+    client, session = context.client, context.client.session
+    checker = session.acl_checker
+    if checker is not None and (refusal := checker.refusal((b"CLUSTER", b"SLOTS"))) is not None:
+        if checker is not UNAUTHENTICATED:
+            context.node.denials.add(
+                refusal,
+                user=session.user,
+                context="toplevel",
+                describe=lambda: client.describe().rstrip(),
+            )
+        raise CommandError(refusal.message)
+    if session.gateway:
+        # The gateway terminates TLS, so the client's settings need not suit the nodes' ports.
+        return []
+    return slot_map(context.shard_nodes(), context.node.replica.configuration)
+
+
 def _greeting(context: CommandContext) -> dict[bytes, object]:
-    replica = context.node.replica
-    role = b"witness" if context.is_witness else b"master" if replica.is_leader else b"replica"
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),
         b"proto": context.client.session.protocol,
         b"id": context.client.id,
-        b"mode": b"cluster",
-        b"role": role,
+        b"mode": context.redis_mode.encode(),
+        b"role": context.redis_role(follower="replica").encode(),
         b"modules": [],
     }
 

@@ -20,6 +20,7 @@ from raftkv.server.cluster.topology import ShardNode, shard_nodes
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters
 from raftkv.server.diagnostics.activity import Activity
+from raftkv.server.diagnostics.client_info import without_extra_fields
 from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.remote_clients import RemoteClients
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
@@ -91,6 +92,29 @@ class CommandContext:
     def is_witness(self) -> bool:
         """Whether this node is a witness, whose store has no keys."""
         return self.node.leader_tracker.is_witness
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether the caller is to see a single Redis server instead of a cluster."""
+        return self.client.session.is_standalone
+
+    @property
+    def redis_mode(self) -> str:
+        return "standalone" if self.is_standalone else "cluster"
+
+    def redis_role(self, *, follower: str) -> str:
+        """Return the role to report, given the command's word for a follower.
+
+        A witness never passes for a master: tools that copy a server would trust its empty INFO.
+        """
+        if self.is_witness:
+            return "witness"
+        return "master" if self.is_standalone or self.node.replica.is_leader else follower
+
+    def shown_clients(self, lines: bytes) -> bytes:
+        """Return lines of CLIENT LIST with the fields that the caller is to see."""
+        is_strict = self.is_standalone and not self.client.session.is_remote
+        return without_extra_fields(lines) if is_strict else lines
 
     def require_data(self) -> None:
         """Reject a local command that would answer from the empty store of a witness.

@@ -43,7 +43,7 @@ def _server(context: CommandContext) -> Fields:
     return {
         "redis_version": REDIS_VERSION,
         "raftkv_version": __version__,
-        "redis_mode": "cluster",
+        "redis_mode": context.redis_mode,
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": 64 if sys.maxsize > 2**32 else 32,
         "process_id": os.getpid(),
@@ -155,9 +155,11 @@ def _replication(context: CommandContext) -> Fields:
     status = replica.status()
     nodes = shard_nodes(context.node.leader_tracker)
     cluster_id = status.configuration.cluster_id
-    role = "witness" if context.is_witness else "master" if replica.is_leader else "slave"
-    fields: Fields = {"role": role}
-    if replica.is_leader:
+    fields: Fields = {"role": context.redis_role(follower="slave")}
+    if context.is_standalone:
+        # Clients would connect to any replica that is listed here.
+        fields["connected_slaves"] = 0
+    elif replica.is_leader:
         matches = {peer.id: peer for peer in status.peers}
         others = [node for node in nodes if not node.is_self]
         fields["connected_slaves"] = sum(
@@ -201,8 +203,8 @@ def _commandstats(context: CommandContext) -> Fields:
     }
 
 
-def _cluster(_: CommandContext) -> Fields:
-    return {"cluster_enabled": 1}
+def _cluster(context: CommandContext) -> Fields:
+    return {"cluster_enabled": int(not context.is_standalone)}
 
 
 def _keyspace(context: CommandContext) -> Fields:
@@ -271,6 +273,8 @@ def handle_role(context: CommandContext, arguments: list[bytes]) -> object:
     if context.is_witness:
         # Redis' only role without data.
         return [b"sentinel", [MASTER_NAME]]
+    if context.is_standalone:
+        return [b"master", status.commit_index, []]
     if replica.is_leader:
         addresses = {
             member.id: _host_and_port(context, member)

@@ -2,13 +2,19 @@
 
 The only master name is `raftkv`. Sentinel clients do not send READONLY to replicas, so they need
 `proxy` routing. `push.sentinel_events` notifies them when the leader changes.
+
+In standalone mode the command is unknown, because StackExchange.Redis takes a server that answers
+it for a Sentinel. Only CKQUORUM remains, as the health check of load balancers.
 """
 
 from __future__ import annotations
 
+from functools import wraps
+
 from raftkv.errors import CommandError
 from raftkv.resp.encoder import NULL_ARRAY
 from raftkv.server.cluster.topology import ShardNode
+from raftkv.server.command_table import Handler, unknown_command
 from raftkv.server.commands.context import CommandContext
 from raftkv.server.push.sentinel_events import MASTER_NAME
 from raftkv.types import MemberRole
@@ -131,13 +137,26 @@ def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     return HELP.split("\n")
 
 
-HANDLERS = {
+def _unless_standalone(handler: Handler) -> Handler:
+    @wraps(handler)
+    def handle(context: CommandContext, arguments: list[bytes]) -> object:
+        if context.is_standalone:
+            raise CommandError(unknown_command(arguments))
+        return handler(context, arguments)
+
+    return handle
+
+
+_DISCOVERY = {
     "sentinel|get-master-addr-by-name": handle_get_master,
     "sentinel|masters": handle_masters,
     "sentinel|master": handle_master,
     "sentinel|replicas": handle_replicas,
     "sentinel|slaves": handle_replicas,
     "sentinel|sentinels": handle_sentinels,
-    "sentinel|ckquorum": handle_ckquorum,
     "sentinel|help": handle_help,
+}
+HANDLERS = {
+    **{name: _unless_standalone(handler) for name, handler in _DISCOVERY.items()},
+    "sentinel|ckquorum": handle_ckquorum,
 }

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, Protocol
+import re
+from typing import Final, NamedTuple, Protocol
 
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.session import ClientSession
@@ -10,6 +11,9 @@ from raftkv.server.clients.usage import ClientUsage
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.tracked_client import TrackedClient
+
+# No value contains a space, and the fields that Redis 7.4 lacks come last.
+_EXTRA_FIELDS: Final = re.compile(rb" tot-net-in=.*")
 
 
 class Buffers(NamedTuple):
@@ -86,7 +90,7 @@ def describe(
     fields: dict[str, int | bytes] = {
         "id": connection.number,
         "addr": connection.client_address.encode(),
-        "laddr": connection.local_address.encode(),
+        "laddr": (session.gateway or connection.local_address).encode(),
         "fd": buffers.descriptor,
         "name": session.name,
         "age": seconds - connection.usage.opened_second,
@@ -119,8 +123,15 @@ def describe(
         "tot-net-out": connection.usage.bytes_sent,
         "tot-cmds": connection.usage.request_count,
     }
+    if session.gateway:
+        fields["gateway"] = session.gateway.encode()
     shown = (
         b"%b=%b" % (name.encode(), value if isinstance(value, bytes) else b"%d" % value)
         for name, value in fields.items()
     )
     return b" ".join(shown) + b"\n"
+
+
+def without_extra_fields(lines: bytes) -> bytes:
+    """Reduce lines of `describe` to the fields of Redis 7.4; go-redis rejects any other."""
+    return _EXTRA_FIELDS.sub(b"", lines)

@@ -14,6 +14,7 @@ from typing import Any, cast
 import hiredis
 
 from raftkv.config.schema import (
+    ClientsConfig,
     Config,
     DurabilityConfig,
     Limits,
@@ -159,6 +160,7 @@ class Node:
         leader: str | None = "n1",
         host: str = "127.0.0.1",
         on_follower: str = "redirect",
+        redis_mode: str = "cluster",
         level: str = "linearizable",
         limits: Limits | None = None,
         timing: TimingConfig | None = None,
@@ -180,6 +182,7 @@ class Node:
             everyone,
             reads=ReadsConfig(level=level),
             writes=WritesConfig(on_follower=on_follower),
+            clients=ClientsConfig(redis_mode=redis_mode),
             limits=limits or Limits(),
             timing=timing or TimingConfig(),
             security=security or SecurityConfig(),

@@ -35,6 +35,26 @@ def test_init_writes_proxy_routing_unless_asked_otherwise(run, place, words, rou
     assert load_config("made/node2.toml").config.writes.on_follower == routing
 
 
+@pytest.mark.parametrize(
+    ("place", "path"),
+    [
+        ([], "node2.toml"),
+        (["--hosts", "a.example,b.example"], "node2.toml"),
+        (["--hosts", "a.example,b.example", "--tls"], "n2/node.toml"),
+    ],
+)
+def test_init_writes_standalone_mode(run, place, path):
+    assert run("init", "--dir", "made", "--standalone", *place).exit_code == 0
+    assert load_config(f"made/{path}").config.clients.redis_mode == "standalone"
+
+
+@pytest.mark.parametrize("command", ["init", "up"])
+def test_standalone_mode_cannot_redirect(run, command):
+    result = run(command, "--standalone", "--routing", "redirect")
+    assert result.exit_code == 2
+    assert "--routing proxy" in result.stderr
+
+
 def test_init_overwrites_nothing_unless_forced(run: Run) -> None:
     run("init", "--dir", "made")
     result = run("init", "--dir", "made")
