@@ -10,7 +10,6 @@ belongs to a caller: a nested call from a signal handler needs none and so canno
 
 from __future__ import annotations
 
-import math
 import weakref
 from collections import deque
 from contextlib import suppress
@@ -66,12 +65,12 @@ class ConnectPermits(Permits[WakeupT]):
     """Limits the callers that are connecting to one node.
 
     Attributes:
-        failure: When the last failed attempt ended, in monotonic seconds, and why.
+        failure: The number of failed attempts, and the reason of the last.
     """
 
     def __init__(self) -> None:
         super().__init__(CONNECTING_MAX)
-        self.failure = (-math.inf, "")
+        self.failure = (0, "")
 
 
 class IdleConnections(Generic[ConnectionT]):

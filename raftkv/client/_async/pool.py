@@ -253,23 +253,23 @@ class AsyncPool:
         if caller is None:
             return await self._connect(effect, route, end_s)
         permits = self._connecting.setdefault(effect.address, ConnectPermits())
-        queued_s = time.monotonic()
+        failures_before, _ = permits.failure
         try:
-            if not await wait_for_turn(permits, caller, end_s - queued_s):
+            if not await wait_for_turn(permits, caller, end_s - time.monotonic()):
                 raise TimeoutError
             if self.is_closed:
                 raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
             if connection := self._idle.take(effect.address):
                 return connection
-            failed_s, reason = permits.failure
-            if failed_s > queued_s:
+            failures, reason = permits.failure
+            if failures != failures_before:
                 raise ConnectionError(reason)
             try:
                 return await self._connect(effect, route, end_s)
             except OSError as error:
                 # The end of one caller's deadline says nothing about the node.
-                if (now_s := time.monotonic()) < end_s:
-                    permits.failure = now_s, unreachable(effect.address, error)
+                if time.monotonic() < end_s:
+                    permits.failure = permits.failure[0] + 1, unreachable(effect.address, error)
                 raise
         finally:
             permits.callers.pop(caller, None)
