@@ -158,7 +158,7 @@ def test_every_command_is_here_or_has_a_reason(server, is_later):
     here = {name for name in ALL if is_in_7_4(name)}
     assert theirs >= here | names() if is_later else theirs == here | names()
     # Without an argument for the command, both refuse it, in other words.
-    here.remove("command|getkeys")
+    here -= {"command|getkeys", "command|getkeysandflags"}
     arities = {name: server.call(b"COMMAND", b"INFO", name.encode())[0][1] for name in here}
     assert is_later or {name: ALL[name].arity for name in here} == arities
 

@@ -17,7 +17,6 @@ ABSENT: Final = {
     "FAILOVER CLUSTER|FAILOVER|FORGET|MEET|REPLICATE|RESET": (
         "use `RAFT MEMBER` to change members and `RAFT TRANSFER` to change the leader"
     ),
-    "COMMAND|GETKEYSANDFLAGS": "use `COMMAND GETKEYS` for keys and `COMMAND INFO` for flags",
     "CONFIG|REWRITE": "a node never modifies its config file",
     "DEBUG PFDEBUG PFSELFTEST": "they test Redis itself",
     "LATENCY|GRAPH": "`LATENCY HISTORY` returns the same data",

@@ -1270,6 +1270,9 @@ COMMAND|DOCS [name ...]
 COMMAND|GETKEYS command argument [argument ...]
     Return the keys that a request would access
     server 2.8.13 O(N); loading stale; access connection
+COMMAND|GETKEYSANDFLAGS command argument [argument ...]
+    Return the keys that a request would access, and how
+    server 7.0.0 O(N); loading stale; access connection
 COMMAND|LIST [FILTERBY MODULE|ACLCAT|PATTERN value]
     List the names of all commands
     server 7.0.0 O(N); loading stale; access connection

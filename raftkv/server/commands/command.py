@@ -13,7 +13,9 @@ from raftkv.kv.catalog.key_specs import key_positions, name_of, takes_keys
 from raftkv.kv.catalog.syntax import Argument, arguments_of
 from raftkv.resp.encoder import NULL_ARRAY
 from raftkv.server.command_table import CommandSpec
+from raftkv.server.commands.command_keys import keys_with_flags
 from raftkv.server.commands.context import CommandContext
+from raftkv.types import Members
 
 HELP = """COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 (no subcommand)
@@ -28,6 +30,8 @@ DOCS [<command-name> ...]
     Return documentation details about multiple commands, or about all.
 GETKEYS <full-command>
     Return the keys from a full command.
+GETKEYSANDFLAGS <full-command>
+    Return the keys and the access flags from a full command.
 HELP
     Print this help."""
 # Limit: several times the number of commands. The reply is encoded without a pause.
@@ -153,7 +157,18 @@ def handle_docs(context: CommandContext, arguments: list[bytes]) -> object:
 
 def handle_getkeys(context: CommandContext, arguments: list[bytes]) -> object:
     """COMMAND GETKEYS command [argument ...]"""
+    return _keys_of(context, arguments[2:])
+
+
+def handle_getkeysandflags(context: CommandContext, arguments: list[bytes]) -> object:
+    """COMMAND GETKEYSANDFLAGS command [argument ...]"""
     args = arguments[2:]
+    if not _keys_of(context, args):
+        return []
+    return [[key, Members(flags)] for key, flags in keys_with_flags(args)]
+
+
+def _keys_of(context: CommandContext, args: list[bytes]) -> list[bytes]:
     spec = context.node.table.find(args)
     if spec is None or (spec.subcommands and len(args) > 1):
         raise CommandError("ERR Invalid command specified")
@@ -202,6 +217,7 @@ HANDLERS = {
     "command|info": handle_info,
     "command|docs": handle_docs,
     "command|getkeys": handle_getkeys,
+    "command|getkeysandflags": handle_getkeysandflags,
     "command|list": handle_list,
     "command|help": handle_help,
 }

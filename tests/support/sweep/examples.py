@@ -123,6 +123,7 @@ WRITTEN = {
         "SET k:1 m", "ZUNIONSTORE k:new 1 k:1", "XREAD STREAMS k:1 0", "SORT k:1 STORE k:new",
         "EVAL m 1 k:1",
     ],
+    "COMMAND|GETKEYSANDFLAGS": ["SET k:1 m"],
     "COMMAND|LIST": ["FILTERBY MODULE m", "FILTERBY ACLCAT geo", "FILTERBY PATTERN hgeta*"],
     "ACL|SETUSER": ["other on ~k:* &k:* +get"],
     "ACL|DRYRUN": ["other GET k:1"],

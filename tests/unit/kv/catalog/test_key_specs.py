@@ -16,6 +16,7 @@ from raftkv.kv.store import KvStore
 from tests.support.cluster.wire import encode
 from tests.support.differential.redis_process import running_redis
 from tests.support.kv.driver import apply, words
+from tests.support.programs import require_redis_7_4
 from tests.support.repo import GOLDEN
 from tests.support.server.command_table import PARSED, request_for
 from tests.support.server.harness import Node
@@ -48,6 +49,7 @@ def test_all_agree_on_the_keys_of_a_request(line):
     keys = keys_of(line)
     client = Node().client()
     assert client.ask(f"COMMAND GETKEYS {line}") == keys
+    assert [key for key, _ in client.ask(f"COMMAND GETKEYSANDFLAGS {line}")] == keys
     assert qualify(words(line), 3) == [prefix_of(3) * (word in keys) + word for word in words(line)]
     assert Node("n2").client().ask(line).startswith(f"MOVED {key_slot(keys[0])} ")
     for forbidden in keys:
@@ -82,6 +84,33 @@ def test_getkeys_answers_as_redis_does(redis_server):
             theirs = redis.call(b"COMMAND", b"GETKEYS", *request)
             ours = client.ask(encode("COMMAND", "GETKEYS", *request))
             assert ours == (theirs if isinstance(theirs, list) else theirs.text), request
+
+
+@pytest.mark.slow
+def test_getkeysandflags_answers_as_redis_does():
+    lines = [
+        "SET a 1 GET", "BITFIELD a GET u8 0", "BITFIELD a SET u8 0 1", "SORT a STORE b", "KEYS a",
+        "GEORADIUS a 1 1 1 m STORE b", "EVAL x 0", "EVAL x 2 a b", "EVAL_RO x 1 a", "PFMERGE a b",
+        "ZUNION 2 a b", "LMPOP 2 a b LEFT", "XREAD STREAMS a b 0 0", "MSET a 1 b 2", "DEL a b",
+        "XREADGROUP GROUP g c STREAMS a >", "GET a b", "NOPE a",
+    ]  # fmt: skip
+    requests = [words(line) for line in lines]
+    for spec in PARSED:
+        if spec.first_key and not is_newer(spec.name) and spec.name != "pfmerge":
+            requests += request_for(spec)
+    # Redis 7.4 lacks IFEQ, and the command table has the flags of Redis 7.0 for SINTERSTORE.
+    requests = [one for one in requests if {b"IFEQ", b"SINTERSTORE"}.isdisjoint(one)]
+    client, differences = Node().client(), []
+    with running_redis(require_redis_7_4()) as redis:
+        for request in requests:
+            reply = redis.call(b"COMMAND", b"GETKEYSANDFLAGS", *request)
+            if isinstance(reply, list):
+                theirs = [[key, [flag.text.encode() for flag in flags]] for key, flags in reply]
+            else:
+                theirs = reply.text
+            if (ours := client.ask(encode("COMMAND", "GETKEYSANDFLAGS", *request))) != theirs:
+                differences.append((request, ours, theirs))
+    assert not differences
 
 
 @pytest.mark.parametrize(
@@ -142,17 +171,19 @@ def test_a_dryrun_in_the_log_knows_new_commands_only_from_version_4(line, before
         assert getattr(result, "message", result) == expected
 
 
-def test_a_dryrun_before_version_4_knows_exactly_the_commands_of_release_0_2_0():
-    released = json.loads((GOLDEN / "surface" / "0.2.0.json").read_text("utf-8"))["commands"]
+@pytest.mark.parametrize(("level", "release"), [(3, "0.2.0"), (4, "0.3.0")])
+def test_a_dryrun_knows_exactly_the_commands_of_its_release(level, release):
+    released = json.loads((GOLDEN / "surface" / f"{release}.json").read_text("utf-8"))["commands"]
     names = [row.name.lower() for row in ROWS if not row.is_container]
     dry_runs = [(int(Opcode.ACL_DRYRUN), b"default", *name.encode().split(b"|")) for name in names]
-    _, *results = apply(KvStore(), [(int(Opcode.SET_LEVEL), cluster_version.VERSION_3), *dry_runs])
+    _, *results = apply(KvStore(), [(int(Opcode.SET_LEVEL), level), *dry_runs])
     unknown = {
         name
         for name, result in zip(names, results, strict=True)
         if getattr(result, "message", "").endswith("not found")
     }
-    assert unknown == set(names) - set(released)
+    # The ACL treats COMMAND as one command.
+    assert unknown == set(names) - set(released) - {"command|getkeysandflags"}
 
 
 @pytest.mark.parametrize(("level", "is_allowed"), [(4, True), (5, False)])
