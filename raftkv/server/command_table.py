@@ -22,6 +22,7 @@ from raftkv.kv.catalog.arguments import Parser, RunParser
 from raftkv.kv.catalog.key_specs import ONCE_ARGS, block_position
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS, Row
+from raftkv.server.statistics import ErrorCounts
 
 # Takes a `commands.context.CommandContext` (a higher layer) and the request's arguments.
 Handler = Callable[[Any, list[bytes]], object]
@@ -251,6 +252,7 @@ class CommandTable:
         plain: Those of `in_runs` that are ordinary reads and writes, also inside a transaction: no
             script, no subcommand, no other form.
         top: Top-level commands, in catalog order.
+        errors: The error replies that this node has produced.
     """
 
     def __init__(
@@ -269,6 +271,7 @@ class CommandTable:
         """
         self.by_command: dict[bytes, CommandSpec] = {}
         self.top: list[CommandSpec] = []
+        self.errors = ErrorCounts()
         # Containers come before their subcommands.
         for row in sorted(ROWS, key=lambda row: "|" in row.name):
             spec = CommandSpec(row)
@@ -405,6 +408,7 @@ class CommandTable:
         """Set all counters to zero (CONFIG RESETSTAT)."""
         for form in self._forms:
             form.calls = form.failed = form.rejected = 0
+        self.errors.by_code.clear()
 
 
 def _is_plain(spec: CommandSpec) -> bool:

@@ -37,6 +37,7 @@ from raftkv.kv.guard import GUARD
 from raftkv.kv.state.buckets import BUCKET_COUNT, SLOT_SHIFT
 from raftkv.kv.state.database_counts import (
     expiring_count,
+    expiring_hash_count,
     flush_database,
     has_other_databases,
     key_counts,
@@ -304,12 +305,18 @@ def _parse_no_arguments(opcode: Opcode) -> Parser:
 def dbsize(keyspace: Keyspace, command: Command) -> object:
     """Execute DBSIZE. Operands: optionally the database (default 0).
 
-    With nil, returns [database, keys, expiring keys] for every non-empty database.
+    With nil, which is never logged, returns [database, keys, expiring keys, hashes with expiring
+    fields] for every non-empty database.
     """
     counts = key_counts(keyspace)
     if len(command) > 1 and command[1] is None:
         return [
-            [database, count, expiring_count(keyspace, database)]
+            [
+                database,
+                count,
+                expiring_count(keyspace, database),
+                expiring_hash_count(keyspace, database),
+            ]
             for database, count in sorted(counts.items())
             if count
         ]

@@ -10,9 +10,10 @@ from typing import Final
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.database_index import NAMED_MAX
+from raftkv.kv.state.deadline_index import DeadlineIndex
 from raftkv.kv.state.keyspace import Keyspace
 
-# Limit: deadlines sampled by `expiring_count`.
+# Limit: deadlines sampled for an estimate.
 _SAMPLED_MAX: Final = 20_000
 # Up to this many keys are removed one by one, so that the history records each removal.
 _REMOVED_SINGLY_MAX: Final = 1024
@@ -32,7 +33,17 @@ def expiring_count(keyspace: Keyspace, database: int) -> int:
     """Estimate the number of keys in a database that have a deadline."""
     if not has_other_databases(keyspace):
         return 0 if database else keyspace.expiring_count()
-    deadlines = keyspace.deadlines
+    return _sampled_count(keyspace.deadlines, database)
+
+
+def expiring_hash_count(keyspace: Keyspace, database: int) -> int:
+    """Estimate the number of hashes in a database that have a field with a deadline."""
+    if not has_other_databases(keyspace):
+        return 0 if database else len(keyspace.field_deadlines)
+    return _sampled_count(keyspace.field_deadlines, database)
+
+
+def _sampled_count(deadlines: DeadlineIndex, database: int) -> int:
     step = 1 + len(deadlines) // _SAMPLED_MAX
     return step * sum(database_of(key) == database for _, key in deadlines.every(step))
 

@@ -36,6 +36,7 @@ from raftkv.server.clients.multi import (
     before_exec,
 )
 from raftkv.server.clients.runs import Run
+from raftkv.server.statistics import ErrorCounts
 
 # Limit: bytes of immediate replies that may wait for earlier requests.
 _WAITING_BYTES_MAX = 1024 * 1024
@@ -82,6 +83,7 @@ class ReplyQueue:
         "_pipeline_max",
         "_ready_bytes",
         "_report",
+        "errors",
         "exec_waits",
         "goes_on",
         "has_messages",
@@ -123,6 +125,7 @@ class ReplyQueue:
         self.reads_pending = self.writes_pending = 0
         self.has_unknown = self.has_paused = self.exec_waits = False
         self.returned: tuple[Run, list[list[bytes]]] | None = None
+        self.errors: ErrorCounts | None = None
         self.transaction: MultiState | None = None
         self._messages: list[bytes] = []  # push messages that wait for the current reply to end
         self.has_messages = False
@@ -130,7 +133,7 @@ class ReplyQueue:
     def empty_copy(self, kind: type[ReplyQueue]) -> ReplyQueue:
         """Return an empty queue of class `kind` with the same limits."""
         replies = kind(self._pipeline_max, self._bytes_max, self._report)
-        replies.transaction = self.transaction
+        replies.transaction, replies.errors = self.transaction, self.errors
         return replies
 
     @property
@@ -154,6 +157,8 @@ class ReplyQueue:
 
     def add(self, reply: bytes, *, slow: bool = False) -> None:
         """Append the next request's encoded reply; if `slow`, yield to other clients after it."""
+        if reply[:1] == b"-" and self.errors is not None:
+            self.errors.add_encoded(reply)
         if self.queue:
             self.queue.append(reply)
             self.unanswered += 1
@@ -270,6 +275,8 @@ class ReplyQueue:
                     room -= sum(map(len, head.replies))
                 elif head.failure is None or not self._answer_failure(head, head.failure, ready):
                     break
+                elif self.errors is not None and head.end > head.first:
+                    self.errors.add_encoded(ready[-1], head.end - head.first)
                 self.unanswered -= head.end - head.first
             queue.popleft()
         if room <= 0:

@@ -203,6 +203,11 @@ def _commandstats(context: CommandContext) -> Fields:
     }
 
 
+def _errorstats(context: CommandContext) -> Fields:
+    counts = context.node.table.errors.by_code
+    return {f"errorstat_{code}": f"count={counts[code]}" for code in sorted(counts)}
+
+
 def _cluster(context: CommandContext) -> Fields:
     return {"cluster_enabled": int(not context.is_standalone)}
 
@@ -214,9 +219,11 @@ def _keyspace(context: CommandContext) -> Fields:
     status = node.replica.status()
     fields: Fields = {}
     counts = node.replica.reads.read_stale((int(Opcode.DBSIZE), None))
-    for database, keys, expiring in counts if isinstance(counts, list) else ():
+    for database, keys, expiring, hashes in counts if isinstance(counts, list) else ():
         average = status.ttl_ms_average if expiring else 0
-        fields[f"db{database}"] = f"keys={keys},expires={expiring},avg_ttl={average}"
+        fields[f"db{database}"] = (
+            f"keys={keys},expires={expiring},avg_ttl={average},subexpiry={hashes}"
+        )
     return fields
 
 
@@ -233,6 +240,7 @@ _SECTIONS: dict[str, Callable[[CommandContext], Fields]] = {
     "replication": _replication,
     "cpu": _cpu,
     "commandstats": _commandstats,
+    "errorstats": _errorstats,
     "cluster": _cluster,
     "keyspace": _keyspace,
     "raft": _raft,

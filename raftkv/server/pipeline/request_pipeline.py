@@ -153,6 +153,7 @@ class RequestPipeline:
             limits.pipeline_commands_max, limits.output_buffer_bytes_max, report
         )
         self.replies.transaction = transaction
+        self.replies.errors = context.table.errors
         self.backlog = Backlog()
 
     def update_run_commands(self) -> None:
@@ -364,6 +365,7 @@ class RequestPipeline:
         for arguments, result in zip(requests, results, strict=False):
             if isinstance(result, (ErrorReply, CommandError)):
                 self.context.table.count_failure(arguments)
+                self.context.table.errors.add(result.message)
             elif (
                 isinstance(arguments, TransactionRequest)
                 and isinstance(result, list)

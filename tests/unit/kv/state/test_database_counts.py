@@ -108,7 +108,7 @@ def test_a_small_database_does_not_walk_the_store(small, large, count):
     in_transaction = (EXEC, 0, 2, 3, SET, prefix_of(large) + b"new", b"v", 2, DBSIZE, small)
     swap = (int(Opcode.SWAPDB), small, 2)
     commands = [(DBSIZE, small), in_transaction, swap, swap, (FLUSH, small), (DBSIZE, None)]
-    assert apply(store, commands) == [count, ["OK", count], "OK", "OK", "OK", [[large, 101, 0]]]
+    assert apply(store, commands) == [count, ["OK", count], "OK", "OK", "OK", [[large, 101, 0, 0]]]
     # A flush of too many keys to record truncates the history.
     assert (store.history.compacted == store.revision) == (count > SINGLY)
 
@@ -132,5 +132,5 @@ def test_a_database_that_has_been_large_is_flushed_whole():
     fill(store, 0, 1)
     fill(store, 1, NAMED + 1)
     apply(store, [(int(Opcode.DEL), prefix_of(1) + b"0", prefix_of(1) + b"1"), (FLUSH, 1)])
-    assert store.execute((DBSIZE, None)) == [[0, 1, 0]]
+    assert store.execute((DBSIZE, None)) == [[0, 1, 0, 0]]
     check_invariants(store)

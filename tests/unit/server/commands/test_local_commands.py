@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
+from raftkv.seams import LEADERSHIP_LOST
 from raftkv.server.cluster.topology import cluster_node_id, split_host_port
+from raftkv.server.statistics import ErrorCounts
 from raftkv.types import Index, SnapshotStats
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Cluster, Node, pipeline
@@ -238,9 +240,15 @@ class TestInfo:
         client = Node().client()
         for command in ("SET a 1", "SET b 1 EX 100", "HSET c d e", "EXPIRE c 100"):
             client.ask(command)
-        assert lines(client.ask("INFO keyspace"))["db0"] == "keys=3,expires=2,avg_ttl=100000"
+        assert (
+            lines(client.ask("INFO keyspace"))["db0"]
+            == "keys=3,expires=2,avg_ttl=100000,subexpiry=0"
+        )
         client.ask("PERSIST b")
-        assert lines(client.ask("INFO keyspace"))["db0"] == "keys=3,expires=1,avg_ttl=100000"
+        assert (
+            lines(client.ask("INFO keyspace"))["db0"]
+            == "keys=3,expires=1,avg_ttl=100000,subexpiry=0"
+        )
 
     def test_keyspace_hits_and_misses(self, node, client):
         for line in ("SET a 1", "HSET h f v"):
@@ -591,3 +599,42 @@ def test_a_client_is_listed_with_its_bytes_and_commands() -> None:
 )
 def test_a_number_with_thousands_of_digits_is_refused(words: str, error: str) -> None:
     assert Node().client().ask(f"{words} {'9' * 5000}").endswith(error)
+
+
+def test_info_counts_the_hashes_with_expiring_fields():
+    client = Node().client()
+    for database in (0, 3):
+        for line in (f"SELECT {database}", "HSET h a 1 b 2", "HEXPIRE h 9 FIELDS 1 a", "SET s 1"):
+            client.ask(line)
+        shown = lines(client.ask("INFO keyspace"))[f"db{database}"]
+        assert shown == "keys=2,expires=0,avg_ttl=0,subexpiry=1"
+
+
+def test_info_counts_errors_by_code():
+    client = Node().client()
+    for line in ("NOPE", "SET s x", "INCR s", "LLEN s", "MULTI", "LPOP s", "EXEC", "HELLO 9"):
+        client.ask(line)
+    assert lines(client.ask("INFO errorstats")) == {
+        "errorstat_ERR": "count=2",
+        "errorstat_NOPROTO": "count=1",
+        "errorstat_WRONGTYPE": "count=2",
+    }
+    client.ask("CONFIG RESETSTAT")
+    assert not lines(client.ask("INFO errorstats"))
+
+
+def test_info_counts_redirects_and_unknown_outcomes():
+    node = Node()
+    node.client().send("SET a 1")
+    node.replica.fail_all(LEADERSHIP_LOST)
+    node.replica.lead("n2")
+    node.client().ask("GET a")
+    counted = lines(node.client().ask("INFO errorstats"))
+    assert counted == {"errorstat_MOVED": "count=1", "errorstat_UNKNOWN": "count=1"}
+
+
+def test_scripts_cannot_flood_or_garble_the_error_counts():
+    errors = ErrorCounts()
+    for message in ("a:b", "", "x" * 99, *(f"E{number} text" for number in range(200))):
+        errors.add(message)
+    assert (len(errors.by_code), errors.by_code["ERR"]) == (128, 3 + 200 - 127)
