@@ -10,6 +10,7 @@ The only state is the call counters of each row.
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Callable, Iterator, Mapping
 from copy import copy
 from operator import attrgetter
@@ -22,7 +23,6 @@ from raftkv.kv.catalog.arguments import Parser, RunParser
 from raftkv.kv.catalog.key_specs import ONCE_ARGS, block_position
 from raftkv.kv.catalog.syntax import shape_of
 from raftkv.kv.catalog.table import ROWS, Row
-from raftkv.server.statistics import ErrorCounts
 
 # Takes a `commands.context.CommandContext` (a higher layer) and the request's arguments.
 Handler = Callable[[Any, list[bytes]], object]
@@ -240,6 +240,28 @@ def check_allowed_in_transaction(spec: CommandSpec) -> None:
 
 # Sentinel for an invalid request, used where raising an error would be inconvenient.
 INVALID_SPEC = CommandSpec(ROWS[0]._replace(name="WRONG", flags=(), logged=(), arity=-1))
+
+
+class ErrorCounts:
+    """Error replies by their first word, for INFO errorstats.
+
+    Scripts choose their own codes, so odd ones and those beyond a limit count as `ERR`.
+    """
+
+    CODES_MAX = 128
+    _CODE = re.compile(r"[A-Za-z][\w-]{0,31}(?=\s|$)", re.ASCII)
+
+    def __init__(self) -> None:
+        self.by_code: dict[str, int] = {}
+
+    def add(self, message: str, count: int = 1) -> None:
+        code = found[0] if (found := self._CODE.match(message)) else "ERR"
+        if code not in self.by_code and len(self.by_code) >= self.CODES_MAX:
+            code = "ERR"
+        self.by_code[code] = self.by_code.get(code, 0) + count
+
+    def add_encoded(self, reply: bytes, count: int = 1) -> None:
+        self.add(reply[1:64].decode("latin-1"), count)
 
 
 class CommandTable:

@@ -6,7 +6,6 @@ choose the names under which they are reported.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 
@@ -112,28 +111,6 @@ class Statistics:
         """Set all counters to zero (CONFIG RESETSTAT)."""
         for counter in fields(self):
             setattr(self, counter.name, 0)
-
-
-class ErrorCounts:
-    """Error replies by their first word, for INFO errorstats.
-
-    Scripts choose their own codes, so odd ones and those beyond a limit count as `ERR`.
-    """
-
-    CODES_MAX = 128
-    _CODE = re.compile(r"[A-Za-z][\w-]{0,31}(?=\s|$)", re.ASCII)
-
-    def __init__(self) -> None:
-        self.by_code: dict[str, int] = {}
-
-    def add(self, message: str, count: int = 1) -> None:
-        code = found[0] if (found := self._CODE.match(message)) else "ERR"
-        if code not in self.by_code and len(self.by_code) >= self.CODES_MAX:
-            code = "ERR"
-        self.by_code[code] = self.by_code.get(code, 0) + count
-
-    def add_encoded(self, reply: bytes, count: int = 1) -> None:
-        self.add(reply[1:64].decode("latin-1"), count)
 
 
 class Rates:

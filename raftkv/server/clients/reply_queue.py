@@ -36,7 +36,7 @@ from raftkv.server.clients.multi import (
     before_exec,
 )
 from raftkv.server.clients.runs import Run
-from raftkv.server.statistics import ErrorCounts
+from raftkv.server.command_table import ErrorCounts
 
 # Limit: bytes of immediate replies that may wait for earlier requests.
 _WAITING_BYTES_MAX = 1024 * 1024

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.seams import LEADERSHIP_LOST
 from raftkv.server.cluster.topology import cluster_node_id, split_host_port
-from raftkv.server.statistics import ErrorCounts
+from raftkv.server.command_table import ErrorCounts
 from raftkv.types import Index, SnapshotStats
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Cluster, Node, pipeline
