@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, transactions
+from raftkv.kv.apply import (
+    chunked_commands,
+    exactly_once,
+    forward_markers,
+    gateway_sessions,
+    transactions,
+)
 from raftkv.kv.apply.batch_codec import MALFORMED
 from raftkv.kv.apply.event_recording import outermost, recording
 from raftkv.kv.apply.registry import HANDLERS, SLICED_HANDLERS
@@ -16,6 +22,7 @@ def handler_table() -> dict[int, Handler]:
         HANDLERS
         | transactions.HANDLERS
         | exactly_once.HANDLERS
+        | gateway_sessions.HANDLERS
         | chunked_commands.HANDLERS
         | forward_markers.HANDLERS
     )

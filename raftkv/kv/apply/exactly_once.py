@@ -93,7 +93,7 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
     inner = command[ONCE_HEAD:]
     handler = (_INSIDE if keyspace.local.events is None else _RECORDING_INSIDE).get(inner[0])
     if handler is None:
-        raise _opcode_error(inner[0])
+        raise opcode_error(inner[0])
     if not 0 < lowest <= number:
         raise TypeError(
             "a logged ONCE has a lowest unfinished number below 1 or above its write number"
@@ -107,27 +107,8 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
         return answer if session.owner is None else _rename_keys(inner, answer, to_stored=True)
     if not sessions.has_room(session, number):
         raise CommandError(WINDOW_FULL)
-    result: object
     revision = keyspace.revision
-    try:
-        try:
-            if keyspace.dataset.used > keyspace.dataset.bound and inner[0] in GROWING_OPCODES:
-                raise CommandError(OUT_OF_MEMORY)
-            result = GUARD.run(handler, keyspace, inner)
-            if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
-                transactions.charge_result(keyspace, inner, result)
-        except AbortError as error:
-            keyspace.roll_back(revision)
-            result = ErrorReply(error.message)
-        except CommandError as error:
-            result = ErrorReply(error.message)
-        size_bytes = size_of(result)
-    except MACHINE_ERRORS:
-        raise
-    except Exception:
-        # The store rolls the command back and returns this error; a retry must get the same.
-        sessions.keep(session, number, INTERNAL_ERROR)
-        raise
+    result, size_bytes = execute_wrapped(keyspace, handler, inner, session, number)
     if size_bytes > RESULT_BYTES_MAX:
         keyspace.roll_back(revision)
         result, size_bytes = RESULT_TOO_LARGE, 0
@@ -143,6 +124,33 @@ def execute_once(keyspace: Keyspace, command: Command) -> object:
             size_bytes = size_of(kept_result)
     sessions.keep(session, number, kept_result, size_bytes)
     return result
+
+
+def execute_wrapped(
+    keyspace: Keyspace, handler: Handler, inner: Command, session: OnceSession, number: int
+) -> tuple[object, int]:
+    """Execute the command inside ONCE; return its result, which may be an error, and its size."""
+    result: object
+    revision = keyspace.revision
+    try:
+        try:
+            if keyspace.dataset.used > keyspace.dataset.bound and inner[0] in GROWING_OPCODES:
+                raise CommandError(OUT_OF_MEMORY)
+            result = GUARD.run(handler, keyspace, inner)
+            if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
+                transactions.charge_result(keyspace, inner, result)
+        except AbortError as error:
+            keyspace.roll_back(revision)
+            result = ErrorReply(error.message)
+        except CommandError as error:
+            result = ErrorReply(error.message)
+        return result, size_of(result)
+    except MACHINE_ERRORS:
+        raise
+    except Exception:
+        # The store rolls the command back and returns this error; a retry must get the same.
+        keyspace.system.sessions.keep(session, number, INTERNAL_ERROR)
+        raise
 
 
 def _rename_keys(command: Command, result: Any, *, to_stored: bool) -> Any:
@@ -241,7 +249,7 @@ def _answer_of(session: OnceSession, number: int) -> tuple[object, int] | None:
     return session.answers.get(number)
 
 
-def _opcode_error(opcode: object) -> Exception:
+def opcode_error(opcode: object) -> Exception:
     """Return the exception for an opcode that ONCE may not wrap."""
     if isinstance(opcode, int) and opcode in _KNOWN_OPCODES:
         return TypeError("this command is not allowed in ONCE")
@@ -324,8 +332,8 @@ def session_list(keyspace: Keyspace, command: Command) -> object:
     ]
 
 
+# `gateway_sessions` has the handler of ONCE, which calls `execute_once`.
 HANDLERS: Final[dict[Opcode, Handler]] = {
-    Opcode.ONCE: execute_once,
     Opcode.OUTCOME: outcome,
     Opcode.SESSION_OPEN: open_session,
     Opcode.SESSION_KEEPALIVE: keep_alive,

@@ -64,7 +64,9 @@ _CHARGED_INSIDE: Final = frozenset(
     map(int, (Opcode.EXEC, Opcode.TXN, Opcode.SCRIPTED, Opcode.EVAL, Opcode.EVAL_RO))
 )
 # These change state that `Keyspace.roll_back` does not restore.
-_NEVER_ABORTED: Final = frozenset(map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.WHOLE)))
+_NEVER_ABORTED: Final = frozenset(
+    map(int, (Opcode.ONCE, Opcode.OUTCOME, Opcode.SESSION_FENCE, Opcode.WHOLE))
+)
 _EXEC: Final = int(Opcode.EXEC)
 _LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _SCRIPTED: Final = int(Opcode.SCRIPTED)

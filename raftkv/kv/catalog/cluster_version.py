@@ -28,7 +28,7 @@ VERSION_2: Final = 2
 VERSION_3: Final = 3
 # Release 0.3.0, with snapshot format 4. docs/reference/store-formats.md lists the changes.
 VERSION_4: Final = 4
-# Adds BACKUP_DONE, the baselines of settings, and snapshot format 5.
+# Adds BACKUP_DONE, the sessions of gateways, the baselines of settings, and snapshot format 5.
 VERSION_5: Final = 5
 
 LAST_RELEASED: Final = VERSION_4
@@ -74,7 +74,9 @@ UNPREFIXED_RESULTS: Final = VERSION_4  # errors and a leader's replies omit data
 
 BACKUP_TIMES: Final = VERSION_5
 DRYRUN_IMPLIED_DENIALS: Final = VERSION_5  # of RAFT subcommands, in ACL DRYRUN
+DRYRUN_NEW_COMMANDS: Final = VERSION_5  # ACL DRYRUN knows the commands added since 0.3.0
 EARLY_REPLIES: Final = VERSION_5  # a leader may answer a forward in parts
+GATEWAY_SESSIONS: Final = VERSION_5
 GROUPED_FORWARDS: Final = VERSION_5  # the requests of a mixed forward share commits
 LOGGED_KEYSPACE_READS: Final = VERSION_5  # reads such as KEYS may join a run of writes
 SETTING_BASELINES: Final = VERSION_5

@@ -45,7 +45,7 @@ MACHINE_ERRORS: Final = (MemoryError, OSError, RecursionError, ProtocolError)
 _LEADER_OPCODES: Final = frozenset(
     (
         *(Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
-        *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.BACKUP_DONE),
+        *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.BACKUP_DONE, Opcode.SESSION_FENCE),
     )
 )
 # Found only in old logs: no request is parsed into these any more.
@@ -77,6 +77,7 @@ SESSION_OPCODES: Final = frozenset(
         Opcode.SESSION_CLOSE,
         Opcode.SESSION_INFO,
         Opcode.SESSION_LIST,
+        Opcode.SESSION_FENCE,
     )
 )
 

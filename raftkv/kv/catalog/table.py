@@ -260,6 +260,7 @@ class Opcode(enum.IntEnum):
     SESSION_CLOSE = 314
     SESSION_INFO = 315
     SESSION_LIST = 316
+    SESSION_FENCE = 317  # proposed by the leader for a resuming gateway
 
     # Leases: 300 to 309.
     LEASE_GRANT = 300
@@ -1462,6 +1463,9 @@ RAFT|TRANSFER [node]
 RAFT|TOP [count]
     Return this node's busiest clients and hottest keys of the last seconds
     raft 0.3.0 O(N); admin noscript loading stale; own harmless
+RAFT|GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE [argument ...]
+    Serve the clients of a resuming gateway; used by `raftkv gateway --resume`
+    raft 0.4.0 O(N); admin noscript loading stale; own ordered
 RAFT|ON node command [argument ...]
     Run an administrative command on another member, on the leader or on all members
     raft 0.3.0 O(N); admin noscript loading stale

@@ -30,6 +30,7 @@ from raftkv.kv.apply import tentative
 from raftkv.kv.apply.chunked_commands import discarding
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, RESULT_TOO_LARGE
 from raftkv.kv.apply.forward_markers import ANSWER_BYTES_MAX, NOT_KEPT
+from raftkv.kv.apply.gateway_sessions import is_from_gateway
 from raftkv.kv.apply.small_commands import SMALL, UNKNOWN, are_light, cost_of
 from raftkv.kv.apply.state_hash import hash_results
 from raftkv.kv.apply.transactions import ABORTED_PREFIX, NO_REPLY, commands_inside, compared_keys
@@ -38,6 +39,7 @@ from raftkv.kv.catalog.opcodes import (
     INTERNAL_ERROR,
     MACHINE_ERRORS,
     OUT_OF_MEMORY,
+    RESULT_LOST,
     AnswerKind,
     Command,
     ErrorReply,
@@ -310,7 +312,10 @@ class DryRun:
         keyspace, scripting = self._keyspace, self._scripting
         holds_scripts = opcode in SCRIPTING_OPCODES and has_script(command)
         # The result of a nested script is stored in the log and in sessions, so it is limited.
-        scripting.expect(RESULT_BYTES_MAX, _bytes_beside(command) if holds_scripts else 0)
+        # A gateway's client expects the limits of a standalone script.
+        is_standalone = holds_scripts and is_from_gateway(command) and command[ONCE_HEAD] != _EXEC
+        beside = _bytes_beside(command) if holds_scripts else 0
+        scripting.expect(0 if is_standalone else RESULT_BYTES_MAX, beside)
         copied, usage = keyspace.batch.copied_bytes, keyspace.batch.usage.save()
         published, random_state = len(scripting.messages), keyspace.batch.random_state
         scripts, users = keyspace.system.scripts, keyspace.system.users
@@ -334,7 +339,9 @@ class DryRun:
                 return DryRunResult(command, size=_FILLS_ENTRY)
         if not holds_scripts:
             return DryRunResult(command)
-        size = _bytes_beside(command) + sum(one.size for one in scripting.done)
+        if is_standalone and scripting.done:
+            return _for_gateway(command, scripting.done[0])
+        size = beside + sum(one.size for one in scripting.done)
         return DryRunResult(_without_scripts(command, iter(scripting.done)), size=size)
 
     def _perform_script(self, command: Command, *, logs_reply: bool) -> DryRunResult:
@@ -442,6 +449,14 @@ def _with_reply(done: ScriptOutcome, result: object) -> DryRunResult:
     answer = _PACK.encode(pack_result(kept))
     command = (_SCRIPTED, answer, *_counted(done.effects))
     return DryRunResult(command, True, result, done.size + len(answer))
+
+
+def _for_gateway(command: Command, done: ScriptOutcome) -> DryRunResult:
+    """Return a numbered script's effects, with its reply unless no session could keep that."""
+    kept = done.result if size_of(done.result) <= RESULT_BYTES_MAX else RESULT_LOST
+    answer = _PACK.encode(pack_result(kept))
+    logged = (*command[:ONCE_HEAD], _SCRIPTED, answer, *_counted(done.effects))
+    return DryRunResult(logged, True, done.result, done.size + len(answer))
 
 
 def _counted(commands: tuple[Command, ...]) -> list[Any]:

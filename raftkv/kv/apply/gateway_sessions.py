@@ -1,0 +1,164 @@
+"""Exactly-once execution for the clients of a resuming gateway, from cluster version 5.
+
+These clients know nothing of sessions, so a session must not change what they see. Unlike KV ONCE,
+it also keeps reads, and refuses no command for the size of its result: only a repetition gets
+`RESULT_LOST` instead.
+
+The opcode is ONCE, with a longer session field, so that all code that looks inside ONCE covers
+both. The owner is a number that no user has, so no KV command can reach such a session.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.kv.apply import transactions
+from raftkv.kv.apply.event_recording import recording
+from raftkv.kv.apply.exactly_once import (
+    EXPIRED,
+    FENCED_REPLY,
+    ONCE_HEAD,
+    execute_once,
+    execute_wrapped,
+    opcode_error,
+)
+from raftkv.kv.apply.registry import HANDLERS as FAMILIES
+from raftkv.kv.catalog.opcodes import (
+    OK,
+    ONCE_OPCODES,
+    RESULT_LOST,
+    WRITE_OPCODES,
+    Command,
+    ErrorReply,
+    Opcode,
+)
+from raftkv.kv.catalog.utf8 import utf8_result
+from raftkv.kv.commands.strings import Handler
+from raftkv.kv.guard import GUARD, uninterruptible
+from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.sessions import (
+    FENCED,
+    RESULT_BYTES_MAX,
+    SESSION_BYTES_MAX,
+    TOTAL_BYTES_MAX,
+    WINDOW_NUMBERS_MAX,
+    OnceSession,
+    size_of,
+)
+from raftkv.types import NullArray
+
+# The session id, its owner, and whether the command is an attempt of a blocking command.
+_FIELD: Final = struct.Struct("<qQ?")
+_OWNER_BIT: Final = 1 << 62
+_ONCE: Final = int(Opcode.ONCE)
+# A result of up to this size takes no more room than the error that would replace it.
+_ALWAYS_KEPT_BYTES: Final = 64
+# The other half is left to KV ONCE, which refuses writes when there is no room.
+_TOTAL_BYTES_MAX: Final = TOTAL_BYTES_MAX // 2
+_INSIDE: Final[dict[int, Handler]] = {
+    int(opcode): handler
+    for opcode, handler in {**FAMILIES, **transactions.HANDLERS}.items()
+    if opcode in ONCE_OPCODES or opcode not in WRITE_OPCODES
+}
+_RECORDING_INSIDE: Final = recording(_INSIDE)
+
+
+def owner_for(user: int) -> int:
+    """Return the owner of the sessions of the gateways that log in as this user."""
+    return user | _OWNER_BIT
+
+
+def session_field(session_id: int, owner: int, *, is_attempt: bool = False) -> bytes:
+    return _FIELD.pack(session_id, owner, is_attempt)
+
+
+def is_from_gateway(command: Command) -> bool:
+    return command[0] == _ONCE and type(command[1]) is bytes and len(command[1]) == _FIELD.size
+
+
+def execute_numbered(keyspace: Keyspace, command: Command) -> object:
+    """Execute the wrapped command at most once per session and number.
+
+    Operands: as in `execute_once`. An attempt that finds nothing leaves its number unused.
+    """
+    field = command[1]
+    if type(field) is not bytes or len(field) != _FIELD.size:
+        return execute_once(keyspace, command)
+    GUARD.may_stop = False
+    number, inner = command[2], command[ONCE_HEAD:]
+    handler = (_INSIDE if keyspace.local.events is None else _RECORDING_INSIDE).get(inner[0])
+    if handler is None:
+        raise opcode_error(inner[0])
+    session = _advance(keyspace, field, command[3], number)
+    if number < session.lowest:
+        raise CommandError(EXPIRED)
+    kept = session.answers.get(number)
+    if kept is not None:
+        return FENCED_REPLY if kept[0] is FENCED else kept[0]
+    result, size_bytes = execute_wrapped(keyspace, handler, inner, session, number)
+    if field[-1] and (result is None or isinstance(result, (NullArray, ErrorReply))):
+        return result
+    sessions = keyspace.system.sessions
+    stored = result
+    if size_bytes > _ALWAYS_KEPT_BYTES and (
+        size_bytes > RESULT_BYTES_MAX
+        or session.size_bytes > SESSION_BYTES_MAX
+        or sessions.size_bytes > _TOTAL_BYTES_MAX
+    ):
+        stored = RESULT_LOST
+    elif size_bytes and result is not OK:
+        stored = utf8_result(result)  # As a snapshot will hold it.
+    sessions.keep(session, number, stored, size_bytes if stored is result else size_of(stored))
+    return result
+
+
+@uninterruptible
+def fence(keyspace: Keyspace, command: Command) -> object:
+    """Stop all copies of a batch, and return the positions of its commands that were executed.
+
+    Operands: session, first number, count. With a count of 0, it only renews the session and
+    drops the earlier results.
+    """
+    _, field, first, count = command
+    session = _advance(keyspace, field, first, first + count)
+    if count and first < session.lowest:
+        raise CommandError(EXPIRED)
+    executed = []
+    for position in range(count):
+        kept = session.answers.get(first + position)
+        if kept is None:
+            keyspace.system.sessions.keep(session, first + position, FENCED)
+        elif kept[0] is not FENCED:
+            executed.append(position)
+    return executed
+
+
+def _advance(keyspace: Keyspace, field: bytes, first: int, last: int) -> OnceSession:
+    """Renew a session, and drop the results before the batch that begins at `first`.
+
+    Raises:
+        CommandError: The session has expired, or has another owner.
+    """
+    if (
+        type(first) is not int
+        or type(last) is not int
+        or not 0 <= last - first < WINDOW_NUMBERS_MAX
+    ):
+        raise TypeError("a logged batch has numbers outside a session's window")
+    session_id, owner, _ = _FIELD.unpack(field)
+    sessions = keyspace.system.sessions
+    session = sessions.find(session_id, keyspace.lease_time_ms)
+    if session is None or session.owner != owner:
+        raise CommandError(EXPIRED)
+    sessions.renew(session, keyspace.lease_time_ms)
+    if first > session.lowest:
+        sessions.free_below(session, first)
+    return session
+
+
+HANDLERS: Final[dict[Opcode, Handler]] = {
+    Opcode.ONCE: execute_numbered,
+    Opcode.SESSION_FENCE: fence,
+}
