@@ -9,6 +9,7 @@ Called only on the event loop thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from typing import Any, Final, Protocol
 
 from raftkv.errors import CommandError
@@ -30,7 +31,7 @@ from raftkv.server.clients.client_pause import ClientPause, PausableClient
 from raftkv.server.clients.registry import ClientRegistry, OpenClient
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import DeferredResult, Run
-from raftkv.server.clients.session import UnconfirmedLogin
+from raftkv.server.clients.session import ClientSession, UnconfirmedLogin
 from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.client_info import ListedConnection, describe
 from raftkv.server.diagnostics.remote_clients import Row
@@ -63,6 +64,10 @@ class ManagedConnection(OpenClient, ListedConnection, Limited, PausableClient, P
     def rename(self, name: bytes) -> None: ...
 
     def close_if_redirected(self) -> None: ...
+
+    def serve_gateway(self, client_address: str, gateway: ClientSession) -> None: ...
+
+    def recheck_gateway(self) -> None: ...
 
     def abort(self) -> None: ...
 
@@ -137,6 +142,7 @@ class ClientServices:
     def recheck_clients(self) -> None:
         """Apply changed permissions to every client, and disconnect those that lost access."""
         for client in self.clients.all():
+            client.recheck_gateway()
             if not self.accounts.admit(client.session):
                 close_after_replies(client)
                 continue
@@ -150,6 +156,12 @@ class ClientServices:
                 refusal = acl_checker.refusal(run.requests[run.first])
                 if refusal is not None:
                     self.blocked.end(run, CommandError(refusal.message))
+
+    def hand_back_to_gateways(self) -> None:
+        """Close the links of resumable clients, because this node no longer serves as leader."""
+        for client in self.clients.all():
+            if client.stream.numbering is not None:
+                client.stream.numbering.source.hand_back()
 
     def tick(self, now_ms: int) -> None:
         """Run the timeouts and limits of logins, blocked clients and quotas."""
@@ -165,7 +177,8 @@ class ClientServices:
 
         The connection is closed if it exceeds the connection limit of its user or address.
         """
-        name = connection.certificate_name.encode()
+        # Behind a gateway, the certificate is the gateway's.
+        name = b"" if connection.session.gateway else connection.certificate_name.encode()
         user = self.accounts.find(name) if name else None
         if user is not None and user.is_on:
             unconfirmed = UnconfirmedLogin(None) if self.logins.is_cut_off else None
@@ -264,6 +277,27 @@ class ClientHandle:
 
     def reset(self) -> None:
         """Restore the state of a new connection (RESET)."""
+        self._clear()
+        self._services.assign_initial_user(self._connection)
+
+    def serve_gateway(self, gateway_address: str, client_address: str, *, is_resumed: bool) -> None:
+        """Give a gateway's connection to its client, who starts without a login.
+
+        Raises:
+            CommandError: A new client exceeds a connection limit.
+        """
+        connection, services, session = self._connection, self._services, self.session
+        gateway = copy(session)
+        session.gateway, session.is_standalone = gateway_address, True
+        self._clear()
+        services.accounts.admit(session)
+        services.quotas.forget(connection)
+        connection.serve_gateway(client_address, gateway)
+        if refusal := services.quotas.place(connection, always=is_resumed):
+            self.quit()
+            raise CommandError(refusal)
+
+    def _clear(self) -> None:
         connection, services = self._connection, self._services
         self.mailbox.clear()
         services.monitors.remove(connection, services.clients.all())
@@ -271,7 +305,6 @@ class ClientHandle:
         self.set_reply_mode(ReplyQueue)
         self.transaction.discard()
         self.session.reset()
-        services.assign_initial_user(connection)
 
     def log_in(
         self, name: bytes | None, password: bytes, run: Run, reply: Callable[[Run], object]
@@ -299,6 +332,8 @@ class ClientHandle:
                     return
                 unconfirmed = UnconfirmedLogin(password) if login.is_provisional else None
                 services.accounts.log_in(self.session, user, outcome, unconfirmed)
+                if self.session.gateway:
+                    self.session.password = password
                 if refusal := services.quotas.place(connection):
                     run.resolve([CommandError(refusal)])
                     close_after_replies(connection)

@@ -35,12 +35,12 @@ from raftkv.server.net.accept_backlog import BacklogAcceptor
 from raftkv.server.net.connection import ClientConnection, ClientService
 from raftkv.server.net.disk_watchdog import DiskWatchdog
 from raftkv.server.net.tls_connection import TlsConnection
-from raftkv.server.net.tls_recheck import CertificateRecheck
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
 from raftkv.server.statistics import Statistics
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
+from raftkv.transport.tls_recheck import CertificateRecheck
 from raftkv.types import NodeId
 
 TICK_S = 0.05
@@ -97,6 +97,7 @@ class ClientListener:
                 tls=tls,
             )
             self._certificate_recheck = CertificateRecheck(tls, self._tls_clients)
+            self.service.gateway_sessions.trusted_cas = lambda: tls().get_ca_certs(binary_form=True)
         self._timer: asyncio.TimerHandle | None = None
         self._backlog = BacklogAcceptor(lambda: ClientConnection(self.service))
         self._network = network
@@ -222,6 +223,7 @@ class ClientListener:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        self.service.client_services.hand_back_to_gateways()
         for connection in self.service.clients.all():
             connection.abort()
         if self._server is not None:

@@ -113,6 +113,11 @@ class Store(Protocol):
         """The settings of the whole cluster."""
         ...
 
+    @property
+    def session_count(self) -> int:
+        """Number of exactly-once sessions."""
+        ...
+
     def take_denied(self) -> Sequence[tuple[bytes, AclRefusal]]:
         """Return the store's ACL denials since the last call, each with its username."""
         ...

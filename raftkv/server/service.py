@@ -58,6 +58,7 @@ from raftkv.server.pipeline.run_builder import RunBuilder
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.push.delivery import PushDelivery
+from raftkv.server.resume.session_requests import GatewaySessions
 from raftkv.server.statistics import Statistics
 
 C = TypeVar("C", bound=ManagedConnection)
@@ -142,6 +143,7 @@ class Service(Generic[C]):
         self.client_services = ClientServices(
             context, self.clients, self.blocked, self.push.tracking
         )
+        self.gateway_sessions = GatewaySessions(replica)
         self._gather = RunBuilder(context).gather
         self._dispatcher = RequestDispatcher(
             context,
@@ -193,6 +195,7 @@ class Service(Generic[C]):
             activity=self.client_services.activity,
             shared_settings=SharedSettings(self.replica, requests),
             internal_requests=requests,
+            gateway_sessions=self.gateway_sessions,
         )
 
     def _command_context(self, client: ReplySink) -> CommandContext:
@@ -316,6 +319,7 @@ class Service(Generic[C]):
     def leader_changed(self) -> None:
         """Retry waiting requests; after stepping down, close clients that must be redirected."""
         if self.leader_tracker.leader_changed():
+            self.client_services.hand_back_to_gateways()
             self.peers.relay.take_early()
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():
@@ -333,6 +337,7 @@ class Service(Generic[C]):
     def drain(self) -> None:
         """Accept no new requests, and close each connection after its last reply."""
         self.leader_tracker.draining = True
+        self.client_services.hand_back_to_gateways()
         self.client_services.pauses.end()
         self.context.holding.retry()
         self.blocked.end_all(SHUTTING_DOWN)

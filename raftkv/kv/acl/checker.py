@@ -240,6 +240,12 @@ class AclChecker:
             *(one.commands for one in self._selectors if one.has_all_keys and one.has_all_channels)
         )
 
+    def deny_commands(self, names: frozenset[bytes]) -> None:
+        """Deny these commands without keys, as a release that lacks them does."""
+        self._plain -= names
+        for selector in self._selectors:
+            selector.commands -= names
+
     def refusal(self, args: Sequence[bytes]) -> AclRefusal | None:
         """Return why a request is denied; None if it is allowed or too malformed to check.
 

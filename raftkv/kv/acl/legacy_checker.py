@@ -63,9 +63,7 @@ class LegacyAclChecker(AclChecker):
 
     def __init__(self, user: User) -> None:
         super().__init__(user, KeyRules(_key_uses, _wide_reads, bare))
-        self._plain -= _LATER_COMMANDS
-        for selector in self._selectors:
-            selector.commands -= _LATER_COMMANDS
+        self.deny_commands(_LATER_COMMANDS)
 
     def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> AclRefusal | None:
         if name == MALFORMED:

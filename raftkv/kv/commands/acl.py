@@ -26,6 +26,8 @@ from raftkv.kv.state.collection import charge
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, Pairs
 
+# The commands that release 0.3.0 lacks.
+_NEW_COMMANDS: Final = frozenset((b"RAFT|GATEWAY",))
 # The arity of each command, in Redis' notation.
 _ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
 
@@ -112,7 +114,8 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     arity = _ARITIES.get(name_of(args))
     if is_legacy:
         arity = LEGACY_ARITIES.get(name_of(args), arity)
-    if arity is None:
+    knows_new = keyspace.cluster_version >= cluster_version.DRYRUN_NEW_COMMANDS
+    if arity is None or (not knows_new and name_of(args) in _NEW_COMMANDS):
         raise CommandError(f"ERR Command '{quoted(args[0], keyspace.cluster_version)}' not found")
     if len(args) != arity if arity > 0 else len(args) < -arity:
         known = name_of(args).lower().decode()
@@ -120,6 +123,8 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     if keyspace.cluster_version >= cluster_version.DRYRUN_IMPLIED_DENIALS:
         user = with_implied_denials(user)
     checker = LegacyAclChecker(user) if is_legacy else AclChecker(user)
+    if not knows_new:
+        checker.deny_commands(_NEW_COMMANDS)
     refusal = checker.refusal(args)
     return "OK" if refusal is None else refusal.explanation
 

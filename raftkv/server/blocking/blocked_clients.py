@@ -7,7 +7,8 @@ not known to other nodes. A leader that steps down fails its waiting clients so 
 rerouted; their pops were certainly not executed, unless an attempt is in flight.
 
 Delivery is at most once: an element is removed only for a client that was still waiting when its
-pop was proposed. If the connection closes after that, the element is lost.
+pop was proposed. If the connection closes after that, the element is lost, unless a gateway
+resumes the client.
 
 `BlockedRun` is one client's wait, `BlockedClients` serves them all, and `wait_queues` keeps the
 order. Runs only on the event loop thread.
@@ -40,7 +41,12 @@ class BlockedRun(Run):
     Attributes:
         ends_with: If set, the result to reply with instead of waiting any longer.
         size: Total size of the request's arguments.
+        wrapper: The fields that precede each attempt in the log, for a gateway's client.
+        is_replay: An earlier attempt has taken an element, which the next one returns.
     """
+
+    wrapper: Command = ()
+    is_replay = False
 
     def __init__(
         self, asker: RunOwner, request: list[bytes], pop: BlockingPop, clients: BlockedClients
@@ -179,13 +185,16 @@ class BlockedClients:
             run: The client's wait.
             command: Pops from any of the keys.
         """
-        is_reader = run.type_name == "stream"
-        if not is_reader and self._waits.await_any(run.keys, run.type_name) and self._fits(run):
+        takes_element = run.type_name != "stream" and not run.is_replay
+        if takes_element and self._waits.await_any(run.keys, run.type_name) and self._fits(run):
             # An immediate attempt could take an element meant for an earlier waiter.
             self.wait(run)
             self.serve()
         else:
-            self._replica.writes.propose([command], run)
+            self._attempt(run, command)
+
+    def _attempt(self, run: BlockedRun, command: Command) -> None:
+        self._replica.writes.propose([run.wrapper + command], run)
 
     def _fits(self, run: BlockedRun) -> bool:
         """Whether every key is missing or has the expected type."""
@@ -244,7 +253,7 @@ class BlockedClients:
             type_name = str(self.type_at(key))
             for run in self._readers(key, is_stream=type_name == "stream"):
                 run.tried = key
-                self._replica.writes.propose([run.pop.command], run)
+                self._attempt(run, run.pop.command)
             opcode = _SIZE_OPCODES.get(type_name)
             if opcode is None:
                 continue
@@ -252,7 +261,7 @@ class BlockedClients:
             assert isinstance(size, int)
             for run in self._waits.first(key, type_name, size):
                 run.tried = key
-                self._replica.writes.propose([run.pop.command_for(key)], run)
+                self._attempt(run, run.pop.command_for(key))
 
     def _readers(self, key: bytes, *, is_stream: bool) -> list[BlockedRun]:
         """Return the clients blocked on a stream that now has entries or has lost their group.

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
+from typing import Protocol
 
-from raftkv.resp.parser import Request, RequestParser
+from raftkv.resp.parser import Request
 
 # Receives complete requests and returns those that may proceed.
 RequestHook = Callable[[list[Request]], list[Request]]
@@ -24,14 +25,29 @@ class HookOrder(enum.IntEnum):
     ACTIVITY = 2
     DATABASE = 3
     TRACKING = 4
+    NUMBERING = 5
+
+
+class Parser(Protocol):
+    """Turns a connection's input into requests, as `RequestParser` does."""
+
+    error: str | None
+    carried: bool
+
+    @property
+    def held_bytes(self) -> int: ...
+
+    def forget(self) -> None: ...
+
+    def parse(self, data: bytes) -> list[Request]: ...
 
 
 class HookedParser:
-    """Wraps a `RequestParser` and runs hooks on its output."""
+    """Wraps a parser and runs hooks on its output."""
 
     __slots__ = ("inner", "stages")
 
-    def __init__(self, inner: RequestParser) -> None:
+    def __init__(self, inner: Parser) -> None:
         self.inner = inner
         self.stages: dict[HookOrder, RequestHook] = {}
 
@@ -64,8 +80,8 @@ class HookedParser:
 
 
 def with_hook(
-    parser: RequestParser | HookedParser, place: HookOrder, stage: RequestHook | None
-) -> RequestParser | HookedParser:
+    parser: Parser | HookedParser, place: HookOrder, stage: RequestHook | None
+) -> Parser | HookedParser:
     """Install a hook, or remove it if `stage` is None; return the parser to use from now on."""
     staged = parser if isinstance(parser, HookedParser) else HookedParser(parser)
     # A new dict, in the order of execution: a running hook may cause this call.

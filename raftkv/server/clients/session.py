@@ -52,6 +52,7 @@ class ClientSession:
         user: The user's name.
         user_number: Distinguishes the user from a later one with the same name.
         is_logged_in: The client has authenticated as `user`; otherwise it acts as `default`.
+        password: That of its login, if a gateway has to repeat it on the next leader.
         unconfirmed: The login, as long as it is provisional.
         acl_checker: The user's ACL checker, set by `accounts`; None if everything is allowed.
         is_tls: The client connected over TLS, so it can use only TLS addresses.
@@ -80,6 +81,7 @@ class ClientSession:
         "library_name",
         "library_version",
         "name",
+        "password",
         "protocol",
         "proxied",
         "readonly",
@@ -109,6 +111,7 @@ class ClientSession:
         self.user = DEFAULT
         self.user_number = 0
         self.is_logged_in = False
+        self.password = b""
         self.unconfirmed: UnconfirmedLogin | None = None
         self.name = b""
         self.proxied = (

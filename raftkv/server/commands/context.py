@@ -31,6 +31,7 @@ from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.pubsub_relay import PubSubRelay
+from raftkv.server.resume.session_requests import GatewaySessions
 from raftkv.types import Member
 
 
@@ -55,6 +56,7 @@ class NodeContext:
         resets: For RAFT RESETUSER.
         shared_settings: For CONFIG SET of a cluster-wide parameter.
         internal_requests: For RAFT BACKUP DONE.
+        gateway_sessions: For RAFT GATEWAY.
     """
 
     config: Config
@@ -76,6 +78,7 @@ class NodeContext:
     resets: PasswordResets
     shared_settings: SharedSettings
     internal_requests: InternalRequests
+    gateway_sessions: GatewaySessions
 
 
 @dataclass(slots=True)

@@ -60,6 +60,8 @@ SNAPSHOT
     Write a snapshot of this node and return the index that it covers.
 TOP [<count>]
     Return this node's busiest clients and hottest keys. Used by `raftkv top`.
+GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE [<arg> ...]
+    Serve the clients of a resuming gateway. Used by `raftkv gateway --resume`.
 ON <id>|@leader|* <command> [<arg> ...]
     Run an administrative command, such as CLIENT LIST, on another member or on all.
 BACKUP BEGIN [KEEPLOG] | READ <index> <offset> | LOG <index>

@@ -23,7 +23,13 @@ from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser, cut_position
 from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.clients.multi import MultiState
 from raftkv.server.clients.registry import OutputStall
-from raftkv.server.clients.request_hooks import HookedParser, HookOrder, RequestHook, with_hook
+from raftkv.server.clients.request_hooks import (
+    HookedParser,
+    HookOrder,
+    Parser,
+    RequestHook,
+    with_hook,
+)
 from raftkv.server.clients.select_db import SEAM_BYTES, SelectedDatabase, may_hold_prefix
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.clients.throttle import SINGLE_REQUESTS_MAX, THROTTLED_BYTES_MIN
@@ -32,6 +38,7 @@ from raftkv.server.diagnostics.client_info import Buffers
 from raftkv.server.diagnostics.traces import Trace
 from raftkv.server.pipeline.dispatch import SHUTTING_DOWN_REPLY
 from raftkv.server.push.mailbox import Mailbox
+from raftkv.server.resume.gateway_link import GatewayLink
 from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
@@ -82,6 +89,7 @@ class ClientConnection(asyncio.Protocol):
     __slots__ = (
         "_held_bytes",
         "_is_delayed",
+        "_link",
         "_output_max",
         "_parser",
         "_previous_tail",
@@ -113,7 +121,8 @@ class ClientConnection(asyncio.Protocol):
         self.transaction = MultiState(limits, service.memory_budget)
         self.stream = service.open_pipeline(self, self.session, self.transaction)
         self.mailbox = Mailbox(service.push.senders, self.stream)
-        self._parser: RequestParser | HookedParser = RequestParser(
+        self._link: GatewayLink | None = None
+        self._parser: Parser | HookedParser = RequestParser(
             request_bytes_max=limits.request_bytes_max,
             request_arguments_max=limits.request_arguments_max,
         )
@@ -175,6 +184,10 @@ class ClientConnection(asyncio.Protocol):
             self.service.client_services.disconnected(self)
             for place in HookOrder:
                 self.set_hook(place, None)
+        if self._link is not None:
+            # Break the reference cycles through the link.
+            self._link.detach()
+            self._parser, self._link = self._link.plain_parser, None
         self.service.clients.forget(self)
         self.stream.part()
 
@@ -307,6 +320,10 @@ class ClientConnection(asyncio.Protocol):
         Requests waiting for a leader or key are dropped.
         """
         stream = self.stream
+        if stream.numbering is not None:
+            # A gateway has given up this link.
+            stream.numbering.source.hand_back()
+            return False
         if self._waiting_input and not stream.ending:
             # TLS may report the end although reading is paused.
             self._execute_waiting_input(len(self._waiting_input))
@@ -444,10 +461,13 @@ class ClientConnection(asyncio.Protocol):
         """Return the CLIENT LIST line, without the newline."""
         return self.service.client_services.describe(self).rstrip()
 
-    def send(self, parts: Sequence[bytes]) -> None:
+    def send(self, parts: Sequence[bytes], *, is_framed: bool = False) -> None:
         """Write replies, or disconnect the client if they would exceed its output limit."""
         transport = self._transport
         if transport is None:
+            return
+        if self._link is not None and not is_framed and self._link.frames_replies:
+            self._link.collect(parts)
             return
         if len(parts) == 1:
             data = parts[0]
@@ -482,6 +502,12 @@ class ClientConnection(asyncio.Protocol):
         self.session.database = database
         if database:
             self.translate_keys()
+
+    def restore_database(self, database: int) -> None:
+        """Select a database without a SELECT, which the key translator would have seen."""
+        self.session.selected = None
+        self.set_hook(HookOrder.DATABASE, None)
+        self.select(database)
 
     def translate_keys(self) -> SelectedDatabase:
         """Add the database prefix to the keys of all requests that are read from now on."""
@@ -529,6 +555,26 @@ class ClientConnection(asyncio.Protocol):
             held += stream.backlog.blocked.size
         return held + transport.get_write_buffer_size()
 
+    # ------------------------------------------------------------ behind a gateway
+
+    def serve_gateway(self, client_address: str, gateway: ClientSession) -> None:
+        """Read the frames of a resuming gateway from now on, and stand for its client."""
+        self.client_address = client_address
+        self.restore_database(0)
+        self._link = GatewayLink(self, self.service.client_services, gateway)
+        cast(HookedParser, self._parser).inner = self._link
+
+    def recheck_gateway(self) -> None:
+        if self._link is not None:
+            self._link.recheck()
+
+    def _dismiss(self, transport: asyncio.Transport) -> bool:
+        """Tell a gateway to close its client instead of resuming it; False if there is none."""
+        farewell = b"" if self._link is None else self._link.farewell()
+        if farewell and not transport.is_closing():
+            transport.write(farewell)
+        return bool(farewell)
+
     # ------------------------------------------------------------ closing
 
     def evict(self) -> None:
@@ -538,7 +584,7 @@ class ClientConnection(asyncio.Protocol):
     def evict_for(self, limit: str) -> None:
         """Disconnect for exceeding `limit`, with an error reply if one can be delivered."""
         transport = self._transport
-        if transport is not None and self.writable and self.stream.is_idle:
+        if transport is not None and self.writable and self.stream.is_idle and not self._link:
             transport.write(encode_error(_EVICTED.format(limit)))
             self.stream.ending = True
             self.update_reading()
@@ -563,14 +609,20 @@ class ClientConnection(asyncio.Protocol):
     def close(self) -> None:
         """Close the socket once everything is written."""
         if self._transport is not None:
+            self._dismiss(self._transport)
             self._transport.close()
 
     def abort(self) -> None:
         """Close the socket at once."""
-        self.writable = False
+        was_writable, self.writable = self.writable, False
         self._release()
-        if self._transport is not None:
-            self._transport.abort()
+        transport = self._transport
+        if transport is None:
+            return
+        if self._dismiss(transport) and was_writable:
+            transport.close()
+        else:
+            transport.abort()
 
     def abandon(self) -> int:
         """Start no further request, and return the socket's descriptor, or -1 if there is none.

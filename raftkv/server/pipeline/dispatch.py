@@ -13,6 +13,7 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 from raftkv.errors import CommandError
@@ -154,6 +155,11 @@ class RequestDispatcher:
 
     def execute(self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int) -> int:
         """Execute the request at `position`; return how many requests it consumed, 0 to stop."""
+        if pipeline.numbering is not None and not self._leader_tracker.leads:
+            # A forward would not carry the request's number.
+            pipeline.numbering.source.hand_back()
+        if pipeline.quitting and pipeline.session.gateway:
+            return 0
         if pipeline.replies.is_full:
             pipeline.wait(requests, position)
             return 0
@@ -307,12 +313,18 @@ class RequestDispatcher:
         requests, position, spec, command = single
         spec.calls += 1
         if spec.kind == _BLOCKING:
-            arguments = requests[position]
-            args = with_last_ids(arguments, command, self._last_id)
+            arguments, numbering = requests[position], pipeline.numbering
+            last_id: Callable[[bytes], bytes] = self._last_id
+            if numbering is not None and spec.may_block(arguments):
+                last_id = partial(numbering.last_id, last_id)
+            args = with_last_ids(arguments, command, last_id)
             if args is not arguments:
                 command = spec.parse(args, self._limits)
             blocked = self._blocked_run(pipeline, args, command)
             if blocked is not None:
+                if numbering is not None:
+                    numbering.number_attempts(blocked, arguments)
+                    pipeline.flush_soon()
                 pipeline.begin_alone(blocked)
                 self._blocked.begin(blocked, command)
                 pipeline.wait(requests, position + 1)

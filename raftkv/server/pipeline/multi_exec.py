@@ -193,6 +193,8 @@ class MultiExec:
                 request = pipeline.local_commands.separate(queue, watched, noted, execute)
             else:
                 request = request_of(queue, watched, noted)
+            if pipeline.numbering is not None:
+                pipeline.numbering.substitute(request, requests[position])
             pipeline.take([request])
             if pipeline.backlog.is_stopped:
                 pipeline.backlog.requests += requests[position + 1 :]

@@ -36,6 +36,7 @@ from raftkv.server.clients.session import ClientSession
 from raftkv.server.command_table import ArgumentError, CommandSpec
 from raftkv.server.pipeline.backlog import Backlog
 from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.numbering import Numbering
 from raftkv.server.pipeline.ownership import on_behalf_of
 from raftkv.server.pipeline.reply_keys import remove_prefixes
 from raftkv.server.pipeline.router import Route
@@ -87,6 +88,7 @@ class RequestPipeline:
         has_stale_user: The client has changed its own user through another node.
         dirty: The pipeline is in the flush queue.
         propose: Proposes commands to the log.
+        numbering: Numbers the requests, while a gateway can resume the client.
         rechecked_request: A denied request that is being rechecked; a second denial is final.
     """
 
@@ -104,6 +106,7 @@ class RequestPipeline:
         "is_patient",
         "local_commands",
         "may_batch",
+        "numbering",
         "propose",
         "publishes",
         "quitting",
@@ -138,6 +141,7 @@ class RequestPipeline:
         self.shared_route: Route | None = None
         self.local_commands: LocalCommands | None = None
         self.publishes: DeferredPublishes | None = None
+        self.numbering: Numbering | None = None
         self.has_stale_user = False
         self.dirty = False
         self.rechecked_request: list[bytes] | None = None
@@ -340,6 +344,8 @@ class RequestPipeline:
         failure = run.failure
         if failure is not None and not failure.definite:
             replies.has_unknown = True
+        if self.numbering is not None:
+            self.numbering.run_finished(run)
         if not self.dirty:
             self.dirty = True
             self.context.flush_queue.dirty.append(self)
@@ -416,6 +422,8 @@ class RequestPipeline:
                     self.flush_soon()
                 else:
                     self._resume_all()
+            if self.numbering is not None:
+                self.numbering.source.flushed()
             if self.ending or replies.has_unknown:
                 self._end_if_done()
         except Exception as error:

@@ -56,7 +56,8 @@ class RunBuilder:
         if session.acl_checker is not None or pipeline.publishes is not None:
             end = self._end_of_allowed(pipeline, requests, first, end)
         position = first
-        logged = replies.writes_pending > 0
+        numbering = pipeline.numbering
+        logged = replies.writes_pending > 0 or (numbering is not None and numbering.logs_reads)
         needs_user = False
         commands: list[Command] = []
         append = commands.append
@@ -80,7 +81,9 @@ class RunBuilder:
                         # Certain to be rejected: no earlier write can free memory.
                         break
                     logged = True
-            elif kind != _READ or (session.stale_reads and not commands and not replies.queue):
+            elif kind != _READ or (
+                session.stale_reads and not (commands or replies.queue or logged)
+            ):
                 break
             position += 1
             if position < end and spec.parse_run is not None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.net.tls_recheck import REPLY_WAIT_S, SPREAD_S, CertificateRecheck
+from raftkv.transport.tls_recheck import REPLY_WAIT_S, SPREAD_S, CertificateRecheck
 
 
 class FakeClient:

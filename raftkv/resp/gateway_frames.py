@@ -1,0 +1,95 @@
+"""The frames between a resuming gateway and the leader; see docs/internals/gateway.md.
+
+A connection carries them after `RAFT GATEWAY CONNECT`. Each is a header and a body.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from raftkv.errors import ProtocolError
+
+# A mark, the kind, a count whose meaning depends on the kind, and the size of the body.
+HEADER: Final = struct.Struct("<cBHQ")
+MARK: Final = b"@"
+# Precedes the requests of a batch: the session or 0, the number of the first request, and the
+# milliseconds since that request was first sent.
+BATCH_HEAD: Final = struct.Struct("<qqQ")
+BATCH_REQUESTS_MAX: Final = 512
+SESSION_TTL_S: Final = 120
+
+# From the gateway.
+BATCH: Final = 1  # `count` requests under new numbers
+RESENT: Final = 2  # a batch whose answer was lost
+END_OF_INPUT: Final = 3  # the client sends no more, and may be gone
+
+# From the node.
+REPLIES: Final = 10  # a part of the answer
+ANSWER: Final = 11  # its end; the first `count` requests have their replies
+RESTORED: Final = 12  # the connection has the state that the gateway sent
+CLOSE: Final = 13  # the client must be closed, after the replies in the body
+
+# From the node, and back from the gateway on a later connection. It does not read their bodies.
+SETTINGS: Final = 20  # replaces the earlier settings; a restore ends with it
+TRANSACTION: Final = 21  # watched keys and queued commands; follows the earlier ones if `count`
+BLOCKED: Final = 22  # the first request blocks; the body is its position in streams
+
+# From the node in place of an answer, and then from the gateway. Plain RESP follows.
+RELAY: Final = 30
+
+# Kind, count and body.
+Frame = tuple[int, int, bytes]
+
+
+def encode_frame(kind: int, count: int = 0, body: bytes = b"") -> bytes:
+    return HEADER.pack(MARK, kind, count, len(body)) + body
+
+
+class FrameReader:
+    """Splits a connection's input into frames.
+
+    Attributes:
+        held_bytes: Size of the incomplete frame.
+    """
+
+    __slots__ = ("_body_bytes_max", "_needed", "_partial", "held_bytes")
+
+    def __init__(self, body_bytes_max: int = 1 << 62) -> None:
+        self._body_bytes_max = body_bytes_max
+        self._partial = bytearray()
+        self._needed = self.held_bytes = 0
+
+    def clear(self) -> None:
+        self._partial.clear()
+        self.held_bytes = 0
+
+    def read(self, data: bytes) -> list[Frame]:
+        """Return the frames that `data` completes. The body of RELAY is all input after it.
+
+        Raises:
+            ProtocolError: The input is not a frame, or exceeds the limit.
+        """
+        if self.held_bytes:
+            self._partial += data
+            self.held_bytes += len(data)
+            if self.held_bytes < self._needed:
+                return []
+            data = bytes(self._partial)
+            self.clear()
+        frames: list[Frame] = []
+        start, length = 0, len(data)
+        while start < length:
+            end = body = start + HEADER.size
+            if body <= length:
+                mark, kind, count, size = HEADER.unpack_from(data, start)
+                if mark != MARK or size > self._body_bytes_max:
+                    raise ProtocolError("invalid gateway frame")
+                end = length if kind == RELAY else body + size
+            if end > length:
+                self._partial += data[start:]
+                self._needed, self.held_bytes = end - start, length - start
+                break
+            frames.append((kind, count, data[body:end]))
+            start = end
+        return frames

@@ -1,0 +1,85 @@
+"""RAFT GATEWAY: the requests of `raftkv gateway --resume`; see docs/internals/gateway.md."""
+
+from __future__ import annotations
+
+import ipaddress
+from functools import partial
+
+from raftkv.errors import CommandError
+from raftkv.kv.algorithms.numbers import parse_integer
+from raftkv.kv.catalog.arguments import NOT_AN_INTEGER, SYNTAX_ERROR
+from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
+from raftkv.server.clients.runs import DeferredResult
+from raftkv.server.commands.context import CommandContext
+
+
+def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
+    """RAFT GATEWAY INFO | CONNECT ... | OPEN count | RENEW ... | CLOSE ..."""
+    node, session = context.node, context.client.session
+    action, operands = arguments[2].upper(), arguments[3:]
+    if session.gateway or session.is_page:
+        raise CommandError("ERR RAFT GATEWAY needs a direct connection to a client port")
+    if not node.leader_tracker.leads or node.leader_tracker.draining:
+        raise CommandError("NOTAPPLIED not leader")
+    if action == b"INFO" and not operands:
+        return _describe(context)
+    if action == b"CONNECT" and len(operands) == 5:
+        return _connect(context, *operands)
+    if not 0 < len(operands) <= 2 * BATCH_REQUESTS_MAX:
+        raise CommandError(SYNTAX_ERROR)
+    numbers, sessions, user = [*map(_number, operands)], node.gateway_sessions, session.user_number
+    if action == b"OPEN" and len(numbers) == 1:
+        return DeferredResult(partial(sessions.open, user, min(numbers[0], BATCH_REQUESTS_MAX)))
+    if action == b"RENEW" and len(numbers) % 2 == 0:
+        lowest_numbers = dict(zip(numbers[::2], numbers[1::2], strict=True))
+        return DeferredResult(partial(sessions.renew, user, lowest_numbers))
+    if action == b"CLOSE":
+        return DeferredResult(partial(sessions.close, user, numbers))
+    raise CommandError(SYNTAX_ERROR)
+
+
+def _describe(context: CommandContext) -> list[object]:
+    node = context.node
+    config = node.config
+    needs_certificates = config.listen.client_tls and config.tls.client_certificates == "required"
+    return [
+        node.replica.configuration.cluster_id.encode(),
+        node.leader_tracker.replica.term,
+        config.limits.request_bytes_max,
+        config.limits.request_arguments_max,
+        node.gateway_sessions.trusted_cas() if needs_certificates else None,
+    ]
+
+
+def _connect(
+    context: CommandContext,
+    cluster_id: bytes,
+    listen_port: bytes,
+    ip: bytes,
+    port: bytes,
+    resumed: bytes,
+) -> str:
+    """Hand the connection to a client. An empty `ip` and port 0 stand for the gateway's own."""
+    if cluster_id != context.node.replica.configuration.cluster_id.encode():
+        raise CommandError("NOTAPPLIED this node belongs to another cluster")
+    host, _, own_port = context.client.address.rpartition(":")
+    gateway = f"{host}:{_number(listen_port)}"
+    if ip:
+        try:
+            parsed = ipaddress.ip_address(ip.partition(b"%")[0].decode())
+        except ValueError:
+            raise CommandError("ERR the client's address must be an IP address") from None
+        host = f"[{parsed}]" if parsed.version == 6 else str(parsed)
+    address = f"{host}:{_number(port) or own_port}"
+    context.client.serve_gateway(gateway, address, is_resumed=_number(resumed) > 0)
+    return "OK"
+
+
+def _number(argument: bytes) -> int:
+    number = parse_integer(argument)
+    if number is None or number < 0:
+        raise CommandError(NOT_AN_INTEGER)
+    return number
+
+
+HANDLERS = {"raft|gateway": handle_gateway}

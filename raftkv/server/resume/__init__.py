@@ -1,0 +1,1 @@
+"""The side of the leader in the protocol of the resuming gateway."""

@@ -1,0 +1,97 @@
+"""Decides which requests of a gateway's batch can be executed, and replayed, together.
+
+A local command that is not listed here ends the resumption of its connection. Subscribers and
+caches must notice a gap, and an administrative command must not be repeated on another node.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from typing import Final
+
+from raftkv.errors import CommandError
+from raftkv.resp.parser import Request
+from raftkv.server.command_table import CommandSpec, CommandTable, Kind
+
+_WRITE: Final = int(Kind.WRITE)
+
+# Their replies do not depend on the data, and they do not affect how later requests are read.
+_JOINING: Final = """
+    ping echo time multi discard unwatch publish spublish
+    client|setname client|getname client|setinfo
+"""
+# They change nothing, or only what `connection_state` saves. A container stands for all of it.
+_ALONE: Final = """
+    auth hello select reset quit readonly readwrite asking wait waitaof
+    info role lastsave lolwut command cluster sentinel pubsub module config|get
+    client|info client|list client|no-evict client|no-touch client|getredir client|trackinginfo
+    acl|whoami acl|cat acl|genpass memory|stats memory|doctor memory|malloc-stats
+    slowlog|get slowlog|len latency|latest latency|history latency|histogram latency|doctor
+    raft|status raft|members raft|routing raft|reads raft|staleness raft|token raft|after
+    raft|settings
+"""
+
+
+class Handling(enum.Enum):
+    """What a resumable connection does with a request."""
+
+    JOINS = enum.auto()
+    WRITES = enum.auto()  # joins, and the reads before it must be kept
+    ALONE = enum.auto()  # is the only request of its batch
+    RELAYED = enum.auto()
+
+
+_LOCAL: Final = {
+    **dict.fromkeys(_JOINING.split(), Handling.JOINS),
+    **dict.fromkeys(_ALONE.split(), Handling.ALONE),
+    "exec": Handling.WRITES,
+}
+
+
+def handling_of(spec: CommandSpec, request: Request) -> Handling:
+    container, _, subcommand = spec.name.partition("|")
+    if subcommand == "help":
+        return Handling.ALONE
+    if spec.kind == Kind.LOCAL:
+        return _LOCAL.get(spec.name) or _LOCAL.get(container, Handling.RELAYED)
+    if spec.kind == _WRITE:
+        # ONCE cannot wrap the others.
+        is_of_keys = spec.group != "sessions" and "admin" not in spec.flags
+        return Handling.WRITES if is_of_keys else Handling.RELAYED
+    if spec.kind == Kind.BLOCKING and not spec.may_block(request):
+        return Handling.JOINS if "readonly" in spec.flags else Handling.WRITES
+    return Handling.JOINS if spec.kind == Kind.READ and not subcommand else Handling.ALONE
+
+
+def cut_batch(
+    table: CommandTable, requests: list[Request], is_denied: Callable[[Request], bool]
+) -> tuple[int, int, bool]:
+    """Find the first requests that can be replayed together.
+
+    Returns:
+        Their number, which is 0 if the connection must be relayed; the position of their last
+        write, or -1; and whether they may change the connection's state outside MULTI.
+    """
+    plain = table.plain
+    last_write, changes_state = -1, False
+    for position, request in enumerate(requests):
+        spec = plain.get(request[0])
+        if spec is not None:
+            if spec.kind == _WRITE:
+                last_write = position
+            continue
+        try:
+            spec = table.resolve(request)
+        except CommandError:
+            # It is only refused, but a SELECT that is refused closes the connection.
+            handling = Handling.ALONE
+        else:
+            handling = handling_of(spec, request)
+        changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)
+        if handling is Handling.WRITES:
+            last_write = position
+        elif handling is not Handling.JOINS:
+            runs = handling is Handling.ALONE or is_denied(request)
+            return position or int(runs), last_write, changes_state
+    return len(requests), last_write, changes_state

@@ -1,0 +1,338 @@
+"""Executes the batches that a resuming gateway sends for one client, one at a time.
+
+The link takes the place of its connection's parser. So batches pass the same throttle, hooks,
+quotas and buffer limits as the input of any client.
+
+Invariants:
+* A resent batch is fenced, and then replayed up to its last executed request. It is answered only
+  if every executed request got its kept result.
+* Only the leader answers. A connection that just closes is resumed; CLOSE ends the client's too.
+
+Runs only on the event loop thread.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, Protocol
+
+import msgspec
+
+from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.apply.gateway_sessions import owner_for
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.resp import gateway_frames as frames
+from raftkv.resp.gateway_frames import BATCH_HEAD, HEADER, MARK, FrameReader, encode_frame
+from raftkv.resp.parser import Request, RequestParser
+from raftkv.seams import SHUTTING_DOWN, Completion, Failure
+from raftkv.server.auth.logins import NO_LEADER, LoginAttempt
+from raftkv.server.client_control import ClientServices, ManagedConnection
+from raftkv.server.clients.request_hooks import HookOrder
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.pipeline.numbering import Numbering
+from raftkv.server.resume.batching import cut_batch
+from raftkv.server.resume.connection_state import ConnectionState, SavedLogin
+
+# More replies than this are sent ahead of their answer, so that flow control applies to them.
+_PART_BYTES: Final = 64 * 1024
+# What a frame may hold beside one request of the largest size: other requests, and headers.
+_SPARE_BYTES: Final = 4 * 1024 * 1024
+_ARGUMENT_HEADER_BYTES: Final = 16
+_NUMBERS_END: Final = 1 << 62
+_PERMISSION: Final = [b"RAFT", b"GATEWAY", b"CONNECT"]
+_LAST_IDS: Final = msgspec.msgpack.Decoder(dict[bytes, bytes])
+
+
+class LinkedConnection(ManagedConnection, Protocol):
+    """What a link needs from `net.connection.ClientConnection`."""
+
+    def send(self, parts: Sequence[bytes], *, is_framed: bool = False) -> None: ...
+
+    def restore_database(self, database: int) -> None: ...
+
+
+class GatewayLink:
+    """The node's end of one client's link; a `Parser`, and the `Completion` of its fences.
+
+    Attributes:
+        error: Message of the protocol error that stopped it, if any.
+        carried: Incomplete input is buffered, or there was an error.
+        frames_replies: The connection must pass its replies to `collect`.
+        plain_parser: Parses the requests inside frames, and all input of a relayed connection.
+    """
+
+    def __init__(
+        self, connection: LinkedConnection, services: ClientServices, gateway: ClientSession
+    ) -> None:
+        """Take over a connection; `gateway` is a copy of the session that entered this mode."""
+        self._connection = connection
+        self._services = services
+        self._gateway = gateway
+        self._context = context = services.context
+        self._pipeline = pipeline = connection.stream
+        limits = context.config.limits
+        self.plain_parser = RequestParser(
+            request_bytes_max=limits.request_bytes_max,
+            request_arguments_max=limits.request_arguments_max,
+        )
+        headers = _ARGUMENT_HEADER_BYTES * limits.request_arguments_max
+        self._reader = FrameReader(limits.request_bytes_max + headers + _SPARE_BYTES)
+        self._state = ConnectionState(connection.session, connection.transaction)
+        numbering = Numbering(self, owner_for(gateway.user_number), pipeline.propose)
+        pipeline.numbering, pipeline.propose = numbering, numbering.propose
+        connection.set_hook(HookOrder.NUMBERING, numbering.admit)
+        self.error: str | None = None
+        self.carried = self.frames_replies = False
+        self._is_relayed = self._input_has_ended = False
+        self._is_busy = False  # the gateway awaits an answer
+        self._taken = 0  # requests that are being executed
+        self._resent: list[Request] = []  # requests that wait for their fence
+        self._changes_state = self._reports_block = self._has_reported_block = False
+        self._replies: list[bytes] = []
+        self._reply_bytes = 0
+
+    # ------------------------------------------------------------ input
+
+    @property
+    def held_bytes(self) -> int:
+        return self._reader.held_bytes + self.plain_parser.held_bytes + self._reply_bytes
+
+    def forget(self) -> None:
+        self._reader.clear()
+        self.plain_parser.forget()
+        self.error, self.carried = self.plain_parser.error, True
+
+    def parse(self, data: bytes) -> list[Request]:
+        """Consume input, and return the requests that may be executed now."""
+        if self._is_relayed or self.error is not None:
+            requests = self.plain_parser.parse(data)
+            self.error, self.carried = self.plain_parser.error, self.plain_parser.carried
+            return requests
+        requests = []
+        try:
+            for kind, count, body in self._reader.read(data):
+                numbering = self._pipeline.numbering
+                if numbering is None:
+                    if kind == frames.RELAY:
+                        self._is_relayed, self.carried = True, False
+                        return self.parse(body) if body else []
+                elif kind == frames.END_OF_INPUT:
+                    self._input_has_ended = True
+                    self._pipeline.flush_soon()
+                elif self._is_busy:
+                    raise ProtocolError("the previous gateway frame is not answered yet")
+                elif kind in (frames.BATCH, frames.RESENT):
+                    requests = self._begin(numbering, count, body, is_resent=kind == frames.RESENT)
+                else:
+                    self._restore(numbering, kind, body)
+        except (ProtocolError, CommandError, msgspec.DecodeError, struct.error) as error:
+            problem = self.plain_parser.error or f"Protocol error: {error}"
+            self.forget()
+            self.error = problem
+            return []
+        self.carried = self._reader.held_bytes > 0 or self.error is not None
+        return requests
+
+    def _begin(
+        self, numbering: Numbering, count: int, body: bytes, *, is_resent: bool
+    ) -> list[Request]:
+        session_id, first, waited_ms = BATCH_HEAD.unpack_from(body)
+        requests = self.plain_parser.parse(body[BATCH_HEAD.size :] or b"\n")
+        if self.plain_parser.carried or not 0 < len(requests) == count <= frames.BATCH_REQUESTS_MAX:
+            raise ProtocolError("a gateway's batch must have the declared number of requests")
+        if not 0 < first < _NUMBERS_END:
+            raise ProtocolError("a gateway's batch has an invalid number")
+        version = self._context.replica.store.cluster_version
+        if (session_id or is_resent) and version < cluster_version.GATEWAY_SESSIONS:
+            raise ProtocolError("this cluster has no gateway sessions")
+        taken, last_write, changes_state = cut_batch(self._context.table, requests, self._is_denied)
+        self._changes_state = changes_state or not self._pipeline.may_batch
+        self._is_busy, self._has_reported_block = True, False
+        self._reports_block = waited_ms > 0
+        if is_resent:
+            # A replay ends with a kept result, so all its requests are numbered.
+            numbering.begin(session_id, first, waited_ms, count)
+            self._resent = requests[:taken]
+            numbering.fence(count, self)
+            return []
+        numbering.begin(session_id, first, waited_ms, last_write)
+        self._taken = taken
+        if not taken:
+            self._connection.send([encode_frame(frames.RELAY)], is_framed=True)
+            self.detach()
+        return requests if taken == count else requests[:taken]
+
+    def _is_denied(self, request: Request) -> bool:
+        """Whether a request is certain to be refused. During a pause, the rules may yet change."""
+        checker = self._connection.session.acl_checker
+        return not (checker is None or self._services.pauses or checker.refusal(request) is None)
+
+    # ------------------------------------------------------------ resuming
+
+    def _restore(self, numbering: Numbering, kind: int, body: bytes) -> None:
+        connection = self._connection
+        if kind == frames.BLOCKED:
+            numbering.last_ids = _LAST_IDS.decode(body)
+        elif kind == frames.TRANSACTION:
+            self._state.restore_transaction(body, self._context.table)
+        elif kind == frames.SETTINGS:
+            settings = self._state.restore_settings(body)
+            connection.restore_database(settings.database)
+            connection.rename(settings.name)
+            self._pipeline.update_run_commands()
+            if (login := settings.login) is None:
+                self._restored()
+                return
+            self._is_busy = True
+            host = connection.client_address.rpartition(":")[0]
+            checked = partial(self._login_checked, login)
+            self._services.logins.begin(
+                LoginAttempt(
+                    host,
+                    login.user,
+                    login.password,
+                    checked,
+                    is_abandoned=lambda: self._pipeline.quitting,
+                    needs_leader=True,
+                )
+            )
+        else:
+            raise ProtocolError(f"unknown gateway frame {kind}")
+
+    def _login_checked(self, login: SavedLogin, outcome: int | CommandError) -> None:
+        connection = self._connection
+        if self._pipeline.quitting:
+            return
+        if outcome == login.number:
+            connection.session.password = login.password
+            self._services.accounts.log_in(connection.session, login.user, login.number)
+            # It was admitted before, and its previous link may still be counted.
+            self._services.quotas.place(connection, always=True)
+            self._restored()
+        elif isinstance(outcome, CommandError) and outcome.message == NO_LEADER:
+            self.hand_back()
+        else:
+            self._refuse("its login is no longer valid")
+
+    def _restored(self) -> None:
+        self._is_busy = False
+        self._connection.send([encode_frame(frames.RESTORED)], is_framed=True)
+
+    def resolve(self, results: Sequence[object]) -> None:
+        """Receive the fence's result. The replay starts when the replica's turn has ended."""
+        (executed,) = results
+        numbering = self._pipeline.numbering
+        if numbering is None:
+            return
+        if not isinstance(executed, list):
+            self._refuse("its session has expired")
+        elif not executed:
+            self._answer(numbering)
+        elif executed[-1] >= len(self._resent):
+            self._refuse("its requests cannot be replayed together")
+        else:
+            del self._resent[executed[-1] + 1 :]
+            numbering.owed = set(executed)
+            self._pipeline.flush_soon()
+
+    def fail(self, _failure: Failure) -> None:
+        self.hand_back()
+
+    # ------------------------------------------------------------ output
+
+    def collect(self, parts: Sequence[bytes]) -> None:
+        self._replies += parts
+        self._reply_bytes += sum(map(len, parts))
+        if self._reply_bytes > _PART_BYTES and self._pipeline.numbering is not None:
+            self._connection.send(self._frame_of_replies(frames.REPLIES), is_framed=True)
+
+    def _frame_of_replies(self, kind: int, count: int = 0) -> list[bytes]:
+        parts = [HEADER.pack(MARK, kind, count, self._reply_bytes), *self._replies]
+        self._replies, self._reply_bytes = [], 0
+        return parts
+
+    def flushed(self) -> None:
+        """Answer the batch if all its requests have their replies."""
+        pipeline = self._pipeline
+        numbering = pipeline.numbering
+        # The reply to RAFT GATEWAY CONNECT has been sent.
+        self.frames_replies = True
+        if numbering is None or pipeline.quitting:
+            return
+        if not self._taken:
+            if self._resent and numbering.owed:
+                self._taken = len(self._resent)
+                self._connection.take(self._resent)
+        elif pipeline.backlog.blocked is not None:
+            self._blocked(numbering)
+        elif numbering.admitted == self._taken and pipeline.is_idle:
+            if numbering.owed:
+                self._refuse("a request that was executed is now refused")
+            else:
+                self._answer(numbering)
+
+    def _blocked(self, numbering: Numbering) -> None:
+        if numbering.owed is not None:
+            return
+        if self._input_has_ended:
+            self._pipeline.quit()
+            self._pipeline.flush_soon()
+        elif (self._reports_block or numbering.last_ids) and not self._has_reported_block:
+            self._has_reported_block = True
+            body = msgspec.msgpack.encode(numbering.last_ids)
+            self._connection.send([encode_frame(frames.BLOCKED, 0, body)], is_framed=True)
+
+    def _answer(self, numbering: Numbering) -> None:
+        parts = self._frame_of_replies(frames.ANSWER, self._taken)
+        if self._changes_state:
+            parts[:0] = self._state.changes()
+        self._is_busy, self._taken, self._resent = False, 0, []
+        numbering.end()
+        self._connection.send(parts, is_framed=True)
+
+    # ------------------------------------------------------------ closing
+
+    def recheck(self) -> None:
+        """Close the client if the gateway's own user has lost its permission."""
+        gateway = self._gateway
+        self._services.accounts.admit(gateway)
+        if gateway.acl_checker is not None and gateway.acl_checker.refusal(_PERMISSION) is not None:
+            self._connection.abort()
+
+    def _refuse(self, reason: str) -> None:
+        client = self._connection.client_address
+        self._context.observer.event("client_not_resumed", client=client, reason=reason)
+        self._connection.abort()
+
+    def hand_back(self) -> None:
+        """Close without an answer, so that the gateway resumes the client on the leader."""
+        if self._pipeline.numbering is not None:
+            self._pipeline.quit()
+            self.detach()
+            self._connection.abort()
+
+    def farewell(self) -> bytes:
+        """Return the frame that closes the client; empty if closing the socket is enough."""
+        if self._pipeline.numbering is None:
+            return b""
+        self._pipeline.quit()
+        self.detach()
+        return b"".join(self._frame_of_replies(frames.CLOSE))
+
+    def detach(self) -> None:
+        """Stop numbering requests, because the connection closes or is relayed from now on."""
+        pipeline = self._pipeline
+        pipeline.numbering = None
+        if pipeline.quitting:
+            pipeline.propose = _propose_nothing
+        else:
+            pipeline.propose, self.frames_replies = self._context.replica.writes.propose, False
+        self._connection.set_hook(HookOrder.NUMBERING, None)
+
+
+def _propose_nothing(_commands: Sequence[Command], completion: Completion) -> None:
+    """Refuse the rest of a batch whose link has closed: no fence would stop it."""
+    completion.fail(SHUTTING_DOWN)

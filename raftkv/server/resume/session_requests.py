@@ -1,0 +1,69 @@
+"""Opens, renews and closes the sessions of resuming gateways, on the leader.
+
+Runs only on the event loop thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from raftkv.kv.apply.exactly_once import session_of_user
+from raftkv.kv.apply.gateway_sessions import owner_for, session_field
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.sessions import SESSIONS_MAX
+from raftkv.resp.gateway_frames import SESSION_TTL_S
+from raftkv.seams import DISK_FULL, STATES_DIFFER, Completion, Failure
+from raftkv.server.ports import Replica
+
+# The rest is left to KV SESSION, whose clients cannot do without.
+_SESSIONS_MAX: Final = SESSIONS_MAX * 4 // 5
+
+
+class _Collected:
+    """Turns the results of several commands into one reply; null while no write is possible."""
+
+    def __init__(self, slot: Completion) -> None:
+        self._slot = slot
+
+    def resolve(self, results: Sequence[object]) -> None:
+        self._slot.resolve([list(results)])
+
+    def fail(self, failure: Failure) -> None:
+        if failure.reason in (DISK_FULL.reason, STATES_DIFFER.reason):
+            self._slot.resolve([None])
+        else:
+            self._slot.fail(failure)
+
+
+class GatewaySessions:
+    """What RAFT GATEWAY needs from a node.
+
+    Attributes:
+        trusted_cas: Returns the CAs that clients' certificates are verified against, as DER.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.trusted_cas: Callable[[], list[bytes]] = list
+
+    def open(self, user: int, count: int, slot: Completion) -> None:
+        count = min(count, _SESSIONS_MAX - self._replica.store.session_count)
+        command = (int(Opcode.SESSION_OPEN), SESSION_TTL_S * 1000, owner_for(user))
+        self._propose([command] * count, slot)
+
+    def renew(self, user: int, lowest_numbers: dict[int, int], slot: Completion) -> None:
+        opcode, owner = int(Opcode.SESSION_FENCE), owner_for(user)
+        pairs = lowest_numbers.items()
+        self._propose([(opcode, session_field(id_, owner), low, 0) for id_, low in pairs], slot)
+
+    def close(self, user: int, ids: list[int], slot: Completion) -> None:
+        opcode, owner = int(Opcode.SESSION_CLOSE), owner_for(user)
+        self._propose([(opcode, session_of_user(id_, owner)) for id_ in ids], slot)
+
+    def _propose(self, commands: list[Command], slot: Completion) -> None:
+        if commands and self._replica.store.cluster_version >= cluster_version.GATEWAY_SESSIONS:
+            self._replica.writes.propose(commands, _Collected(slot))
+        else:
+            slot.resolve([None])
