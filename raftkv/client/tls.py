@@ -38,6 +38,10 @@ class Tls:
         self._seen = self._file_stamps()
         self._context = self._read()
 
+    @property
+    def has_certificate(self) -> bool:
+        return bool(self._cert)
+
     def context(self) -> ssl.SSLContext:
         """Return the context for a new connection, reloading changed files."""
         seen = self._file_stamps()

@@ -11,8 +11,8 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
 
 from raftkv.client.cluster_check import several_clusters
 from raftkv.client.protocol import Login, unreachable
@@ -20,7 +20,6 @@ from raftkv.client.tls import Tls
 from raftkv.client.topology import ADDRESSES_MAX
 from raftkv.errors import ProtocolError
 from raftkv.gateway.probe import Probe
-from raftkv.gateway.relay import ClientEnd
 from raftkv.gateway.routing import STRANDED_S, ProbeAnswer, choose_node, find_leader, of_one_cluster
 
 # The time between probes, normally and while connections are waiting.
@@ -33,6 +32,12 @@ _SILENT_S: Final = 2.0
 _FIRST_ANSWERS_S: Final = 0.5
 
 _log = logging.getLogger("raftkv.gateway")
+
+
+class RelayedClient(Protocol):
+    """A connection that closes with its node."""
+
+    def abort(self) -> None: ...
 
 
 class WatchedNode:
@@ -50,7 +55,7 @@ class WatchedNode:
         self.address = address
         self.report: ProbeAnswer | None = None
         self.problem = ""
-        self.clients: set[ClientEnd] = set()
+        self.clients: set[RelayedClient] = set()
         self.stranded_since_s: float | None = None
         self.wake = asyncio.Event()
 
@@ -64,9 +69,11 @@ class Discovery:
         tls: TLS settings for the probes.
         pin: Nodes of any other cluster than this count as unreachable.
         is_exposed: Other machines can connect to the gateway.
+        needs_proxying: Its clients would get MOVED from a follower that redirects.
 
     Attributes:
         leader: Address of the leader; None if no node that answers is the leader.
+        on_leader: Called with the address of each new leader.
     """
 
     def __init__(
@@ -77,8 +84,10 @@ class Discovery:
         *,
         pin: str | None = None,
         is_exposed: bool,
+        needs_proxying: bool = True,
     ) -> None:
         self.leader: str | None = None
+        self.on_leader: Callable[[str], None] = lambda _address: None
         self._configured = tuple(addresses)
         self._login = login
         self._tls = tls
@@ -87,6 +96,7 @@ class Discovery:
         self._conflict = ""
         self._started_s = 0.0
         self._is_exposed = is_exposed
+        self._needs_proxying = needs_proxying
         self._members: tuple[str, ...] = ()
         self._nodes: dict[str, WatchedNode] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -109,19 +119,24 @@ class Discovery:
         problems = (self._conflict, *(node.problem for node in self._nodes.values()))
         return "; ".join(filter(None, problems))
 
-    def release(self, client: ClientEnd) -> None:
+    def release(self, client: RelayedClient) -> None:
         """Forget a connection that has closed."""
         for node in self._nodes.values():
             node.clients.discard(client)
 
-    async def next_node(self) -> tuple[WatchedNode, ProbeAnswer]:
+    def probe_of(self, address: str) -> Probe:
+        return Probe(address, self._login, self._tls, self._pin)
+
+    async def next_node(self, *, leader_only: bool = False) -> tuple[WatchedNode, ProbeAnswer]:
         """Return the best node for a new connection, once it has answered a fresh probe."""
         arrived_s = time.monotonic()
         while True:
             now_s, since_s = time.monotonic(), self._leaderless_since_s
             waited_s = 0.0 if since_s is None else now_s - since_s
             reports = [] if self._awaits_first_answers(now_s) else self._reports()
-            report = choose_node(reports, leaderless_s=waited_s)
+            report = (
+                find_leader(reports) if leader_only else choose_node(reports, leaderless_s=waited_s)
+            )
             if report is not None:
                 node = self._nodes[report.address]
                 if report.asked_s >= arrived_s:
@@ -161,7 +176,7 @@ class Discovery:
 
     async def _watch(self, node: WatchedNode) -> None:
         address = node.address
-        with contextlib.closing(Probe(address, self._login, self._tls, self._pin)) as probe:
+        with contextlib.closing(self.probe_of(address)) as probe:
             while address in self._configured or address in self._members or node.clients:
                 node.wake.clear()
                 silence = asyncio.create_task(self._record_silence(node))
@@ -197,6 +212,7 @@ class Discovery:
         if leader is not None:
             if leader.address != self.leader:
                 _log.info("the leader is %s", leader.address)
+                self.on_leader(leader.address)
             self._leaderless_since_s = None
         elif self._leaderless_since_s is None:
             self._leaderless_since_s = now_s
@@ -250,7 +266,8 @@ class Discovery:
                 node.address,
             )
         is_witness = report.status is not None and report.status.is_witness
-        if report.redirects and not is_witness and not (node.report and node.report.redirects):
+        is_harmful = report.redirects and self._needs_proxying and not is_witness
+        if is_harmful and not (node.report and node.report.redirects):
             _log.warning(
                 "%s redirects instead of proxying, so its clients get MOVED errors whenever it is "
                 'not the leader: set writes.on_follower = "proxy" on every node',

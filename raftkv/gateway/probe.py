@@ -1,6 +1,6 @@
 """The connection that the gateway uses to query a node for the leader and the members.
 
-Only this connection uses the gateway's credentials; client traffic is never sent over it.
+It uses the gateway's credentials; client traffic is never sent over it.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Probe:
                 except ConnectionError:
                     self.close()  # The node may have closed only this connection.
             await self._connect()
-            (pong,) = await self._exchange([(b"PING",)])
+            (pong,) = await self.exchange([(b"PING",)])
             self._is_open = not str(pong).startswith("NOAUTH")
             await self._check_cluster()
             self._needs_login = True
@@ -108,7 +108,7 @@ class Probe:
     async def _log_in(self) -> None:
         if self._login is None or not self._needs_login or time.monotonic() < self._login_due_s:
             return
-        (reply,) = await self._exchange([(b"AUTH", *self._login)])
+        (reply,) = await self.exchange([(b"AUTH", *self._login)])
         self._needs_login = isinstance(reply, Exception)
         self._login_error = _text(reply) if self._needs_login else ""
         self._delay_login_after(reply)
@@ -121,12 +121,12 @@ class Probe:
     async def _ask(self) -> ProbeAnswer:
         await self._log_in()
         asked_s = time.monotonic()
-        reply, members, routing = await self._exchange(_QUESTIONS)
+        reply, members, routing = await self.exchange(_QUESTIONS)
         refusal = next((one for one in (reply, members) if isinstance(one, Exception)), None)
         status = None if isinstance(reply, Exception) else status_from_reply(self._address, reply)
         if status is not None and status.error:
             raise ProtocolError(status.error)
-        named = None if status else cluster_in(*await self._exchange([ASK_CLUSTER_ID]))
+        named = None if status else cluster_in(*await self.exchange([ASK_CLUSTER_ID]))
         return ProbeAnswer(
             address=self._address,
             endpoint=self._endpoint,
@@ -139,7 +139,8 @@ class Probe:
             is_open=self._is_open,
         )
 
-    async def _exchange(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+    async def exchange(self, requests: Sequence[Sequence[bytes]]) -> list[Any]:
+        """Send requests on the connection that `ask` has opened."""
         return await self._send(b"".join(map(encode_request, requests)), len(requests))
 
     async def _send(self, payload: bytes, reply_count: int) -> list[Any]:

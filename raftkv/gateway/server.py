@@ -1,7 +1,8 @@
 """The gateway: accepts connections and relays each to one node, preferably the leader.
 
-It keeps no state and parses no request, so logins and TLS pass through. A connection stays with its
-node and closes with it: on another node it would lack its login, database and watched keys.
+By default it keeps no state and parses no request, so logins and TLS pass through. A connection
+closes with its node: on another it would lack its login, database and watched keys. With `resume`,
+connections are handed to the package of that name instead.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ import errno
 import logging
 import os
 import socket
-from collections.abc import Sequence
+import ssl
+from collections.abc import Callable, Sequence
 from typing import Final, Self
 
 from raftkv.client.protocol import Login, encode_text, parse_addresses, split_address
@@ -22,13 +24,27 @@ from raftkv.config.value_types import is_loopback
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.probe import CONNECT_S
 from raftkv.gateway.relay import ClientEnd, NodeEnd
+from raftkv.gateway.resume.client import ResumedClient
+from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.resume.resumer import Resumer
+from raftkv.gateway.statistics import Counters, Snapshot
+from raftkv.transport.fd_limit import Port
+from raftkv.transport.listener import SocketListener
 
 HOLD_S_DEFAULT: Final = 10.0
+HOLD_S_RESUMING: Final = 30.0
 CLIENTS_MAX_DEFAULT: Final = 10_000
 _BACKLOG: Final = 1024
 _RETRY_S: Final = 0.05
 
 _log = logging.getLogger("raftkv.gateway")
+
+
+class _ListenerLog:
+    """Logs the failures of the TLS listener; implements `seams.Observer`."""
+
+    def event(self, name: str, /, **fields: object) -> None:
+        _log.warning("%s: %s", name.replace("_", " "), ", ".join(map(str, fields.values())))
 
 
 class Gateway:
@@ -38,17 +54,19 @@ class Gateway:
         nodes: `host:port` of one or more nodes. The other members are discovered.
         listen: `host:port`, where port 0 picks a free one, or the path of a Unix socket, which must
             contain a slash.
-        login: Credentials for discovery. Clients log in by themselves.
-        tls: TLS settings for discovery, if `nodes` are TLS ports. Clients then use TLS too.
+        login: The gateway's own credentials. Clients log in by themselves.
+        tls: Its TLS settings, if `nodes` are TLS ports. Without `resume`, clients then use TLS too.
         cluster_id: Relay only to nodes of this cluster.
-        hold_s: How long a new connection waits if no node can take it.
+        hold_s: How long a new connection waits if no node can take it, or with `resume`, a request.
         clients_max: Further connections are refused.
+        resume: Keep connections across failovers, and execute each request exactly once.
+        listen_tls: With `resume`, returns the TLS context for the next client.
 
     Attributes:
         address: Where the gateway listens; after `start`, with the actual port.
 
     Raises:
-        ValueError: An address or the cluster id is invalid.
+        ValueError: An address or the cluster id is invalid, or `listen_tls` cannot be used.
     """
 
     def __init__(
@@ -59,8 +77,10 @@ class Gateway:
         login: Login | None = None,
         tls: Tls | None = None,
         cluster_id: str | None = None,
-        hold_s: float = HOLD_S_DEFAULT,
+        hold_s: float | None = None,
         clients_max: int = CLIENTS_MAX_DEFAULT,
+        resume: bool = False,
+        listen_tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
         addresses = parse_addresses(nodes)
         if listen in addresses:
@@ -69,13 +89,31 @@ class Gateway:
         self._host_port = _parse_listen(listen)
         is_exposed = self._host_port is not None and not is_loopback(_with_port(listen, 1))
         pin = None if cluster_id is None else parse_cluster_id(cluster_id)
-        self._discovery = Discovery(addresses, login, tls, pin=pin, is_exposed=is_exposed)
-        self._is_tls = tls is not None
+        self._discovery = Discovery(
+            addresses, login, tls, pin=pin, is_exposed=is_exposed, needs_proxying=not resume
+        )
+        if listen_tls is not None and (not resume or self._host_port is None):
+            raise ValueError("only a resuming gateway on a TCP port can have its own certificate")
+        if hold_s is None:
+            hold_s = HOLD_S_RESUMING if resume else HOLD_S_DEFAULT
+        self._is_tls = (listen_tls if resume else tls) is not None
+        self._listen_tls = listen_tls
+        self._counters = Counters()
+        self._resumer: Resumer | None = None
+        if resume:
+            self._resumer = Resumer(
+                self._discovery,
+                Linker(login, tls),
+                self._counters,
+                listen_tls=listen_tls,
+                hold_s=hold_s,
+                clients_max=clients_max,
+            )
         self._hold_s = hold_s
         self._clients_max = clients_max
         self._clients: set[ClientEnd] = set()
         self._waiting: dict[ClientEnd, asyncio.Task[None]] = {}
-        self._server: asyncio.Server | None = None
+        self._server: asyncio.Server | SocketListener | None = None
         self._last_refusal = ""
 
     @property
@@ -90,6 +128,30 @@ class Gateway:
         """The leader's address, or None while the gateway reaches no leader."""
         return self._discovery.leader
 
+    @property
+    def unready_reason(self) -> str:
+        """Why a client that connects now would not be served as promised; otherwise empty."""
+        if self.leader is None:
+            return self._discovery.problems() or "no leader elected"
+        return "" if self._resumer is None else self._resumer.unready_reason
+
+    def statistics(self) -> Snapshot:
+        counters, resumer = self._counters, self._resumer
+        clients = () if resumer is None else resumer.clients
+        relayed = sum(client.is_relayed for client in clients)
+        return Snapshot(
+            resumable=len(clients) - relayed,
+            relayed=relayed + len(self._clients.difference(self._waiting)),
+            waiting=len(self._waiting) + sum(client.is_stalled for client in clients),
+            sessions=0 if resumer is None else len(resumer.watch.pool),
+            buffer_bytes=sum(client.held_bytes() for client in clients),
+            accepted_total=counters.accepted,
+            resumed_total=counters.resumed,
+            unprotected_total=counters.unprotected,
+            relayed_total=dict(counters.relayed),
+            closed_total=dict(counters.closed),
+        )
+
     async def start(self) -> None:
         """Listen and begin discovery. The nodes need not be running yet.
 
@@ -98,24 +160,38 @@ class Gateway:
         """
         loop = asyncio.get_running_loop()
 
-        def accept() -> ClientEnd:
+        def accept() -> asyncio.Protocol:
+            if self._resumer is not None:
+                return ResumedClient(self._resumer)
             return ClientEnd(self._opened, self._closed)
 
         if self._host_port is None:
             _require_unused(self.address)
             self._server = await loop.create_unix_server(accept, self.address, backlog=_BACKLOG)
+        elif self._listen_tls is not None:
+            listener = SocketListener(
+                self.address, accept, _ListenerLog(), port=Port.CLIENT, tls=self._listen_tls
+            )
+            await listener.start()
+            self._server = listener
+            self.address = _with_port(self.address, listener.addresses[0][1])
         else:
             self._server = await loop.create_server(accept, *self._host_port, backlog=_BACKLOG)
             port = self._server.sockets[0].getsockname()[1]
             self.address = _with_port(self.address, port)
         self._discovery.start()
+        if self._resumer is not None:
+            self._resumer.start()
 
     async def close(self) -> None:
         """Stop listening and close every connection."""
         server, self._server = self._server, None
         if server is None:
             return
-        server.close()
+        if isinstance(server, SocketListener):
+            server.stop()
+        else:
+            server.close()
         if self._host_port is None:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.address)
@@ -124,6 +200,8 @@ class Gateway:
         for task in self._waiting.values():
             task.cancel()
         await asyncio.gather(*self._waiting.values(), return_exceptions=True)
+        if self._resumer is not None:
+            await self._resumer.close()
         await self._discovery.close()
         await asyncio.sleep(0)  # Aborted transports close their sockets in the next iteration.
 
@@ -138,8 +216,9 @@ class Gateway:
         if self._server is None:
             client.abort()
         elif len(self._clients) >= self._clients_max:
-            self._refuse(client, "ERR max number of clients reached")
+            self._refuse(client, "clients_max", "ERR max number of clients reached")
         else:
+            self._counters.accepted += 1
             self._clients.add(client)
             task = self._waiting[client] = asyncio.create_task(self._place(client))
             task.add_done_callback(lambda _: self._waiting.pop(client))
@@ -165,13 +244,17 @@ class Gateway:
                         await asyncio.sleep(_RETRY_S)
                     else:
                         self._last_refusal = ""
+                        self._counters.relayed["plain"] += 1
                         if client in self._clients:
                             node.clients.add(client)
         if client.is_waiting:
             why = self._discovery.problems() or failure or "no leader elected"
-            self._refuse(client, f"CLUSTERDOWN the gateway found no node to connect to ({why})")
+            self._refuse(
+                client, "no_leader", f"CLUSTERDOWN the gateway found no node to connect to ({why})"
+            )
 
-    def _refuse(self, client: ClientEnd, error: str) -> None:
+    def _refuse(self, client: ClientEnd, reason: str, error: str) -> None:
+        self._counters.closed[reason] += 1
         if error != self._last_refusal:
             _log.warning("refusing connections: %s", error)
             self._last_refusal = error

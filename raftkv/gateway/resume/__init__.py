@@ -1,0 +1,1 @@
+"""Keeps client connections across failovers; see docs/internals/gateway.md."""

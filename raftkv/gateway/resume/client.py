@@ -1,0 +1,334 @@
+"""A client connection that outlives its links to the nodes.
+
+It sends its `Conversation` over one link at a time. Where that cannot continue safely, it closes
+without a reply, which tells the client no more than a lost node would.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from typing import Final, Protocol, cast
+
+from raftkv.gateway.resume.conversation import Conversation
+from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
+from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.resume.node_link import NodeLink
+from raftkv.gateway.resume.session_pool import NO_SESSION
+from raftkv.gateway.statistics import Counters
+from raftkv.resp import gateway_frames as frames
+from raftkv.resp.encoder import encode_error
+from raftkv.resp.gateway_frames import encode_frame
+from raftkv.transport.keepalive import keep_alive
+
+# Reading pauses beyond this much unparsed input; no batch starts beyond this much unread output.
+_BUFFER_BYTES: Final = 1024 * 1024
+_RETRY_S: Final = 0.02
+_RETRY_S_MAX: Final = 1.0
+
+
+class ClientHost(Protocol):
+    """What the clients of a gateway share; see `resumer.Resumer`."""
+
+    watch: LeaderWatch
+    linker: Linker
+    counters: Counters
+
+    def refusal(self, leader: Leader) -> str: ...
+
+    def opened(self, client: ResumedClient) -> None: ...
+
+    def closed(self, client: ResumedClient) -> None: ...
+
+    def note_growth(self, size: int) -> None: ...
+
+    def note_closing(self, reason: str, error: str) -> None: ...
+
+    def note_unprotected(self) -> None: ...
+
+
+class ResumedClient(asyncio.Protocol):
+    """The asyncio protocol of an accepted socket.
+
+    Attributes:
+        is_relayed: It closes with its node.
+        stalled_since_s: Since when it is known to wait for a leader.
+        failure: Why the last attempt to open a link failed.
+    """
+
+    _transport: asyncio.Transport
+
+    def __init__(self, host: ClientHost) -> None:
+        self._host = host
+        self._pool = host.watch.pool
+        self._conversation = Conversation(self._pool)
+        self.note_growth = host.note_growth
+        self.is_relayed = False
+        self.stalled_since_s: float | None = None
+        self.failure = ""
+        self._link: NodeLink | None = None
+        self._linking: asyncio.Task[None] | None = None
+        self._leader: Leader | None = None  # that of the latest link
+        self._lost_s = 0.0
+        self._awaits_node = self._input_has_ended = self._is_finishing = self._is_closed = False
+        self._is_reading = self._is_writable = True
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a request waits for a leader, a link, a session or a fence."""
+        queue, batch = self._conversation.queue, self._conversation.batch
+        if self.is_relayed or not self._is_writable or not (queue.requests or queue.unparsed):
+            return False
+        return batch is None or batch.is_in_doubt or self._host.watch.leader is None
+
+    @property
+    def issuer(self) -> object:
+        """Name of the CA that signed the client's certificate; None without a certificate."""
+        return (self._transport.get_extra_info("peercert") or {}).get("issuer")
+
+    def held_bytes(self) -> int:
+        held = self._conversation.held_bytes() + self._transport.get_write_buffer_size()
+        if (link := self._link) is not None:
+            held += link.reader.held_bytes + link.transport.get_write_buffer_size()
+        return held
+
+    # ------------------------------------------------------------ the client's socket
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._transport.set_write_buffer_limits(high=_BUFFER_BYTES)
+        with contextlib.suppress(OSError):
+            keep_alive(transport.get_extra_info("socket"))
+        self._host.opened(self)
+        self.start_link()
+
+    def data_received(self, data: bytes) -> None:
+        self._conversation.queue.unparsed += data
+        self.advance()
+        self.note_growth(len(data))
+
+    def eof_received(self) -> bool:
+        """Answer what has arrived. As on a node, requests that wait for a leader are dropped."""
+        self._input_has_ended = True
+        batch = self._conversation.batch
+        if not self.is_relayed:
+            if self._host.watch.leader is None or (batch is not None and batch.is_in_doubt):
+                self.close()
+            elif self._link is not None:
+                self._link.send(encode_frame(frames.END_OF_INPUT))
+        self.advance()
+        return self._transport.can_write_eof()
+
+    def pause_writing(self) -> None:
+        self._is_writable = False
+        if self._link is not None:
+            self._link.set_reading(is_wanted=False)
+
+    def resume_writing(self) -> None:
+        self._is_writable = True
+        if self._link is not None:
+            self._link.set_reading(is_wanted=True)
+        self.advance()
+
+    def write(self, data: bytes) -> None:
+        if data and not self._transport.is_closing():
+            self._transport.write(data)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._release()
+        self._host.closed(self)
+
+    # ------------------------------------------------------------ requests and answers
+
+    def advance(self) -> None:
+        """Send what can be sent, and read from the client if there is room."""
+        if self._is_closed:
+            return
+        link, queue = self._link, self._conversation.queue
+        if link is None:
+            self.start_link()
+        elif self.is_relayed:
+            if link.is_writable:
+                if data := queue.take_all():
+                    link.send(data)
+                if self._input_has_ended:
+                    link.end_output()
+        elif not self._awaits_node and self._is_writable:
+            self._send_batch(link)
+        is_wanted = len(queue.unparsed) < _BUFFER_BYTES
+        if is_wanted != self._is_reading and not self._transport.is_closing():
+            self._is_reading = is_wanted
+            (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
+
+    def _send_batch(self, link: NodeLink) -> None:
+        conversation, now_s = self._conversation, time.monotonic()
+        batch = conversation.batch
+        if batch is None:
+            if self._is_finishing or not conversation.queue.fill():
+                error = None if self._is_finishing else conversation.queue.error
+                if error or self._input_has_ended:
+                    self.close(error=f"ERR {error}" if error else "")
+                return
+            session = self._pool.lend(now_s, self.advance)
+            if session is None:
+                return
+            if session is NO_SESSION:
+                self._host.note_unprotected()
+            batch = conversation.begin(session)
+        self._awaits_node = True
+        link.send(conversation.frames_of(batch, now_s))
+
+    def frame_received(self, kind: int, count: int, body: bytes) -> None:
+        conversation = self._conversation
+        if kind == frames.CLOSE:
+            self.write(conversation.last_replies(body))
+            self.close("" if self._input_has_ended else "by_node")
+        elif kind == frames.RELAY:
+            conversation.receive(frames.ANSWER, 0, b"")
+            self._relay("command", encode_frame(frames.RELAY))
+        elif kind == frames.RESTORED:
+            self._host.counters.resumed += 1
+            self._awaits_node = False
+            self.advance()
+        else:
+            self.write(conversation.receive(kind, count, body))
+            if kind == frames.ANSWER:
+                self._awaits_node = False
+                if count:
+                    self.stalled_since_s = None
+                self.advance()
+
+    def _relay(self, reason: str, preface: bytes = b"") -> None:
+        assert self._link is not None
+        assert self._leader is not None
+        self.is_relayed = self._link.is_relay = True
+        self._host.counters.relayed[reason] += 1
+        self._leader.node.clients.add(self)
+        self._link.send(preface)
+        self.advance()
+
+    # ------------------------------------------------------------ links
+
+    def start_link(self) -> bool:
+        """Begin to open a link; return False if none is needed."""
+        if self._link is not None or self._linking is not None or self._is_closed:
+            return False
+        self._linking = asyncio.create_task(self._open_link())
+        return True
+
+    async def _open_link(self) -> None:
+        host, failures = self._host, self._conversation.losses
+        is_resumed = self._leader is not None
+        while True:
+            if failures > 2:
+                await asyncio.sleep(min(_RETRY_S * (failures - 2) ** 2, _RETRY_S_MAX))
+            leader = await host.watch.confirmed(self._lost_s)
+            if not self._may_use(leader):
+                return
+            try:
+                link = await host.linker.open(leader, self._transport, is_resumed=is_resumed)
+                break
+            except OSError as error:
+                self.failure = f"{leader.node.address}: {str(error) or 'no answer in time'}"
+                self._lost_s, failures = time.monotonic(), failures + 1
+        self._linking = None
+        if isinstance(link, str):
+            self.close("refused", link)
+            return
+        self._link, self._leader = link, leader
+        if leader.limits is None:
+            self._relay("old_leader")
+        else:
+            self._conversation.queue.set_limits(*leader.limits)
+            state = self._conversation.saved_state()
+            self._awaits_node = bool(state)
+            host.counters.resumed += is_resumed and not state
+            link.send(state + (encode_frame(frames.END_OF_INPUT) if self._input_has_ended else b""))
+        link.serve(self)
+        self.advance()
+
+    def _may_use(self, leader: Leader) -> bool:
+        """Whether the client may be served by this leader; if not, it is closed."""
+        previous = self._leader
+        refusal = self._host.refusal(leader)
+        if previous is None and not refusal:
+            # The files may have changed since its handshake.
+            refusal = self._host.linker.refusal(
+                leader, self._transport.get_extra_info("sslcontext")
+            )
+        if refusal:
+            self.close("refused", f"ERR the gateway cannot serve clients: {refusal}")
+        elif previous is not None and previous.cluster_id != leader.cluster_id:
+            self.close("cluster_changed")
+        elif previous is not None and leader.limits is None and not self.is_relayed:
+            self.close("unprotected")
+        return not self._is_closed
+
+    def leader_changed(self, leader: Leader) -> None:
+        """Move to a new leader, even if the previous one has not closed the link."""
+        if self._is_closed or not self._may_use(leader) or self.is_relayed:
+            return
+        if self._link is not None:
+            self.link_lost()
+        elif self._linking is not None:
+            self._drop_link()
+            self.start_link()
+        self._lost_s = 0.0
+
+    def link_lost(self) -> None:
+        assert self._leader is not None
+        self._drop_link()
+        self._lost_s = time.monotonic()
+        queue = self._conversation.queue
+        if self._input_has_ended:
+            self.close()
+        elif self.is_relayed:
+            self.close("relay_lost")
+        elif reason := self._conversation.link_lost(self._leader.term):
+            self.close(reason)
+        elif queue.requests or queue.unparsed:
+            # Idle clients follow later, so that they do not delay the others.
+            self.start_link()
+
+    def _drop_link(self) -> None:
+        if self._link is not None:
+            self._link.abort()
+        if self._linking is not None:
+            self._linking.cancel()
+        self._link = self._linking = None
+
+    # ------------------------------------------------------------ closing
+
+    def finish(self) -> None:
+        """Close after the answer to the batch in flight."""
+        self._is_finishing = True
+        if self._conversation.batch is None:
+            self.close()
+        else:
+            self.eof_received()
+
+    def close(self, reason: str = "", error: str = "") -> None:
+        """Close after the replies so far. `error` is sent only if no request can have run."""
+        if self._is_closed:
+            return
+        if reason:
+            self._host.note_closing(reason, error)
+        if error and self._conversation.batch is None and not self.is_relayed:
+            self.write(encode_error(error))
+        self._release()
+        self._transport.close()
+
+    def abort(self) -> None:
+        """Close at once, and discard the unread replies."""
+        self._release()
+        self._transport.abort()
+
+    def _release(self) -> None:
+        self._is_closed = True
+        self._drop_link()
+        self._pool.waiting.pop(self.advance, None)
+        self._conversation.abandon()
+        self._conversation = Conversation(self._pool)
+        if self._leader is not None:
+            self._leader.node.clients.discard(self)

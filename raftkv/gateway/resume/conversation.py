@@ -1,0 +1,169 @@
+"""What a client has sent and set up, as far as the next leader needs to know. Does no I/O.
+
+Invariants:
+* At most one batch is in flight. Its replies and its changes of state take effect together, when
+  its answer is complete.
+* A batch whose answer was lost is only ever resent under the same session and numbers.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from raftkv.errors import ProtocolError
+from raftkv.gateway.resume.request_queue import RequestQueue
+from raftkv.gateway.resume.session_pool import NO_SESSION, Session, SessionPool
+from raftkv.resp import gateway_frames as frames
+from raftkv.resp.gateway_frames import BATCH_HEAD, Frame, encode_frame
+
+# A larger answer is passed on as it arrives, and the connection closes if it breaks off.
+ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
+# A request may be what breaks its link or stops its leader, so it is not sent for ever.
+LOSSES_MAX: Final = 16
+LEADERS_MAX: Final = 4
+
+
+@dataclass(slots=True)
+class Batch:
+    """Requests that were sent together.
+
+    Attributes:
+        is_in_doubt: Its link was lost, so it may have been executed.
+        is_passed_on: The client has got a part of its answer.
+    """
+
+    session: Session
+    count: int
+    body: bytes
+    is_in_doubt: bool = False
+    is_passed_on: bool = False
+
+
+class Conversation:
+    """One client's requests, batch and saved state.
+
+    Attributes:
+        batch: The batch that has no answer yet.
+        losses: Links lost since the last progress.
+    """
+
+    def __init__(self, pool: SessionPool) -> None:
+        self.queue = RequestQueue()
+        self.batch: Batch | None = None
+        self.losses = 0
+        self._pool = pool
+        self._settings = b""
+        self._transaction = bytearray()
+        # Of the first request: when it was sent, its BLOCKED frame, and the terms it was lost in.
+        self._sent_s: float | None = None
+        self._blocked = b""
+        self._terms: set[int] = set()
+        # The incomplete answer.
+        self._changes: list[Frame] = []
+        self._replies = bytearray()
+
+    def held_bytes(self) -> int:
+        held = len(self._settings) + len(self._transaction) + len(self._replies)
+        return held + self.queue.held_bytes() + (len(self.batch.body) if self.batch else 0)
+
+    def saved_state(self) -> bytes:
+        """Return the frames that restore the connection; empty if it has no state."""
+        return bytes(self._transaction) + self._settings
+
+    def begin(self, session: Session) -> Batch:
+        self.batch = Batch(session, *self.queue.next_batch())
+        return self.batch
+
+    def frames_of(self, batch: Batch, now_s: float) -> bytes:
+        if self._sent_s is None:
+            self._sent_s, waited_ms = now_s, 0
+        else:
+            waited_ms = max(int((now_s - self._sent_s) * 1000), 1)
+        head = BATCH_HEAD.pack(batch.session.id, batch.session.first, waited_ms)
+        kind = frames.RESENT if batch.is_in_doubt else frames.BATCH
+        return self._blocked + encode_frame(kind, batch.count, head + batch.body)
+
+    def receive(self, kind: int, count: int, body: bytes) -> bytes:
+        """Take a frame that concerns the batch, and return what the client may get now.
+
+        Raises:
+            ProtocolError: No such frame is expected.
+        """
+        batch = self.batch
+        if batch is None or count > batch.count:
+            raise ProtocolError("the node answered requests that were not sent")
+        if kind == frames.ANSWER:
+            return self._complete(batch, count, self._take_replies(body) if self._replies else body)
+        if kind == frames.REPLIES:
+            is_large = batch.is_passed_on or len(self._replies) + len(body) > ANSWER_BYTES_MAX
+            if is_large and not batch.is_in_doubt:
+                batch.is_passed_on = True
+                return self._take_replies(body)
+            self._replies += body
+        elif kind in (frames.SETTINGS, frames.TRANSACTION):
+            self._changes.append((kind, count, body))
+        elif kind == frames.BLOCKED:
+            self._blocked = encode_frame(kind, 0, body)
+            self._note_progress()
+        else:
+            raise ProtocolError(f"unknown gateway frame {kind}")
+        return b""
+
+    def _take_replies(self, rest: bytes) -> bytes:
+        replies = b"".join((self._replies, rest))
+        self._replies.clear()
+        return replies
+
+    def _complete(self, batch: Batch, answered: int, replies: bytes) -> bytes:
+        if self._changes:
+            self._save_changes()
+        self.batch = None
+        size = ANSWER_BYTES_MAX if batch.is_passed_on else len(replies)
+        self._pool.give_back(batch.session, batch.count, size)
+        if answered:
+            self.queue.remove(answered, batch.count)
+            self._sent_s, self._blocked = None, b""
+            if self.losses:
+                self._note_progress()
+        return replies
+
+    def _save_changes(self) -> None:
+        for kind, follows, body in self._changes:
+            if kind == frames.SETTINGS:
+                self._settings = encode_frame(kind, 0, body)
+            else:
+                if not follows:
+                    self._transaction.clear()
+                self._transaction += encode_frame(kind, 1, body)
+        self._changes.clear()
+
+    def _note_progress(self) -> None:
+        self.losses = 0
+        self._terms.clear()
+
+    def last_replies(self, rest: bytes) -> bytes:
+        """Return what the client gets when the node closes it.
+
+        That is nothing for a batch in doubt: an error could deny a write that was executed.
+        """
+        return b"" if self.batch and self.batch.is_in_doubt else self._take_replies(rest)
+
+    def link_lost(self, term: int) -> str:
+        """Drop the incomplete answer; return why the client cannot be resumed, or ""."""
+        self._changes.clear()
+        self._replies.clear()
+        batch = self.batch
+        if batch is None:
+            return ""
+        if batch.session is NO_SESSION or batch.is_passed_on:
+            return "unprotected"
+        if not batch.is_in_doubt:
+            self._terms.add(term)
+        batch.is_in_doubt = True
+        self.losses += 1
+        return "resends" if self.losses > LOSSES_MAX or len(self._terms) >= LEADERS_MAX else ""
+
+    def abandon(self) -> None:
+        if self.batch is not None:
+            self._pool.discard(self.batch.session)

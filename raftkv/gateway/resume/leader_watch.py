@@ -1,0 +1,186 @@
+"""The gateway's own connection to the leader: it confirms the leader, and keeps up the sessions.
+
+Clients are linked only to a leader that has answered here, so an election is waited out by one
+connection instead of all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from raftkv.errors import ProtocolError
+from raftkv.gateway.discovery import Discovery, WatchedNode
+from raftkv.gateway.probe import Probe
+from raftkv.gateway.resume.session_pool import SessionPool
+from raftkv.gateway.routing import ProbeAnswer
+from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
+
+_HEARTBEAT_S: Final = 1.0
+_RETRY_S: Final = 0.02
+
+_log = logging.getLogger("raftkv.gateway")
+
+
+@dataclass(frozen=True, slots=True)
+class Leader:
+    """A leader in one term.
+
+    Attributes:
+        limits: Its limits on the bytes and the arguments of a request; None if its release
+            cannot resume clients.
+        client_cas: The CAs of the certificates that it requires of clients, if it does.
+        refusal: Why it does not serve this gateway.
+    """
+
+    node: WatchedNode
+    endpoint: tuple[str, int]
+    cluster_id: str
+    term: int = 0
+    limits: tuple[int, int] | None = None
+    client_cas: frozenset[bytes] | None = None
+    refusal: str = ""
+
+
+class LeaderWatch:
+    """Follows the leader that discovery finds.
+
+    Attributes:
+        leader: None while none is confirmed.
+    """
+
+    def __init__(self, discovery: Discovery, on_leader: Callable[[Leader], None]) -> None:
+        """Prepare to watch; `on_leader` is called when another leader is confirmed."""
+        self.leader: Leader | None = None
+        self._wake = asyncio.Event()
+        self.pool = SessionPool(self._wake.set)
+        self._discovery = discovery
+        self._on_leader = on_leader
+        self._previous: Leader | None = None
+        self._confirmed_s = 0.0
+        self._confirmation = asyncio.Event()
+        self._address: str | None = None
+        self._following: asyncio.Task[None] | None = None
+        self._is_closing = False
+        discovery.on_leader = self._leader_found
+
+    async def confirmed(self, since_s: float) -> Leader:
+        """Return the leader, once it has answered a question that was asked after `since_s`."""
+        while self.leader is None or self._confirmed_s < since_s:
+            self._wake.set()
+            await self._confirmation.wait()
+        return self.leader
+
+    def finish(self) -> None:
+        """Let `run` close all sessions and return."""
+        self._is_closing = True
+        self._wake.set()
+
+    async def run(self) -> None:
+        while not self._is_closing:
+            self._following = asyncio.create_task(self._follow())
+            (outcome,) = await asyncio.gather(self._following, return_exceptions=True)
+            if isinstance(outcome, Exception) and not isinstance(outcome, (OSError, ProtocolError)):
+                _log.error("the connection to the leader failed", exc_info=outcome)
+            self.leader = self._address = None
+            await asyncio.sleep(_RETRY_S)
+
+    def _leader_found(self, address: str) -> None:
+        """Leave a node as soon as another leads: fences make it unnecessary to wait for it."""
+        if self._following is not None and self._address not in (None, address):
+            self._following.cancel()
+
+    async def _follow(self) -> None:
+        node, _ = await self._discovery.next_node(leader_only=True)
+        self._address = node.address
+        with contextlib.closing(self._discovery.probe_of(node.address)) as probe:
+            report = await probe.ask()
+            while report.status is None or report.status.is_leader:
+                self._wake.clear()
+                asked_s = time.monotonic()
+                leader = _leader_in(await _ask(probe, b"INFO"), node, report)
+                self._confirm(leader, asked_s)
+                if self._is_closing:
+                    self.pool.clear()
+                    await self._close_sessions(probe)
+                    return
+                if leader.limits is not None:
+                    await self._close_sessions(probe)
+                    await self._renew_sessions(probe)
+                    await self._open_sessions(probe)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_HEARTBEAT_S):
+                        await self._wake.wait()
+                if leader.limits is None:
+                    report = await probe.ask()
+
+    def _confirm(self, leader: Leader, asked_s: float) -> None:
+        previous, self._previous = self._previous, leader
+        self.leader, self._confirmed_s = leader, asked_s
+        if previous is not None and previous.cluster_id != leader.cluster_id:
+            # In this cluster, the same ids may belong to other sessions.
+            self.pool.clear()
+            self.pool.to_close.clear()
+        if leader != previous:
+            self._on_leader(leader)
+        confirmation, self._confirmation = self._confirmation, asyncio.Event()
+        confirmation.set()
+
+    async def _open_sessions(self, probe: Probe) -> None:
+        if count := self.pool.wanted:
+            asked_s = time.monotonic()
+            results = _results(await _ask(probe, b"OPEN", count))
+            self.pool.add([one for one in results if isinstance(one, int)], asked_s)
+        self.pool.serve_waiting()
+
+    async def _renew_sessions(self, probe: Probe) -> None:
+        asked_s = time.monotonic()
+        due = sorted(self.pool.due(asked_s), key=lambda one: one.renewed_s)[:BATCH_REQUESTS_MAX]
+        if not due:
+            return
+        numbers = [number for one in due for number in (one.id, one.first)]
+        results = _results(await _ask(probe, b"RENEW", *numbers))
+        expired = []
+        for session, result in zip(due, results, strict=False):
+            if isinstance(result, Exception):
+                expired.append(session)
+            session.renewed_s, session.was_used, session.holds_much = asked_s, False, False
+        self.pool.expire(expired)
+
+    async def _close_sessions(self, probe: Probe) -> None:
+        to_close = self.pool.to_close
+        for _ in range(0, len(to_close), BATCH_REQUESTS_MAX):
+            ids = to_close[:BATCH_REQUESTS_MAX]
+            _results(await _ask(probe, b"CLOSE", *ids))
+            del to_close[: len(ids)]
+
+
+async def _ask(probe: Probe, action: bytes, *numbers: int) -> Any:
+    (reply,) = await probe.exchange([(b"RAFT", b"GATEWAY", action, *(b"%d" % n for n in numbers))])
+    return reply
+
+
+def _results(reply: Any) -> list[object]:
+    """Return the result for each session; none while the cluster cannot change sessions."""
+    if isinstance(reply, Exception):
+        raise ConnectionError(str(reply))
+    return reply or []
+
+
+def _leader_in(reply: Any, node: WatchedNode, report: ProbeAnswer) -> Leader:
+    """Interpret the reply to RAFT GATEWAY INFO; raise `ConnectionError` if it is no leader's."""
+    if isinstance(reply, list):
+        cluster_id, term, bytes_max, arguments_max, cas, *_ = reply
+        limits, client_cas = (bytes_max, arguments_max), None if cas is None else frozenset(cas)
+        return Leader(node, report.endpoint, cluster_id.decode(), term, limits, client_cas)
+    if "unknown subcommand" in str(reply):
+        return Leader(node, report.endpoint, report.cluster_id)
+    if str(reply).startswith(("NOAUTH", "NOPERM")) and not report.is_leaderless:
+        refusal = f"its user must be allowed +raft|gateway ({report.refusal or reply})"
+        return Leader(node, report.endpoint, report.cluster_id, refusal=refusal)
+    raise ConnectionError(str(reply))

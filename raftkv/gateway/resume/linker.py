@@ -1,0 +1,106 @@
+"""Opens links to the leader for the clients that it would admit itself."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import ipaddress
+import ssl
+from typing import Final
+
+from raftkv.client.protocol import Login, decode_text, encode_request
+from raftkv.client.tls import Tls, server_name
+from raftkv.gateway.probe import REPLY_S
+from raftkv.gateway.resume.leader_watch import Leader
+from raftkv.gateway.resume.node_link import NodeLink
+
+_TEMPORARY: Final = (b"-NOTAPPLIED", b"-CLUSTERDOWN", b"-UNKNOWN", b"-LOADING")
+_FULL: Final = b"-ERR max number of clients"
+
+
+class Linker:
+    """Connects with the gateway's credentials, which the node forgets before the client speaks."""
+
+    def __init__(self, login: Login | None, tls: Tls | None) -> None:
+        self._login = login
+        self._tls = tls
+
+    def refusal(self, leader: Leader, verified_by: ssl.SSLContext | None) -> str:
+        """Return why a client that was accepted with this context must not be served, or ""."""
+        if leader.refusal:
+            return leader.refusal
+        if leader.limits is None and self._tls is not None and self._tls.has_certificate:
+            return "a leader before release 0.4.0 would take the gateway's certificate for theirs"
+        if leader.client_cas is not None and not _verifies(verified_by, leader.client_cas):
+            return (
+                "the nodes require client certificates, so --listen-ca must name their CA and no "
+                "other"
+            )
+        return ""
+
+    async def open(
+        self, leader: Leader, client: asyncio.BaseTransport, *, is_resumed: bool
+    ) -> NodeLink | str:
+        """Return a link for a client, or the node's refusal.
+
+        Raises:
+            OSError: Another attempt may succeed.
+        """
+        tls = self._tls
+        async with asyncio.timeout(REPLY_S):
+            _, link = await asyncio.get_running_loop().create_connection(
+                NodeLink,
+                *leader.endpoint,
+                ssl=None if tls is None else tls.context(),
+                server_hostname=None if tls is None else server_name(leader.node.address),
+            )
+            if leader.limits is None:
+                return link
+            try:
+                refusal = await self._shake_hands(link, leader, client, is_resumed=is_resumed)
+            except BaseException:
+                link.abort()
+                raise
+        if refusal:
+            link.abort()
+        return refusal or link
+
+    async def _shake_hands(
+        self, link: NodeLink, leader: Leader, client: asyncio.BaseTransport, *, is_resumed: bool
+    ) -> str:
+        operands = (leader.cluster_id.encode(), *_addresses_of(client), b"%d" % is_resumed)
+        requests = [encode_request((b"RAFT", b"GATEWAY", b"CONNECT", *operands))]
+        if self._login is not None:
+            requests.insert(0, encode_request((b"AUTH", *self._login)))
+        replies = await link.exchange(requests)
+        error = next((reply for reply in replies if reply != b"+OK"), b"")
+        if error.startswith(_FULL) and not is_resumed:
+            return decode_text(error[1:])
+        is_temporary = any(reply.startswith((*_TEMPORARY, _FULL)) for reply in replies)
+        if is_temporary or len(replies) < len(requests):
+            raise ConnectionError(decode_text(error[1:]) or "closed by the server")
+        if replies[-1] != b"+OK":
+            return f"ERR the leader refuses the gateway: {decode_text(error[1:])}"
+        return ""
+
+
+def _addresses_of(client: asyncio.BaseTransport) -> tuple[bytes, bytes, bytes]:
+    """Return the port that a client came to, and its own IP address and port.
+
+    The node fills in the gateway's address for a local client, so that machines stay distinct.
+    """
+    own, peer = client.get_extra_info("sockname"), client.get_extra_info("peername")
+    if not isinstance(own, tuple) or not isinstance(peer, tuple):
+        return b"0", b"", b"0"
+    ip = b"" if ipaddress.ip_address(peer[0]).is_loopback else peer[0].encode()
+    return b"%d" % own[1], ip, b"%d" % peer[1]
+
+
+@functools.lru_cache(maxsize=8)
+def _verifies(context: ssl.SSLContext | None, cas: frozenset[bytes]) -> bool:
+    """Whether a context admits only clients with a certificate from these CAs."""
+    if context is None or context.verify_mode != ssl.CERT_REQUIRED:
+        return False
+    own = context.get_ca_certs(binary_form=True)
+    # A trusted certificate that is no CA is counted, but not listed.
+    return cas.issuperset(own) and 0 < len(own) == context.cert_store_stats()["x509"]

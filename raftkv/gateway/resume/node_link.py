@@ -1,0 +1,119 @@
+"""One client's connection to the leader: the handshake, and then frames or relayed bytes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Final, Protocol, cast
+
+from raftkv.errors import ProtocolError
+from raftkv.resp.gateway_frames import FrameReader
+from raftkv.transport.keepalive import keep_alive
+
+_HANDSHAKE_BYTES_MAX: Final = 64 * 1024
+
+
+class LinkOwner(Protocol):
+    """The client that a link serves."""
+
+    def frame_received(self, kind: int, count: int, body: bytes) -> None: ...
+
+    def write(self, data: bytes) -> None: ...
+
+    def note_growth(self, size: int) -> None: ...
+
+    def advance(self) -> None: ...
+
+    def link_lost(self) -> None: ...
+
+
+class NodeLink(asyncio.Protocol):
+    """The asyncio protocol of a link. It reports nothing before `serve` or after `abort`.
+
+    Attributes:
+        is_relay: Its input is passed on as it is.
+        is_writable: The node accepts more data.
+    """
+
+    transport: asyncio.Transport
+
+    def __init__(self) -> None:
+        self.reader = FrameReader()
+        self.is_relay = False
+        self.is_writable = True
+        self._owner: LinkOwner | None = None
+        self._early = b""
+        self._is_lost = False
+        self._changed = asyncio.Event()
+
+    async def exchange(self, requests: list[bytes]) -> list[bytes]:
+        """Return the one-line replies to these requests; fewer if the node closes."""
+        self.send(b"".join(requests))
+        while self._early.count(b"\r\n") < len(requests) and not self._is_lost:
+            self._changed.clear()
+            await self._changed.wait()
+        *replies, self._early = self._early.split(b"\r\n", len(requests))
+        return replies
+
+    def serve(self, owner: LinkOwner) -> None:
+        self._owner = owner
+        if self._early:
+            self.data_received(self._early)
+        if self._is_lost:
+            self.connection_lost(None)
+
+    def send(self, data: bytes) -> None:
+        if not self.transport.is_closing():
+            self.transport.write(data)
+
+    def set_reading(self, *, is_wanted: bool) -> None:
+        if not self.transport.is_closing():
+            (self.transport.resume_reading if is_wanted else self.transport.pause_reading)()
+
+    def end_output(self) -> None:
+        """Pass on a relayed client's EOF. TLS cannot stay half-closed."""
+        if not self.transport.is_closing():
+            (self.transport.write_eof if self.transport.can_write_eof() else self.transport.close)()
+
+    def abort(self) -> None:
+        self._owner = None
+        self.reader.clear()
+        self.transport.abort()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        with contextlib.suppress(OSError):
+            keep_alive(transport.get_extra_info("socket"))
+
+    def data_received(self, data: bytes) -> None:
+        owner = self._owner
+        if owner is None:
+            self._early += data
+            self._changed.set()
+            if len(self._early) > _HANDSHAKE_BYTES_MAX:
+                self.abort()
+        elif self.is_relay:
+            owner.write(data)
+        else:
+            try:
+                for kind, count, body in self.reader.read(data):
+                    if self._owner is not None:
+                        owner.frame_received(kind, count, body)
+            except ProtocolError:
+                self.transport.abort()
+            owner.note_growth(len(data))
+
+    def pause_writing(self) -> None:
+        self.is_writable = False
+
+    def resume_writing(self) -> None:
+        self.is_writable = True
+        if self._owner is not None:
+            self._owner.advance()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._is_lost = True
+        self._changed.set()
+        owner, self._owner = self._owner, None
+        if owner is not None:
+            owner.link_lost()

@@ -1,0 +1,103 @@
+"""One client's unanswered requests, and the batches that they are sent in. Does no I/O."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from hiredis import pack_command
+
+from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
+from raftkv.resp.parser import Request, RequestParser, cut_position
+
+# Parsed requests take many times their size, so input is parsed in pieces, when it is needed.
+_PIECE_BYTES: Final = 32 * 1024
+# A batch ends with the request that exceeds this.
+_BATCH_BYTES: Final = 256 * 1024
+_WINDOW_MIN: Final = 16
+_REQUEST_OVERHEAD_BYTES: Final = 160
+# Makes the node report a protocol error, in its place among the replies.
+_INVALID: Final = b"*x\r\n"
+
+
+class RequestQueue:
+    """Splits input into requests, without interpreting them.
+
+    Attributes:
+        unparsed: Input that follows the requests.
+        requests: Complete requests, including those in flight.
+    """
+
+    __slots__ = ("_encoded", "_parser", "_window", "requests", "unparsed")
+
+    def __init__(self) -> None:
+        self.unparsed = bytearray()
+        self.requests: list[Request] = []
+        self._parser: RequestParser | None = None
+        self._encoded = b""  # the input that `requests` came from, if it holds nothing else
+        # The node may take only the first requests of a batch, and the rest is sent again.
+        self._window = BATCH_REQUESTS_MAX
+
+    def set_limits(self, bytes_max: int, arguments_max: int) -> None:
+        """Adopt the limits of the client's first leader; nothing is parsed before."""
+        self._parser = self._parser or RequestParser(
+            request_bytes_max=bytes_max, request_arguments_max=arguments_max
+        )
+
+    @property
+    def error(self) -> str | None:
+        """The protocol error that follows the requests, if any."""
+        return None if self._parser is None else self._parser.error
+
+    def held_bytes(self) -> int:
+        parsed = sum(sum(map(len, one)) + _REQUEST_OVERHEAD_BYTES for one in self.requests)
+        return len(self.unparsed) + parsed + (self._parser.held_bytes if self._parser else 0)
+
+    def fill(self) -> bool:
+        """Parse enough for a batch; return whether there is a complete request."""
+        parser, unparsed, requests = self._parser, self.unparsed, self.requests
+        assert parser is not None
+        if requests:
+            # Only to fill up a batch: more at each call would let the queue grow without bound.
+            is_short = unparsed and len(requests) < self._window
+            room = _BATCH_BYTES - self.held_bytes() + len(unparsed) if is_short else 0
+        else:
+            room = _BATCH_BYTES
+        while unparsed and (not requests or (room > 0 and len(requests) < self._window)):
+            size = cut_position(unparsed, _PIECE_BYTES)
+            piece = bytes(unparsed[:size])
+            del unparsed[:size]
+            room -= size
+            is_first = not (requests or parser.carried)
+            requests += parser.parse(piece)
+            self._encoded = piece if is_first and not parser.carried else b""
+        return bool(requests)
+
+    def next_batch(self) -> tuple[int, bytes]:
+        """Return the number and the encoding of the first requests, which stay in the queue."""
+        if self._encoded and len(self.requests) <= self._window:
+            return len(self.requests), self._encoded
+        batch = self.requests[: self._window]
+        return len(batch), _encode(batch)
+
+    def remove(self, answered: int, sent: int) -> None:
+        """Drop the answered requests of a batch."""
+        del self.requests[:answered]
+        self._encoded = b""
+        if answered < sent:
+            self._window = min(self._window, max(self._window // 2, 2 * answered, _WINDOW_MIN))
+        elif self._window < BATCH_REQUESTS_MAX:
+            self._window = min(2 * self._window, BATCH_REQUESTS_MAX)
+
+    def take_all(self) -> bytes:
+        """Remove and return what can be relayed; a partly parsed request has to be completed."""
+        parser, rest = self._parser, bytes(self.unparsed)
+        self.unparsed.clear()
+        if parser is not None and parser.carried:
+            self.requests += parser.parse(rest) if rest else []
+            rest = _INVALID if parser.error else b""
+        requests, self.requests = self.requests, []
+        return _encode(requests) + rest
+
+
+def _encode(requests: list[Request]) -> bytes:
+    return b"".join(map(pack_command, map(tuple, requests)))  # type: ignore[arg-type]

@@ -1,0 +1,161 @@
+"""The resumable clients of one gateway, and the limits on their number, wait and memory."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import ssl
+import time
+from collections.abc import Callable
+from typing import Final
+
+from raftkv.gateway.discovery import Discovery
+from raftkv.gateway.resume.client import ResumedClient
+from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
+from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.statistics import CLOSE_REASONS, Counters
+from raftkv.transport.tls_recheck import CertificateRecheck
+
+# Beyond this, the clients that hold the most are closed. It is checked after an eighth has arrived.
+BUFFER_BYTES_MAX: Final = 512 * 1024 * 1024
+_SWEEP_S: Final = 0.25
+_IDLE_LINKS_PER_SWEEP: Final = 32
+# How long a gateway that stops waits for answers in flight, and then for its sessions to close.
+_DRAIN_S: Final = 1.0
+_WARNING_INTERVAL_S: Final = 60.0
+_NO_SESSION: Final = "all are in use, the cluster refuses writes, or its version is below 5"
+_ORDINARY_REASONS: Final = ("by_node", "relay_lost")
+
+_log = logging.getLogger("raftkv.gateway")
+
+
+class Resumer:
+    """Implements `client.ClientHost`."""
+
+    def __init__(
+        self,
+        discovery: Discovery,
+        linker: Linker,
+        counters: Counters,
+        *,
+        listen_tls: Callable[[], ssl.SSLContext] | None,
+        hold_s: float,
+        clients_max: int,
+    ) -> None:
+        self.watch = LeaderWatch(discovery, self._leader_changed)
+        self.linker = linker
+        self.counters = counters
+        self.clients: set[ResumedClient] = set()
+        self._discovery = discovery
+        self._listen_tls = listen_tls
+        self._hold_s = hold_s
+        self._clients_max = clients_max
+        self._growth = 0
+        self._warned_s: dict[str, float] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def unready_reason(self) -> str:
+        leader = self.watch.leader
+        if leader is None:
+            return "the leader has not accepted the gateway yet"
+        has_sessions = leader.limits is not None and len(self.watch.pool) > 0
+        return self.refusal(leader) or ("" if has_sessions else f"no session: {_NO_SESSION}")
+
+    def refusal(self, leader: Leader) -> str:
+        """Return why no client is served under this leader, or ""."""
+        return self.linker.refusal(leader, self._listen_tls() if self._listen_tls else None)
+
+    def start(self) -> None:
+        self._tasks = [asyncio.create_task(self.watch.run()), asyncio.create_task(self._sweep())]
+
+    async def close(self) -> None:
+        """Deliver the answers in flight, and close the clients and the sessions."""
+        tasks, self._tasks = self._tasks, []
+        for client in tuple(self.clients):
+            client.finish()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_DRAIN_S):
+                while self.clients:
+                    await asyncio.sleep(0.01)
+        for client in tuple(self.clients):
+            client.abort()
+        self.watch.finish()
+        if self.watch.leader is not None:
+            await asyncio.wait(tasks, timeout=_DRAIN_S, return_when=asyncio.FIRST_COMPLETED)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def opened(self, client: ResumedClient) -> None:
+        if not self._tasks:
+            client.abort()
+        elif len(self.clients) >= self._clients_max:
+            client.close("clients_max", "ERR max number of clients reached")
+        else:
+            self.counters.accepted += 1
+            self.clients.add(client)
+
+    def closed(self, client: ResumedClient) -> None:
+        self.clients.discard(client)
+
+    def note_closing(self, reason: str, error: str) -> None:
+        self.counters.closed[reason] += 1
+        if reason not in _ORDINARY_REASONS:
+            self._warn(reason, f"closing a connection: {error or CLOSE_REASONS[reason]}")
+
+    def note_unprotected(self) -> None:
+        self.counters.unprotected += 1
+        self._warn(
+            "no_session",
+            f"requests run without a session, so they cannot be resumed: {_NO_SESSION}",
+        )
+
+    def note_growth(self, size: int) -> None:
+        """Count received bytes, and enforce the limit on memory."""
+        self._growth += size
+        if self._growth < BUFFER_BYTES_MAX // 8:
+            return
+        self._growth = 0
+        held = {client: client.held_bytes() for client in self.clients}
+        total = sum(held.values())
+        for client in sorted(held, key=held.__getitem__, reverse=True):
+            if total <= BUFFER_BYTES_MAX:
+                break
+            total -= held[client]
+            self.note_closing("memory", "")
+            client.abort()
+
+    def _warn(self, subject: str, text: str) -> None:
+        now_s = time.monotonic()
+        if now_s - self._warned_s.get(subject, -_WARNING_INTERVAL_S) >= _WARNING_INTERVAL_S:
+            self._warned_s[subject] = now_s
+            _log.warning("%s", text)
+
+    def _leader_changed(self, leader: Leader) -> None:
+        if refusal := self.refusal(leader):
+            _log.error("the gateway cannot serve clients: %s", refusal)
+        elif leader.limits is None:
+            _log.warning("%s runs a release that cannot resume clients", leader.node.address)
+        for client in tuple(self.clients):
+            client.leader_changed(leader)
+
+    async def _sweep(self) -> None:
+        """Close the clients that have waited too long, and link the idle ones."""
+        recheck = self._listen_tls and CertificateRecheck(self._listen_tls, lambda: self.clients)
+        while True:
+            await asyncio.sleep(_SWEEP_S)
+            now_s = time.monotonic()
+            if recheck:
+                recheck.second_passed(int(now_s))
+            links = 0 if self.watch.leader is None else _IDLE_LINKS_PER_SWEEP
+            for client in tuple(self.clients):
+                if not client.is_stalled:
+                    client.stalled_since_s = None
+                    links -= links > 0 and client.start_link()
+                elif client.stalled_since_s is None:
+                    client.stalled_since_s = now_s
+                elif now_s - client.stalled_since_s >= self._hold_s:
+                    why = self._discovery.problems() or client.failure or "no leader elected"
+                    client.close("no_leader", f"CLUSTERDOWN the gateway found no leader ({why})")

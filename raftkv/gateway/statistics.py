@@ -1,0 +1,65 @@
+"""The gateway's counters."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+RELAY_REASONS: Final = {
+    "plain": "the gateway runs without `--resume`",
+    "command": "the client sent a command that cannot be resumed, such as `SUBSCRIBE`",
+    "old_leader": "the leader runs a release before 0.4.0",
+}
+CLOSE_REASONS: Final = {
+    "clients_max": "the gateway has too many connections",
+    "no_leader": "no leader was found in time",
+    "refused": "the leader is full, or does not accept the gateway's login or CA",
+    "by_node": "the node ended it, as after `QUIT`, `CLIENT KILL` or a revoked password",
+    "relay_lost": "it had become a relay, and its node closed it or was lost",
+    "unprotected": "its node was lost during a request without a session, or a very large answer",
+    "resends": "a request was resent too often",
+    "cluster_changed": "the nodes now belong to another cluster",
+    "memory": "it held the most memory when the gateway reached its limit",
+}
+
+
+@dataclass(slots=True)
+class Counters:
+    """The totals since the start; see `Snapshot`."""
+
+    accepted: int = 0
+    resumed: int = 0
+    unprotected: int = 0
+    relayed: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(RELAY_REASONS, 0)))
+    closed: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(CLOSE_REASONS, 0)))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """The gateway's state at one moment.
+
+    Attributes:
+        resumable: Connections that survive the loss of their node.
+        relayed: Connections that close with their node.
+        waiting: Connections that wait for a node.
+        sessions: Sessions in the pool, lent or not.
+        buffer_bytes: Requests, replies and state held for resumable connections.
+        accepted_total: Connections accepted.
+        resumed_total: Times that a connection continued on a new link.
+        unprotected_total: Batches sent without a session.
+        relayed_total: Connections that became relays, by reason.
+        closed_total: Connections that the gateway closed or refused, by reason.
+    """
+
+    resumable: int
+    relayed: int
+    waiting: int
+    sessions: int
+    buffer_bytes: int
+    accepted_total: int
+    resumed_total: int
+    unprotected_total: int
+    relayed_total: Mapping[str, int]
+    closed_total: Mapping[str, int]

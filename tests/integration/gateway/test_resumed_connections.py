@@ -1,0 +1,246 @@
+"""The sockets, sessions and limits of the resuming gateway, in front of a real node."""
+
+import asyncio
+import contextlib
+import shutil
+import socket
+import threading
+
+import pytest
+import uvloop
+
+from raftkv.client.tls import Tls
+from raftkv.gateway.resume import conversation, resumer, session_pool
+from raftkv.gateway.resume.client import ResumedClient
+from raftkv.gateway.server import Gateway
+from raftkv.gateway.tls import ListenerTls
+from raftkv.resp import gateway_frames as frames
+from tests.support.cluster.processes import Cluster
+from tests.support.cluster.tls import CLIENT, address_of, client_context, encrypt, make_certificates
+from tests.support.cluster.wire import Wire, encode
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+@contextlib.contextmanager
+def serving(nodes, listen="127.0.0.1:0", **options):
+    """Run a gateway in a thread; yield it, and a function that returns its statistics."""
+    loop, errors = uvloop.new_event_loop(), []
+    loop.set_exception_handler(lambda _, context: errors.append(context))
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+
+    def run(work):
+        return asyncio.run_coroutine_threadsafe(work, loop).result(30)
+
+    async def statistics():
+        return gateway.statistics()
+
+    gateway = Gateway(nodes, listen, resume=True, **options)
+    try:
+        run(gateway.start())
+        yield gateway, lambda: run(statistics())
+    finally:
+        run(gateway.close())
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+    assert not errors
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("resumed"), size=1) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        yield cluster
+
+
+@pytest.fixture
+def node(shared):
+    shared.heal()
+    node = shared.wait_for_leader()
+    node.call("FLUSHALL")
+    return node
+
+
+@pytest.fixture
+def served(node):
+    with serving([node.client]) as (gateway, statistics), Wire(gateway.address) as wire:
+        assert wire.call("PING") == b"PONG"
+        yield wire, statistics
+
+
+def blocked(node):
+    return int(node.info("clients")["blocked_clients"])
+
+
+def lose_answers(monkeypatch):
+    receive = ResumedClient.frame_received
+
+    def lose(client, kind, count, body):
+        if kind == frames.ANSWER:
+            client.link_lost()
+        else:
+            receive(client, kind, count, body)
+
+    monkeypatch.setattr(ResumedClient, "frame_received", lose)
+    monkeypatch.setattr(conversation, "LOSSES_MAX", 2)
+
+
+def test_a_restart_keeps_a_blocked_client_and_closes_a_subscriber(node, served):
+    wire, statistics = served
+    with Wire(wire.address) as subscriber:
+        subscriber.send(b"INCR n\r\nSUBSCRIBE a\r\nSUBSC")
+        assert [subscriber.read(), subscriber.read()] == [1, [b"subscribe", b"a", 1]]
+        subscriber.send(b"RIBE b\r\n")
+        assert subscriber.read() == [b"subscribe", b"b", 2]
+        assert wire.call("PUBLISH", "a", "m") == 1
+        assert subscriber.read() == [b"message", b"a", b"m"]
+        wire.send(b"BRPOP jobs 0\r\n")
+        wait_until(lambda: blocked(node))
+        node.kill()
+        assert subscriber.read_to_end() == b""
+    node.start()
+    node.call("LPUSH", "jobs", "a")
+    assert wire.read() == [b"jobs", b"a"]
+    assert (statistics().resumed_total, statistics().closed_total["relay_lost"]) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("end", "last"),
+    [
+        (b"", b""),
+        (b"QUIT\r\nINCR n\r\n", b"+OK\r\n"),
+        (b"BLPOP jobs 0\r\n", b""),
+        (b"*x\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"),
+    ],
+)
+def test_a_half_closed_connection_gets_its_replies(served, end, last):
+    wire, _ = served
+    wire.send(b"INCR n\r\n" * 2000 + end)
+    wire.socket.shutdown(socket.SHUT_WR)
+    assert wire.read_to_end() == b"".join(b":%d\r\n" % n for n in range(1, 2001)) + last
+
+
+def test_the_session_of_a_client_that_left_is_closed(node, served):
+    wire, _ = served
+    before = len(node.call("KV", "SESSION", "LIST"))
+    wire.send(b"BRPOP jobs 0\r\n")
+    wait_until(lambda: blocked(node))
+    wire.close()
+    wait_until(lambda: len(node.call("KV", "SESSION", "LIST")) == before - 1)
+    assert blocked(node) == 0
+
+
+def test_the_session_of_a_blocked_client_is_renewed(node, served, monkeypatch):
+    wire, _ = served
+    wire.send(b"BRPOP jobs 0\r\n")
+    wait_until(lambda: blocked(node))
+    with_time = node.call("KV", "SESSION", "OPEN", "TTL", frames.SESSION_TTL_S * 1000)
+    monkeypatch.setattr(session_pool, "RENEWAL_S", 0.1)
+
+    def remaining_ms(id_):
+        return node.call("KV", "SESSION", "INFO", id_)[5]
+
+    wait_until(lambda: remaining_ms(with_time - 1) > remaining_ms(with_time) + 50)
+
+
+def test_a_batch_is_not_resent_for_ever(node, served, monkeypatch):
+    wire, statistics = served
+    lose_answers(monkeypatch)
+    wire.send(b"INCR n\r\n")
+    assert wire.read_to_end() == b""
+    assert (node.call("GET", "n"), statistics().closed_total["resends"]) == (b"1", 1)
+
+
+def test_beyond_the_pool_requests_run_but_are_not_resent(node, monkeypatch):
+    monkeypatch.setattr(session_pool, "SESSIONS_MAX", 1)
+    with serving([node.client]) as (gateway, statistics), Wire(gateway.address) as waiter:
+        waiter.send(b"BRPOP jobs 0\r\n")
+        wait_until(lambda: blocked(node))
+        with Wire(gateway.address) as wire:
+            assert wire.call("INCR", "n") == 1
+            lose_answers(monkeypatch)
+            wire.send(b"INCR n\r\n")
+            assert wire.read_to_end() == b""
+        assert (node.call("GET", "n"), statistics().unprotected_total) == (b"2", 2)
+
+
+def test_a_very_large_answer_is_passed_on_as_the_client_reads(served, monkeypatch):
+    wire, statistics = served
+    monkeypatch.setattr(conversation, "ANSWER_BYTES_MAX", 1 << 20)
+    value = b"x" * 500_000
+    wire.call("SET", "v", value)
+    wire.send(b"GET v\r\n" * 100)
+    for _ in range(100):
+        assert wire.read() == value
+        assert statistics().buffer_bytes < 8 << 20
+
+
+def test_the_client_with_the_largest_buffer_is_closed_at_the_limit(served, monkeypatch):
+    wire, statistics = served
+    monkeypatch.setattr(resumer, "BUFFER_BYTES_MAX", 1 << 20)
+    with Wire(wire.address) as greedy, contextlib.suppress(ConnectionError):
+        greedy.send(encode("SET", "v", b"x" * (4 << 20))[:-9])
+        greedy.read_to_end()
+    assert (wire.call("PING"), statistics().closed_total["memory"]) == (b"PONG", 1)
+
+
+def test_a_request_is_held_for_a_bounded_time_and_another_cluster_gets_none(node):
+    with (
+        serving([node.client], hold_s=1) as (gateway, statistics),
+        Wire(gateway.address) as busy,
+        Wire(gateway.address) as idle,
+    ):
+        wait_until(lambda: not gateway.unready_reason)
+        assert idle.call("INCR", "n") == 1
+        node.kill()
+        wait_until(lambda: gateway.leader is None)
+        assert str(busy.call("INCR", "n")).startswith("CLUSTERDOWN")
+        shutil.rmtree(node.cluster.directory / "data" / node.id)
+        node.start()
+        assert idle.read_to_end() == b""
+        assert statistics().closed_total["cluster_changed"] == 1
+        with Wire(gateway.address) as wire:
+            assert wire.call("INCR", "n") == 1
+
+
+def test_clients_are_refused_until_the_gateway_has_its_permission(node, tmp_path_factory):
+    rules = "on >secret +raft|status +raft|members +raft|routing"
+    node.call("ACL", "SETUSER", "gateway", *rules.split())
+    path = str(tmp_path_factory.mktemp("g") / "s")
+    with serving([node.client], path, login=(b"gateway", b"secret")) as (gateway, _):
+        with Wire(path) as wire:
+            assert b"+raft|gateway" in wire.read_to_end()
+        node.call("ACL", "SETUSER", "gateway", "+raft|gateway")
+        wait_until(lambda: not gateway.unready_reason)
+        with Wire(path) as wire:
+            assert wire.call("INCR", "n") == 1
+
+
+def test_required_certificates_are_verified_and_name_no_user(tmp_path):
+    files, others = make_certificates(tmp_path / "tls"), make_certificates(tmp_path / "other")
+    tls = Tls(f"{files}/ca.pem", f"{files}/{CLIENT}.pem", f"{files}/{CLIENT}-key.pem")
+
+    def gateway_for(ca):
+        listener = ListenerTls(f"{files}/node1.pem", f"{files}/node1-key.pem", ca)
+        return serving([address_of(node)], tls=tls, listen_tls=lambda: listener.context)
+
+    with Cluster(tmp_path / "cluster", size=1) as cluster:
+        encrypt(cluster, files, "tls.client_certificates=required")
+        cluster.start()
+        node = cluster.wait_for_leader()
+        node.call("ACL", "SETUSER", CLIENT, "on", "~*", "+@all")
+        stranger = client_context(files)
+        stranger.load_cert_chain(others / f"{CLIENT}.pem", others / f"{CLIENT}-key.pem")
+        for ca in (None, f"{others}/ca.pem"):
+            with gateway_for(ca) as (gateway, _), Wire(gateway.address, stranger) as wire:
+                assert "--listen-ca" in str(wire.read())
+        with gateway_for(f"{files}/ca.pem") as (gateway, _):
+            with Wire(gateway.address, client_context(files, name=CLIENT)) as wire:
+                replies = wire.pipeline([("ACL", "WHOAMI"), ("RESET",), ("ACL", "WHOAMI")])
+                assert replies == [b"default", b"RESET", b"default"]
+            with pytest.raises(OSError), Wire(gateway.address, stranger) as wire:
+                wire.call("PING")

@@ -1,0 +1,43 @@
+"""Every command, and every setting of a connection, has a decided fate in a failover."""
+
+from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
+from raftkv.kv.catalog.table import ROWS
+from raftkv.server.clients.session import ClientSession
+from raftkv.server.commands.registry import standard_commands
+from raftkv.server.resume.batching import Handling, handling_of
+from raftkv.server.resume.connection_state import COPIED
+
+HANDLINGS = {
+    spec.name: handling_of(spec, [b""])
+    for spec in standard_commands().all()
+    if not spec.subcommands
+}
+RELAYED = """
+    subscribe unsubscribe psubscribe punsubscribe ssubscribe sunsubscribe monitor
+    kv|watch kv|unwatch kv|progress kv|once kv|outcome kv|session
+    client|id client|reply client|tracking client|caching client|kill client|unblock
+    client|pause client|unpause script|kill script|debug function|kill
+    save bgsave memory|purge slowlog|reset latency|reset config|set config|resetstat
+    acl|setuser acl|deluser acl|log acl|save acl|load raft|trace raft|snapshot raft|backup
+    raft|config raft|resetuser raft|member raft|transfer raft|top raft|on raft|gateway
+"""
+
+
+def test_only_the_known_commands_end_resumption():
+    assert {name for name, one in HANDLINGS.items() if one is Handling.RELAYED} == {
+        *RELAYED.split()
+    }
+
+
+def test_every_resumable_write_can_be_numbered():
+    for row in ROWS:
+        if row.logged and HANDLINGS[row.name.lower()] is not Handling.RELAYED:
+            assert {Opcode[name] for name in row.logged} <= ONCE_OPCODES, row.name
+            assert HANDLINGS[row.name.lower()] is not Handling.JOINS, row.name
+
+
+def test_every_setting_of_a_connection_is_accounted_for():
+    restored = "user user_number password is_logged_in database name"
+    derived = "_config acl_checker selected unconfirmed gateway is_standalone is_tls is_on_observer"
+    never_set = "is_page is_relayed is_remote is_subscribed is_tracking"
+    assert set(ClientSession.__slots__) == {*COPIED, *f"{restored} {derived} {never_set}".split()}

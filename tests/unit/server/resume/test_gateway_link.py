@@ -1,0 +1,365 @@
+"""The rules of docs/internals/gateway.md, on simulated nodes."""
+
+import random
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog.databases import prefix_of
+from raftkv.kv.catalog.opcodes import RESULT_LOST
+from raftkv.resp import gateway_frames as frames
+from raftkv.resp.gateway_frames import BATCH_HEAD, encode_frame
+from tests.support.server.resumed import ResumedClient
+from tests.support.server.simulated import ServedCluster
+
+OK, QUEUED = b"OK", b"QUEUED"
+
+
+@pytest.fixture
+def cluster():
+    cluster = ServedCluster()
+    yield cluster
+    events = [event for server in cluster.servers.values() for event in server.observer.events]
+    assert not [event for event in events if event[0].endswith("_failed")]
+
+
+@pytest.fixture
+def client(cluster):
+    return ResumedClient(cluster)
+
+
+@pytest.fixture
+def direct(cluster):
+    return lambda *requests: cluster.ask(cluster.client("leader"), *requests)
+
+
+def kill_leader(cluster):
+    cluster.sim.leader().crash(power_cut=True)
+    cluster.sim.run_until(lambda: cluster.sim.leader() is not None)
+
+
+class TestLostAnswers:
+    def test_the_next_leader_returns_the_results_without_executing_again(self, cluster, client):
+        script = ["EVAL", "return redis.call('INCR', 'n')", "0"]
+        client.lose_answer("INCR n", script, "MULTI", "INCR n", "EXEC", "GET n")
+        kill_leader(cluster)
+        assert client.ask("GET n") == [1, 2, OK, QUEUED, [3], b"3", b"3"]
+
+    def test_a_late_copy_is_not_executed(self, cluster, client, direct):
+        client.ask("PING")
+        link, late = client.link, []
+        link.send = late.append
+        client.start("INCR n")
+        client.lose(node_notices=False)
+        client.start()
+        cluster.sim.run(100)
+        link.connection.data_received(*late)
+        cluster.sim.run(100)
+        assert client.replies() == [1]
+        link.connection.data_received(*late)
+        assert direct("INCR n") == [2]
+
+    def test_no_part_of_an_incomplete_answer_is_passed_on(self, cluster, client, direct):
+        direct(["SET", "large", b"x" * 100_000])
+        client.start("INCR n", "GET large")
+        cluster.sim.run(100)
+        del client.link.transport.written[-1:]
+        client.receive()
+        client.lose()
+        assert client.replies() == [1, b"x" * 100_000]
+
+    @pytest.mark.parametrize("level", ["linearizable", "stale"])
+    def test_reads_before_a_write_keep_their_results(self, client, level):
+        client.ask(f"RAFT READS {level}", "RPUSH jobs a b")
+        client.lose_answer(*["LRANGE jobs 0 -1"] * 100, "DEL jobs")
+        assert client.replies() == [[b"a", b"b"]] * 100 + [1]
+
+    def test_a_slow_read_is_answered_before_the_next_write_starts(self, client):
+        client.ask("SET a 1")
+        client.lose_answer("KEYS *", "DEL a")
+        assert client.replies() == [[b"a"], 1]
+
+    @pytest.mark.parametrize("take", ["GETDEL v", ["EVAL", "return redis.call('GETDEL','v')", "0"]])
+    def test_a_large_result_is_returned_and_only_its_replay_fails(self, client, direct, take):
+        value = b"x" * 1_500_000
+        assert client.ask(["SET", "v", value], take, ["SET", "v", value]) == [OK, value, OK]
+        client.lose_answer(take, "INCR n")
+        assert client.replies() == [RESULT_LOST.message, 1]
+        assert direct("EXISTS v") == [0]
+
+    def test_a_full_session_refuses_nothing(self, client):
+        value = b"x" * 1_000_000
+        client.ask(["SET", "v", value])
+        assert client.ask(*["GET v"] * 6, "INCR n") == [value] * 6 + [1]
+        client.lose_answer(*["GET v"] * 6, "INCR n")
+        assert client.replies() == [value] * 5 + [RESULT_LOST.message, 2]
+
+    def test_an_expired_session_closes_the_client(self, client, direct):
+        client.lose_answer("INCR n")
+        assert direct(f"RAFT GATEWAY CLOSE {client.conversation.batch.session.id}") == [[1]]
+        assert (client.replies(), client.ended) == ([], frames.CLOSE)
+        assert direct("GET n") == [b"1"]
+
+    @pytest.mark.parametrize("requests", [["INCR n"], ["MULTI", "INCR n", "EXEC"], ["BLPOP q 0"]])
+    def test_an_executed_write_is_never_reported_as_denied(self, cluster, client, requests):
+        cluster.set_user("app", "~* +@all")
+        client.ask("AUTH app any", "RPUSH q a")
+        client.lose_answer(*requests)
+        cluster.set_user("app", "-@write")
+        assert (client.replies(), client.ended) == ([], frames.CLOSE)
+
+    def test_a_write_that_filled_the_memory_is_replayed(self, client, direct):
+        assert direct("CONFIG SET maxmemory 1000") == [OK]
+        client.lose_answer(["SET", "v", b"x" * 2000])
+        assert client.replies() == [OK]
+        assert client.ask("SET w 1")[0].startswith("OOM")
+
+
+class TestBlocking:
+    def test_a_replayed_pop_does_not_wait_behind_other_clients(self, cluster, client, direct):
+        client.start("BRPOP jobs 5")
+        cluster.sim.run(100)
+        direct("LPUSH jobs a")
+        client.lose_answer()
+        cluster.send(cluster.client("leader"), "BRPOP jobs 0")
+        assert client.replies() == [[b"jobs", b"a"]]
+
+    def test_a_pop_waits_only_for_the_rest_of_its_timeout(self, cluster, client):
+        client.start("BRPOP jobs 3")
+        started_ms = cluster.sim.world.now_ms
+        cluster.sim.run(2000)
+        client.lose()
+        assert client.replies() == [None]
+        assert 2900 < cluster.sim.world.now_ms - started_ms < 3300
+
+    def test_the_waiter_of_a_lost_link_takes_no_element(self, cluster, client, direct):
+        client.start("BRPOP jobs 5")
+        cluster.sim.run(100)
+        client.lose(node_notices=False)
+        client.start()
+        cluster.sim.run_until(client.receive)
+        direct("LPUSH jobs a")
+        assert client.replies() == [[b"jobs", b"a"]]
+
+    def test_a_stream_reader_gets_what_was_added_in_the_gap(self, cluster, client, direct):
+        client.ask("SELECT 3", "XADD s 1 f old")
+        client.start("XREAD BLOCK 3000 STREAMS s $")
+        cluster.sim.run(100)
+        client.receive()
+        client.lose()
+        direct("SELECT 3", "XADD s 2 f new")
+        assert client.replies() == [[[b"s", [[b"2-0", [b"f", b"new"]]]]]]
+
+    def test_a_pop_outlasts_any_number_of_links(self, cluster, client, direct):
+        client.start("BRPOP jobs 0")
+        for _ in range(20):
+            client.lose()
+            for _ in range(2):
+                client.start()
+                cluster.sim.run(50)
+                client.receive()
+        direct("LPUSH jobs a")
+        assert client.replies() == [[b"jobs", b"a"]]
+
+
+class TestLeadership:
+    @pytest.mark.parametrize("request_", ["BRPOP jobs 0", "INCR n"])
+    def test_a_draining_node_closes_without_a_reply(self, cluster, client, request_):
+        client.start(request_)
+        cluster.server("leader").service.drain()
+        cluster.sim.run(100)
+        assert (client.link.transport.written, client.link.transport.closed) == (b"", True)
+
+    def test_a_former_leader_forwards_nothing(self, cluster, client, direct, monkeypatch):
+        client.ask("PING")
+        services = cluster.server("leader").service.client_services
+        monkeypatch.setattr(services, "hand_back_to_gateways", lambda: None)
+        direct(f"RAFT TRANSFER {cluster.server('follower').node.name}")
+        client.start("INCR n")
+        cluster.sim.run(200)
+        client.lose()
+        assert client.replies() == [1]
+
+    def test_an_unknown_outcome_is_not_passed_on(self, cluster, client):
+        client.start("INCR n")
+        server = cluster.server("leader")
+        batches = server.replica.writes.batches
+        while not batches.pending:
+            cluster.sim.run(0.01)
+        batches.expire(1 << 60)
+        assert client.replies() == [1]
+
+
+class TestState:
+    def test_settings_move_to_the_next_leader(self, cluster, client, direct):
+        direct("ACL SETUSER app on >secret ~* +@all -@admin")
+        client.ask("HELLO 3 AUTH app secret SETNAME w1", "SELECT 2", "RAFT READS lease")
+        client.ask("CLIENT SETINFO LIB-NAME lib", "HSET h a 1")
+        client.lose()
+        kill_leader(cluster)
+        fields, level, line = client.ask("HGETALL h", "RAFT READS", "CLIENT INFO")
+        assert (fields, level) == ({b"a": b"1"}, b"lease")
+        assert {b"user=app", b"name=w1", b"lib-name=lib", b"addr=10.0.0.9:7"} <= set(line.split())
+
+    @pytest.mark.parametrize(("other", "result"), [("SET k 2", None), ("SET j 2", [1, 2])])
+    def test_a_watch_sees_what_changed_in_the_gap(self, client, direct, other, result):
+        client.ask("SET k 1", "WATCH k", "MULTI", "INCR n")
+        client.lose()
+        direct(other)
+        client.ask("INCR n")
+        client.lose_answer("EXEC")
+        assert client.replies() == [result]
+
+    @pytest.mark.parametrize(
+        "change",
+        [
+            ["ACL SETUSER app resetpass >other"],
+            ["ACL SETUSER app off"],
+            ["ACL DELUSER app", "ACL SETUSER app on >secret ~* +@all"],
+        ],
+    )
+    def test_a_revoked_login_is_not_restored(self, client, direct, change):
+        direct("ACL SETUSER app on >secret ~* +@all")
+        client.ask("AUTH app secret")
+        client.lose()
+        direct(*change)
+        assert (client.ask("GET k"), client.ended) == ([], frames.CLOSE)
+
+
+class TestPermissions:
+    def test_an_application_cannot_act_as_a_gateway(self, cluster):
+        cluster.set_user("app", "~* +@all -@admin")
+        assert "NOPERM" in cluster.ask(cluster.client("leader", "app"), "RAFT GATEWAY OPEN 1")[0]
+
+    def test_a_client_does_not_inherit_the_login_of_the_gateway(self, cluster, direct):
+        cluster.set_user("gateway", "~* +@all")
+        direct("ACL SETUSER default off")
+        assert ResumedClient(cluster, "gateway").ask("GET k")[0].startswith("NOAUTH")
+
+    def test_clients_that_share_a_session_keep_their_replies_and_rights(self, cluster, client):
+        cluster.set_user("app", "~own +@all")
+        other = ResumedClient(cluster, pool=client.pool)
+        other.ask("AUTH app any")
+        assert client.ask("SET secret s", "GETDEL secret") == [OK, b"s"]
+        other.lose_answer("INCR own", "GETDEL secret")
+        count, denial = other.replies()
+        assert (count, denial[:6]) == (1, "NOPERM")
+
+    def test_kept_results_are_out_of_reach_of_other_clients(self, cluster, client, direct):
+        client.lose_answer("INCR n")
+        id_ = client.conversation.batch.session.id
+        replies = direct(
+            f"KV OUTCOME {id_} 1", f"KV ONCE {id_} 1 1 INCR n", f"KV SESSION CLOSE {id_}"
+        )
+        assert replies == ["UNKNOWN session expired"] * 2 + [0]
+        cluster.set_user("other", "+raft|gateway")
+        other = cluster.client("leader", "other")
+        assert cluster.ask(other, f"RAFT GATEWAY RENEW {id_} 9") == [["UNKNOWN session expired"]]
+        assert client.replies() == [1]
+
+    def test_a_gateway_that_loses_its_permission_loses_its_links(self, cluster):
+        cluster.set_user("gateway", "+raft|gateway")
+        client = ResumedClient(cluster, "gateway")
+        assert client.ask("INCR n") == [1]
+        cluster.set_user("gateway", "-@all")
+        assert client.link.transport.closed
+
+    def test_only_an_allowed_command_turns_the_connection_into_a_relay(self, cluster, client):
+        cluster.set_user("app", "~* &* +@all -@admin")
+        replies = client.ask("AUTH app any", "MONITOR", "INCR n", "SUBSCRIBE news")
+        assert (replies[1][:6], replies[2:], client.ended) == ("NOPERM", [1], frames.RELAY)
+
+
+class TestLimits:
+    def test_a_reserved_key_name_is_refused(self, client, direct):
+        request = [b"SET", prefix_of(1) + b"k", b"v"]
+        assert client.ask(request) == direct(request) != [OK]
+
+    def test_a_pause_delays_the_answer(self, cluster, client, direct):
+        direct("CLIENT PAUSE 500 WRITE")
+        client.start("GET n", "INCR n")
+        cluster.sim.run(300)
+        assert not client.link.transport.written
+        cluster.sim.run(300)
+        client.lose_answer()
+        assert client.replies() == [None, 1]
+
+    def test_a_quota_refuses_new_requests_but_no_replay(self):
+        cluster = ServedCluster(limits=Limits(user_exceptions="app commands_per_second_max=10"))
+        cluster.set_user("app", "~* +@all")
+        client, other = ResumedClient(cluster), ResumedClient(cluster)
+        client.ask("AUTH app any")
+        other.ask("AUTH app any")
+        client.lose_answer(*["INCR n"] * 100)
+        assert other.ask("INCR n")[0].startswith("NOTAPPLIED")
+        assert (client.replies(), client.ended) == ([], frames.CLOSE)
+
+    def test_a_killed_client_is_not_resumed(self, client, direct):
+        client.ask("PING")
+        assert direct("CLIENT KILL ADDR 10.0.0.9:7") == [1]
+        client.receive()
+        assert client.ended == frames.CLOSE
+
+    @pytest.mark.parametrize(
+        "data",
+        [
+            b"*1\r\n$4\r\nPING\r\n",
+            frames.HEADER.pack(frames.MARK, frames.BATCH, 1, 1 << 40),
+            encode_frame(99),
+            encode_frame(frames.BATCH, 1),
+            encode_frame(frames.BATCH, 2, BATCH_HEAD.pack(0, 1, 0) + b"PING\r\n"),
+            encode_frame(frames.BATCH, 1, BATCH_HEAD.pack(1, -1, 0) + b"INCR n\r\n"),
+            encode_frame(frames.SETTINGS, 0, b"\x90"),
+        ],
+    )
+    def test_a_malformed_frame_closes_the_client(self, client, data):
+        client.ask("PING")
+        client.link.send(data)
+        client.receive()
+        assert (client.replies()[0][:18], client.ended) == ("ERR Protocol error", frames.CLOSE)
+
+
+REQUESTS = [
+    *(
+        "INCR n",
+        "GET n",
+        "SET n 5",
+        "SET m 1",
+        "MGET n m",
+        "RPUSH q a b",
+        "LRANGE q 0 -1",
+        "DEL q n",
+    ),
+    *("MULTI", "EXEC", "EXEC", "DISCARD", "WATCH n", "UNWATCH", "PING", "PUBLISH c m", "KEYS n"),
+    *("BLPOP q 0.01", "LMPOP 1 q LEFT", "DBSIZE", "NONSENSE", "GET", "INCRBY n x", "FLUSHDB"),
+    *("CLIENT SETNAME a", "CLIENT GETNAME", "XADD s 1-* f v", "XREAD STREAMS s 0", "SET denied 1"),
+    ["EVAL", "redis.call('PUBLISH', 'c', 'm') return redis.call('INCR', 'n')", "0"],
+]
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [pytest.param(4_500_000 + n, marks=[pytest.mark.long] if n else []) for n in range(100)],
+)
+def test_replies_do_not_depend_on_when_links_are_lost(seed):
+    chance = random.Random(seed)
+    cluster = ServedCluster(seed, Limits(pipeline_commands_max=chance.choice([4, 1000])))
+    cluster.set_user("app", "~? &* +@all -@admin")
+    client, plain = ResumedClient(cluster), cluster.client("leader", "app")
+    client.ask("AUTH app any", f"SELECT {seed % 2}")
+    cluster.ask(plain, "SELECT 2")
+    pipelines = [chance.choices(REQUESTS, k=chance.randint(1, 12)) for _ in range(40)]
+    expected = [cluster.ask(plain, *requests) for requests in pipelines]
+    for number, requests in enumerate(pipelines):
+        client.start(*requests)
+        while client.conversation.queue.requests and not client.ended:
+            client.start()
+            cluster.sim.run(chance.expovariate(0.2))
+            if number > 20 and all(node.alive for node in cluster.sim.nodes.values()):
+                client.lose()
+                kill_leader(cluster)
+            elif chance.random() < 0.3 and client.conversation.losses < 5:
+                client.lose(node_notices=chance.random() < 0.5)
+            else:
+                client.receive()
+        assert client.replies() == expected[number], requests
