@@ -186,13 +186,14 @@ class MetricGroup(NamedTuple):
 
     Attributes:
         name: Inserted between `raftkv_` and each metric's name.
-        read: Returns the values; called once per scrape on the event loop thread.
+        read: Returns the values; called once per scrape on the event loop thread. A mapping is a
+            counter with the label `reason`.
         meanings: Help text by metric name; a metric without one is not exported.
         aliases: Counters that are also exported as gauges, under these names without `_total`.
     """
 
     name: str
-    read: Callable[[], Mapping[str, float]]
+    read: Callable[[], Mapping[str, float | Mapping[str, float]]]
     meanings: Mapping[str, str]
     aliases: Collection[str] = ()
 
@@ -225,6 +226,23 @@ class NodeMetrics:
         self._registry.register(_TimeCollector(timings or Timings(), round_trips))
         ProcessCollector(registry=self._registry)
         GCCollector(registry=self._registry)
+
+    def text(self) -> bytes:
+        """Return the body of one scrape."""
+        return generate_latest(self._registry)
+
+
+class GroupMetrics(Collector):
+    """The metrics of a process that is not a node."""
+
+    def __init__(self, group: MetricGroup) -> None:
+        self._group = group
+        self._registry = CollectorRegistry(auto_describe=False)
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+
+    def collect(self) -> Iterator[Metric]:
+        return _group_families(self._group)
 
     def text(self) -> bytes:
         """Return the body of one scrape."""
@@ -335,8 +353,13 @@ def _group_families(group: MetricGroup) -> Iterator[Metric]:
         if name not in numbers:
             continue
         full_name = f"raftkv_{group.name}_{name}"
-        value = float(numbers[name])
-        if name.endswith("_total"):
+        value = numbers[name]
+        if isinstance(value, Mapping):
+            family = CounterMetricFamily(full_name, meaning, labels=["reason"])
+            for reason, count in sorted(value.items()):
+                family.add_metric([reason], count)
+            yield family
+        elif name.endswith("_total"):
             bare_name = full_name.removesuffix("_total")
             yield CounterMetricFamily(bare_name, meaning, value=value)
             if name.removesuffix("_total") in group.aliases:

@@ -3,19 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import json
 import logging
 import os
 import signal
 import socket
+from collections.abc import Iterator
+from datetime import UTC, datetime
 
 import click
 
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
+from raftkv.config.value_types import is_loopback, split_address
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, Gateway
+from raftkv.gateway.tls import ListenerTls
+from raftkv.observe.systemd import Notifier
 from raftkv.transport.fd_limit import clients_possible
+
+_RELOAD_S = 5.0
+_READINESS_S = 0.1
+
+_log = logging.getLogger("raftkv.gateway")
 
 
 class _Formatter(logging.Formatter):
@@ -36,62 +47,187 @@ class _Formatter(logging.Formatter):
         return terminal.printable_text(" ".join(fields.values()))
 
 
+class _Events:
+    """Logs the failures that code shared with the nodes reports."""
+
+    def event(self, name: str, /, **fields: object) -> None:
+        _log.warning("%s %s", name, " ".join(f"{key}={value}" for key, value in fields.items()))
+
+
 @click.command()
 @click.option(
     "--listen", default="127.0.0.1:6379", show_default=True, metavar="HOST:PORT|PATH",
     help="Address to listen on; a value with a slash is a Unix socket path.",
 )  # fmt: skip
+@click.option(
+    "--resume", is_flag=True,
+    help="Keep connections open through a failover, and execute each request once.",
+)  # fmt: skip
+@click.option(
+    "--listen-cert", metavar="FILE", help="With --resume: serve TLS with this certificate."
+)
+@click.option("--listen-key", metavar="FILE", help="Private key for --listen-cert.")
+@click.option("--listen-ca", metavar="FILE", help="Require client certificates from these CAs.")
+@click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
 @target_options
-def gateway(target: Target, listen: str) -> None:
+def gateway(
+    target: Target, listen: str, resume: bool, listen_cert: str | None, listen_key: str | None,
+    listen_ca: str | None, metrics: str | None,
+) -> None:  # fmt: skip
     """Give Redis clients one address that survives the loss of any node.
 
-    Run it on the application's machine. Each connection is relayed to one node, preferably the
-    leader, and closes with that node. A new connection waits up to --deadline for a node.
+    Run it on the application's machine. The login and TLS options are the gateway's own: clients
+    log in themselves.
 
-    The login and TLS options are only for finding the leader and the members: clients log in
-    themselves, and their TLS passes through. The nodes need writes.on_follower = "proxy".
+    With --resume, a connection continues on the next leader, and a request waits up to --deadline
+    (then 30 s by default) for one. TLS ends at the gateway.
+
+    Without it, each connection is relayed to one node, preferably the leader, and closes with that
+    node. A new connection waits up to --deadline for a node. TLS passes through. The nodes need
+    writes.on_follower = "proxy".
     """
     try:
+        tls = target.tls()
+        certificate = _certificate(listen_cert, listen_key, listen_ca, resume=resume)
         server = Gateway(
             target.addresses,
             listen,
             login=target.login(),
-            tls=target.tls(),
+            tls=tls,
             cluster_id=target.cluster_id,
-            hold_s=target.deadline_s,
+            hold_s=None if resume and not _has_deadline() else target.deadline_s,
             # Each client takes two descriptors.
             clients_max=min(CLIENTS_MAX_DEFAULT, clients_possible() // 2),
+            resume=resume,
+            listen_tls=(lambda: certificate.context) if certificate else None,
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
+    if resume and tls and not certificate and _is_exposed(listen):
+        raise click.UsageError(
+            f"The nodes use TLS, but clients would send passwords and data to {listen} in plain "
+            "text. Give --listen-cert and --listen-key, or listen on loopback or a Unix socket."
+        )
+    if metrics is not None:
+        try:
+            split_address(metrics)
+        except ValueError:
+            raise click.UsageError(f"--metrics must be HOST:PORT, got {metrics!r}.") from None
     handler = logging.StreamHandler()
     handler.setFormatter(_Formatter(as_json=target.json))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     import uvloop  # Not installed on Windows, where the help must still load.
 
+    service = _Service(server, certificate, resume=resume, as_json=target.json)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(_serve(server, target))
+        runner.run(service.run(metrics))
 
 
-async def _serve(server: Gateway, target: Target) -> None:
-    stop = asyncio.Event()
-    for stopping in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(stopping, stop.set)
-    try:
-        await server.start()
-    except OSError as error:
-        # asyncio's message repeats the address.
-        number = None if isinstance(error, socket.gaierror) else error.errno
-        reason = os.strerror(number) if number else error.strerror or error
-        failure = OSError(f"cannot listen on {server.address}: {reason}")
-        terminal.echo_error(failure, as_json_line=target.json)
-        in_use = error.errno == errno.EADDRINUSE
-        raise SystemExit(terminal.EXIT_IN_USE if in_use else terminal.EXIT_FAILED) from None
-    try:
-        if target.json:
-            terminal.echo_json({"url": server.url})
-        else:
-            click.echo(f"listening on {server.url}")
-        await stop.wait()
-    finally:
-        await server.close()
+def _has_deadline() -> bool:
+    """Whether --deadline was given, before or after the subcommand."""
+    context = click.get_current_context()
+    is_default = context.get_parameter_source("deadline") is click.core.ParameterSource.DEFAULT
+    return not is_default or "deadline" in (context.find_root().obj or {})
+
+
+def _is_exposed(listen: str) -> bool:
+    # The port may be 0, which is no valid address.
+    return "/" not in listen and not is_loopback(f"{listen.rpartition(':')[0]}:1")
+
+
+def _certificate(
+    cert: str | None, key: str | None, ca: str | None, *, resume: bool
+) -> ListenerTls | None:
+    options = {"--listen-cert": cert, "--listen-key": key, "--listen-ca": ca}
+    given = [name for name, path in options.items() if path is not None]
+    if not given:
+        return None
+    if not resume:
+        raise click.UsageError(f"{given[0]} needs --resume; without it, TLS passes through.")
+    for name in given:
+        # An unset shell variable must not turn a check off.
+        if not options[name]:
+            raise click.UsageError(f"{name} must name a file, got ''.")
+    if not (cert and key):
+        missing = [name for name in ("--listen-cert", "--listen-key") if name not in given]
+        raise click.UsageError(f"{given[0]} needs {' and '.join(missing)}.")
+    return ListenerTls(cert, key, ca)
+
+
+class _Service:
+    """Runs a gateway with its metrics port, its signals and its reports to systemd."""
+
+    def __init__(
+        self, server: Gateway, certificate: ListenerTls | None,
+        *, resume: bool, as_json: bool,
+    ) -> None:  # fmt: skip
+        self._server = server
+        self._certificate = certificate
+        self._resume = resume
+        self._as_json = as_json
+
+    async def run(self, metrics: str | None) -> None:
+        server, loop, stop = self._server, asyncio.get_running_loop(), asyncio.Event()
+        for stopping in (signal.SIGINT, signal.SIGTERM):
+            loop.add_signal_handler(stopping, stop.set)
+        # Elsewhere SIGHUP means that the terminal has closed, and ends the process.
+        if self._certificate or os.environ.get("NOTIFY_SOCKET"):
+            loop.add_signal_handler(signal.SIGHUP, lambda: self._reload(at_once=True))
+        async with contextlib.AsyncExitStack() as stack:
+            if metrics is not None:
+                from raftkv.admin.gateway_port import GatewayPort  # Slow to import.
+
+                port = GatewayPort(metrics, server, self._certificate, _Events())
+                with self._listening_on(metrics):
+                    await port.start()
+                stack.callback(port.close)
+            with self._listening_on(server.address):
+                await stack.enter_async_context(server)
+            if self._as_json:
+                terminal.echo_json({"url": server.url})
+            else:
+                click.echo(f"listening on {server.url}")
+            if self._resume:
+                stack.callback(asyncio.create_task(self._log_readiness()).cancel)
+            if self._certificate:
+                stack.callback(asyncio.create_task(self._keep_reloading()).cancel)
+            notifier = Notifier(os.environ, _Events())
+            notifier.serving(self._state)
+            await stop.wait()
+            notifier.stopping()
+
+    @contextlib.contextmanager
+    def _listening_on(self, address: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            # asyncio's message repeats the address.
+            number = None if isinstance(error, socket.gaierror) else error.errno
+            reason = os.strerror(number) if number else error.strerror or error
+            failure = OSError(f"cannot listen on {address}: {reason}")
+            terminal.echo_error(failure, as_json_line=self._as_json)
+            in_use = error.errno == errno.EADDRINUSE
+            raise SystemExit(terminal.EXIT_IN_USE if in_use else terminal.EXIT_FAILED) from None
+
+    def _state(self) -> str:
+        reason = self._server.unready_reason
+        return f"not ready: {reason}" if reason else "ready"
+
+    async def _log_readiness(self) -> None:
+        """Log each change of state. `deploy.gateway_process` reads these lines."""
+        logged = ""
+        while True:
+            await asyncio.sleep(_READINESS_S)
+            if (state := self._state()) != logged:
+                _log.info("%s", state)
+                logged = state
+
+    async def _keep_reloading(self) -> None:
+        while True:
+            self._reload()
+            await asyncio.sleep(_RELOAD_S)
+
+    def _reload(self, *, at_once: bool = False) -> None:
+        if self._certificate is not None:
+            self._certificate.reload(at_once=at_once)
+            self._certificate.warn_of_expiry(int(datetime.now(UTC).timestamp()))
