@@ -112,11 +112,12 @@ function Sources({ top }: { top: Top }) {
       <Head names={["Client", "Commands/s", "Share", "In/s", "Out/s", "Connections"]} />
       <tbody>
         {top.sources.slice(0, SHOWN).map((one) => (
-          <tr key={JSON.stringify([one.host, one.user, one.name])}>
+          <tr key={JSON.stringify([one.host, one.user, one.name, one.gateway])}>
             <th scope="row">
               {one.name || one.host}
               <small>
                 {one.name && `${one.host}, `}user {one.user}, on {list(one.nodes)}
+                {one.gateway && `, through the gateway ${one.gateway}`}
               </small>
             </th>
             <td>

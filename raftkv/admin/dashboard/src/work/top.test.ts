@@ -16,6 +16,12 @@ const source = (name: string, commands: number) => ({ host: "10.0.0.7", name, us
 const key = (name: string | null, reads: number, db = 0) => ({ db, key: name, key_bytes: name?.length ?? 0, reads });
 
 describe("the busiest clients and keys", () => {
+  it("keep the clients of each gateway apart", () => {
+    const sources = [{ ...source("web", 2), gateway: "a:1" }, source("web", 1)];
+    const top = topOf(new Map([["n1", reply({ span_ms: 1000, sources })]]));
+    expect(top.sources.map((one) => one.gateway)).toEqual(["a:1", ""]);
+  });
+
   it("are added up over nodes that measured for different times", () => {
     const n1 = { span_ms: 1000, commands: 30, sources: [source("web", 20), source("cron", 10)], keys: [key("a", 5)] };
     const n2 = { span_ms: 2000, commands: 60, sources: [source("cron", 60)], keys: [key("a", 8), key("a", 40, 3)] };

@@ -4,11 +4,12 @@ import { plain } from "./channel";
 import type { Reply } from "./resp";
 import { type Binary, binaryOf, fieldsOf, itemsOf, numberOf, rawOf, textOf } from "./text";
 
-/** The connections with the same host, user and name. Figures are per second. */
+/** The connections with the same host, user, name and gateway. Figures are per second. */
 export interface Source {
   host: string;
   name: string;
   user: string;
+  gateway: string;
   nodes: string[];
   connections: number;
   commands: number;
@@ -63,8 +64,9 @@ export function topOf(replies: Map<string, Reply>): Top {
     total.commands += rate(top, "commands");
     for (const one of itemsOf(top.get("sources")).map(fieldsOf)) {
       const [host = "", name = "", user = ""] = ["host", "name", "user"].map((field) => textOf(one.get(field)));
-      const id = JSON.stringify([host, name, user]);
-      const source = sources.get(id) ?? { host, name, user, nodes: [], connections: 0, commands: 0, bytesIn: 0, bytesOut: 0 };
+      const gateway = textOf(one.get("gateway"));
+      const id = JSON.stringify([host, name, user, gateway]);
+      const source = sources.get(id) ?? { host, name, user, gateway, nodes: [], connections: 0, commands: 0, bytesIn: 0, bytesOut: 0 };
       sources.set(id, source);
       source.nodes.push(node);
       source.connections += numberOf(one.get("connections"));
