@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, cast
 
 # Limit: concurrent connections. A new one evicts the oldest.
 CONNECTIONS_MAX: Final = 16
@@ -45,9 +45,8 @@ class Exchange(asyncio.Protocol):
         self._request = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
-        self._connections.append(transport)
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass.
+        self._connections.append(self._transport)
         if len(self._connections) > CONNECTIONS_MAX:
             self._connections.pop(0).abort()
 
