@@ -1,7 +1,8 @@
 """`LocalCluster`: real nodes for the tests of other programs; see docs/howto/testing.md.
 
-A synchronous wrapper around `LabCluster`. The peer links and the gateway run on an event loop in a
-background thread, so the caller may use an event loop of its own or none.
+A synchronous wrapper around `LabCluster`. The peer links run on an event loop in a background
+thread, so the caller may use an event loop of its own or none. The gateways are processes, out of
+reach of whatever a test patches.
 
 Invariants: every wait has a deadline; no process or file outlives the cluster or its owner.
 """
@@ -21,13 +22,12 @@ from typing import Any, Self, TypeVar
 from urllib.parse import quote
 
 from raftkv import Client
-from raftkv.client.protocol import parse_login
 from raftkv.config.loader import load_config
-from raftkv.deploy.cluster_files import PASSWORD_NAME, RoleCounts, check_shared
+from raftkv.deploy.cluster_files import LOCAL_HOST, PASSWORD_NAME, RoleCounts, check_shared
+from raftkv.deploy.gateway_process import GatewayProcess
 from raftkv.deploy.processes import node_environment
 from raftkv.errors import ConfigError, RaftKvError, RequestError
 from raftkv.file_writing import create_file
-from raftkv.gateway.server import Gateway
 from raftkv.lab.cluster import LabCluster, LabNode
 
 __all__ = ["LocalCluster", "LocalClusterError"]
@@ -118,6 +118,9 @@ class LocalCluster:
         self._running: LabCluster | None = None
         self._cleanup = contextlib.ExitStack()
         self._owner_pid: int | None = None
+        self._starting = threading.Lock()
+        self._resuming: GatewayProcess | None = None
+        self._gateway_address = self._resuming_address = ""
 
     def __enter__(self) -> Self:
         if self._running is not None:
@@ -131,7 +134,7 @@ class LocalCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._running = None
+        self._running, self._resuming, self._resuming_address = None, None, ""
         # A forked child lacks the background thread, and the nodes belong to its parent.
         if os.getpid() == self._owner_pid:
             self._cleanup.close()
@@ -141,8 +144,24 @@ class LocalCluster:
     @property
     def url(self) -> str:
         """A `redis://` URL that works as long as a majority of the nodes is available."""
-        lab = self._lab
-        address = lab.clients[0] if self._count == 1 else self._gateway.address
+        return self._url_of(self._lab.clients[0] if self._count == 1 else self._gateway_address)
+
+    @property
+    def resuming_url(self) -> str:
+        """Like `url`, but connections survive a failover, and each request is executed once.
+
+        The first use starts a `raftkv gateway --resume`.
+        """
+        with self._starting:
+            if not self._resuming_address:
+                if self._running is not None and os.getpid() != self._owner_pid:
+                    raise LocalClusterError("read `resuming_url` once before the process forks")
+                self._resuming = self._resuming or self._spawn_gateway("resuming", "--resume")
+                self._resuming_address = self._await_resuming(self._resuming)
+        return self._url_of(self._resuming_address)
+
+    def _url_of(self, address: str) -> str:
+        _ = self._lab  # Raises unless the cluster is running.
         login = "" if self._password is None else f"default:{quote(self._password, safe='')}@"
         return f"redis://{login}{address}"
 
@@ -219,7 +238,7 @@ class LocalCluster:
     def reset(self) -> None:
         """End all faults and remove all data, scripts, users, leases and changed settings.
 
-        `url` stays the same. If flushing is not enough, the nodes restart with empty directories.
+        The URLs stay the same. If flushing is not enough, the nodes restart with empty directories.
         """
         lab = self._lab
         if all(node.can_respond() and not lab.links.is_cut_off(node.id) for node in lab.nodes):
@@ -233,6 +252,11 @@ class LocalCluster:
             node.wipe()
         self._call(lab.links.restore)
         self.restart()
+        if (gateway := self._resuming) is not None:
+            # What it last reported was about the previous cluster.
+            gateway.kill()
+            gateway.spawn()
+            self._await_resuming(gateway)
 
     # ------------------------------------------------------------------- starting
 
@@ -254,12 +278,42 @@ class LocalCluster:
                 lab.clients, deadline_s=_REQUEST_S_MAX, exactly_once=False, password=self._password
             )
         )
+        gateway = self._spawn_gateway("gateway") if self._count > 1 else None
         self.restart()
         self._pristine = self._wait_for("the nodes did not serve requests", self._try_to_inspect)
-        if self._count > 1:
-            self._gateway = Gateway(lab.clients, login=parse_login((), None, self._password))
-            self._await(self._gateway.start())
-            self._cleanup.callback(lambda: self._await(self._gateway.close()))
+        if gateway is not None:
+            self._gateway_address = self._await_gateway(gateway, gateway.bound_address)
+
+    def _spawn_gateway(self, name: str, *options: str) -> GatewayProcess:
+        lab = self._lab
+        # The resuming one must find its port free again after a reset. There is no page here.
+        listen = f"{LOCAL_HOST}:{lab.page_port if options else 0}"
+        gateway = GatewayProcess(
+            name, lab.directory, ["--nodes", ",".join(lab.clients), "--listen", listen, *options]
+        )
+        if self._password is not None:
+            gateway.login = {"RAFTKV_PASSWORD": self._password}
+        self._cleanup.callback(gateway.kill)
+        gateway.spawn()
+        return gateway
+
+    def _await_resuming(self, gateway: GatewayProcess) -> str:
+        """Return the gateway's address once it resumes connections, or no leader is possible."""
+
+        def address() -> str:
+            is_due = self._has_majority() and gateway.unready_reason()
+            return "" if is_due else gateway.bound_address()
+
+        return self._await_gateway(gateway, address)
+
+    def _await_gateway(self, gateway: GatewayProcess, address: Callable[[], str]) -> str:
+        end_s = _real_time_s() + self._timeout_s
+        while not (found := address()):
+            if not gateway.is_running or _real_time_s() > end_s:
+                said = "; ".join(gateway.last_log_lines(3)) or "no output"
+                raise LocalClusterError(f"the gateway did not become ready ({said})")
+            time.sleep(_POLL_S)
+        return found
 
     def _await(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
@@ -298,7 +352,7 @@ class LocalCluster:
     def _wait_for(self, problem: str, look: Callable[[], T | None]) -> T:
         """Poll the nodes' statuses until `look` returns a truthy value, and return that value."""
         lab = self._lab
-        end_s = time.monotonic() + self._timeout_s
+        end_s = _real_time_s() + self._timeout_s
         while not lab.failure:
             states = []
             for node in lab.nodes:
@@ -307,7 +361,7 @@ class LocalCluster:
                 states.append(f"{node.id}: {(status and status.error) or node.role}")
             if found := look():
                 return found
-            if time.monotonic() > end_s:
+            if _real_time_s() > end_s:
                 raise LocalClusterError(
                     f"{problem} within {self._timeout_s:g} s ({'; '.join(states)})"
                 )
@@ -388,9 +442,19 @@ def _with_presets(nodes: int, settings: Sequence[str]) -> list[str]:
     return [*presets, *given]
 
 
+def _real_time_s() -> float:
+    """Return monotonic seconds, even while a library such as freezegun patches `time.monotonic`."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
+
+
+class _RealTimeLoop(asyncio.SelectorEventLoop):
+    def time(self) -> float:
+        return _real_time_s()
+
+
 @contextlib.contextmanager
 def _background_loop() -> Iterator[asyncio.AbstractEventLoop]:
-    loop = asyncio.new_event_loop()
+    loop = _RealTimeLoop()
     thread = threading.Thread(target=loop.run_forever, name="raftkv-testing", daemon=True)
     thread.start()
     try:

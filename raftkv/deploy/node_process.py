@@ -98,14 +98,17 @@ class NodeProcess:
             overrides: `section.key=value` arguments for `--set`.
         """
         assert not self.is_running
-        arguments = ["start", "--config", str(self.config)]
-        for override in overrides:
-            arguments += ["--set", override]
         self.log_start = self.log.stat().st_size if self.log.exists() else 0
-        self.process = self._launch(arguments)
+        self.process = self._launch(self._arguments(overrides))
         self._is_paused = False
         if self.is_detached:
             save_record(self.pid_file, ProcessRecord(self.pid, identity_of(self.pid)))
+
+    def _arguments(self, overrides: Sequence[str], /) -> list[str]:
+        arguments = ["start", "--config", str(self.config)]
+        for override in overrides:
+            arguments += ["--set", override]
+        return arguments
 
     def _launch(self, arguments: Sequence[str]) -> Process:
         with self.log.open("ab") as log:

@@ -342,14 +342,14 @@ def sweep_abandoned() -> list[Path]:
 
 
 def remove_if_abandoned(directory: Path) -> bool:
-    """If a lab's owner process is gone, kill its nodes, delete its directory and return True."""
+    """If a lab's owner process is gone, kill the others, delete its directory and return True."""
     try:
         if directory.is_symlink() or directory.lstat().st_uid != os.getuid():
             return False
         owner = load_record(directory / _OWNER_FILE)
         if owner is None or owner.is_alive():
             return False
-        records = [load_record(path) for path in directory.glob("n*.pid")]
+        records = [load_record(path) for path in directory.glob("*.pid")]
         nodes = [record for record in records if record is not None and record.kill()]
     except OSError:
         return False

@@ -36,7 +36,7 @@ def eventually(url, *command):
 
 
 def processes_of(directory):
-    return [load_record(path) for path in directory.glob("n*.pid")]
+    return [load_record(path) for path in directory.glob("*.pid") if path.stem != "lab"]
 
 
 def test_one_node_is_small_and_leaves_nothing_behind():
@@ -116,6 +116,36 @@ def test_the_url_survives_every_fault_and_the_loss_of_each_node():
         assert eventually(url, "DBSIZE") == 0
 
 
+def test_both_urls_survive_a_failover_while_the_clock_is_frozen(monkeypatch):
+    with LocalCluster(password="secret") as cluster:
+        with monkeypatch.context() as frozen:
+            frozen.setattr(time, "monotonic", lambda: 2e9)  # As freezegun does.
+            with redis.from_url(cluster.resuming_url, socket_timeout=WAIT_S) as store:
+                store.client_setname("kept")
+                assert store.incr("visits") == 1
+                cluster.kill_leader()
+                assert (store.incr("visits"), store.client_getname()) == (2, "kept")
+            with redis.from_url(cluster.url, socket_timeout=WAIT_S) as store:
+                assert store.get("visits") == b"2"
+            cluster.restart()
+        cluster.restart(*cluster.addresses)
+        processes = processes_of(cluster.directory)
+    assert [process.is_alive() for process in processes] == [False] * 5
+
+
+def test_the_resuming_url_of_one_node_survives_a_reset_and_a_restart(monkeypatch):
+    monkeypatch.setenv("RAFTKV_CACERT", "ignored.pem")
+    with LocalCluster(nodes=1) as cluster:
+        cluster.kill("n1")
+        url = cluster.resuming_url
+        cluster.reset()
+        with redis.from_url(url, socket_timeout=WAIT_S) as store:
+            store.client_setname("kept")
+            assert store.incr("visits") == 1
+            cluster.restart("n1")
+            assert (store.incr("visits"), store.client_getname()) == (2, "kept")
+
+
 def test_reset_removes_whatever_a_test_left():
     with LocalCluster(nodes=1) as cluster, redis.from_url(f"{cluster.url}/3") as store:
         (process,) = processes_of(cluster.directory)
@@ -167,20 +197,21 @@ import json, sys
 from raftkv.testing import LocalCluster
 
 with LocalCluster() as cluster:
+    cluster.resuming_url
     cluster.pause("n2")
     print(json.dumps(str(cluster.directory)), flush=True)
     sys.stdin.read()
 """
 
 
-def test_nodes_end_with_their_killed_owner_even_if_frozen(tmp_path):
+def test_nodes_and_gateways_end_with_their_killed_owner_even_if_frozen(tmp_path):
     with subprocess.Popen(
         [sys.executable, "-c", OWNER], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
         env={**os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path)},
     ) as owner:  # fmt: skip
         directory = Path(json.loads(owner.stdout.readline()))
         processes = processes_of(directory)
-        assert [process.is_alive() for process in processes] == [True] * 3
+        assert [process.is_alive() for process in processes] == [True] * 5
         owner.kill()
         end_s = time.monotonic() + WAIT_S
         while directory.exists() or any(process.is_alive() for process in processes):
