@@ -10,6 +10,7 @@ one. Each node runs in its own session, so Ctrl-C reaches only the command.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
@@ -29,6 +30,7 @@ from raftkv.deploy.cluster_files import (
     local_members,
     write_cluster,
 )
+from raftkv.deploy.gateway_process import GatewayProcess
 from raftkv.deploy.node_process import NodeProcess
 from raftkv.deploy.ports import is_free
 from raftkv.deploy.processes import ProcessRecord, identity_of, load_record
@@ -44,6 +46,10 @@ STOP_S_MAX = 15.0
 _POLL_S = 0.05
 # Holds the current `--set` overrides, so that a restarted node gets them too.
 _OVERRIDES_FILE = "overrides.json"
+# Exists if the current run has a gateway.
+_GATEWAY_FILE = "gateway.port"
+_PASSWORD_FILE = "RAFTKV_PASSWORD_FILE"
+_LOGIN = ("RAFTKV_USER", "RAFTKV_PASSWORD", _PASSWORD_FILE)
 
 
 class ClusterDirectoryError(RaftKvError):
@@ -54,25 +60,16 @@ class InUseError(ClusterDirectoryError):
     """A port is taken, or the cluster is already running."""
 
 
-class LocalNode(NodeProcess):
-    """A node that may outlive the command that started it.
+class LocalProcess(NodeProcess):
+    """A process that may outlive the command that started it.
 
     Attributes:
-        client: Its client address.
         addresses: All addresses it listens on.
-        role: Its role according to its config.
         adopted: Set instead of `process` if another command has since restarted it.
     """
 
-    def __init__(
-        self, node_id: str, config: Path, client: str, addresses: tuple[str, ...],
-        role: MemberRole = MemberRole.VOTER,
-    ) -> None:  # fmt: skip
-        super().__init__(node_id, config.parent, Path(config.name))
-        self.client = client
-        self.addresses = addresses
-        self.role = role
-        self.adopted: ProcessRecord | None = None
+    addresses: tuple[str, ...] = ()
+    adopted: ProcessRecord | None = None
 
     def record(self) -> ProcessRecord | None:
         """Return the process in the node's pid file if it is still running, else None."""
@@ -97,12 +94,60 @@ class LocalNode(NodeProcess):
         return record is not None
 
 
+class LocalNode(LocalProcess):
+    """A node of the cluster.
+
+    Attributes:
+        client: Its client address.
+        role: Its role according to its config.
+        password_file: Its `security.password_file`.
+    """
+
+    def __init__(
+        self, node_id: str, config: Path, client: str, addresses: tuple[str, ...],
+        role: MemberRole = MemberRole.VOTER, password_file: str = "",
+    ) -> None:  # fmt: skip
+        super().__init__(node_id, config.parent, Path(config.name))
+        self.client = client
+        self.addresses = addresses
+        self.role = role
+        self.password_file = password_file
+
+
+class LocalGateway(GatewayProcess, LocalProcess):
+    """A resuming gateway on loopback, in front of the nodes' plain ports.
+
+    It logs in as the environment says, like any command, or else with the first password.
+    """
+
+    def __init__(self, directory: Path, nodes: Sequence[LocalNode], port: int) -> None:
+        listen, clients = f"{LOCAL_HOST}:{port}", ",".join(node.client for node in nodes)
+        super().__init__("gateway", directory, ["--resume", "--nodes", clients, "--listen", listen])
+        self.port = port
+        self.addresses = (listen,)
+        self.url = f"redis://{listen}"
+        self.login = {name: os.environ[name] for name in _LOGIN if os.environ.get(name)}
+        if _PASSWORD_FILE in self.login:
+            self.login[_PASSWORD_FILE] = os.path.abspath(self.login[_PASSWORD_FILE])
+        elif not self.login and nodes[0].password_file:
+            self.login[_PASSWORD_FILE] = nodes[0].password_file
+
+
 class ClusterDirectory:
     """A cluster on this machine, defined by the config files in one directory."""
 
     def __init__(self, directory: Path, nodes: Sequence[LocalNode]) -> None:
         self.directory = directory
         self.nodes = tuple(nodes)
+        self.gateway: LocalGateway | None = None
+        with contextlib.suppress(FileNotFoundError, ValueError):
+            port = int((directory / _GATEWAY_FILE).read_bytes())
+            self.gateway = LocalGateway(directory, nodes, port)
+
+    @property
+    def processes(self) -> tuple[LocalProcess, ...]:
+        """The gateway, if there is one, and the nodes."""
+        return (self.gateway, *self.nodes) if self.gateway else self.nodes
 
     @property
     def clients(self) -> str:
@@ -121,11 +166,11 @@ class ClusterDirectory:
         place = "" if is_default else f" --dir {shlex.quote(str(self.directory))}"
         return f"raftkv up --restart{place}"
 
-    def running(self) -> list[LocalNode]:
-        """Return the nodes whose recorded process is alive."""
-        return [node for node in self.nodes if node.record() is not None]
+    def running(self) -> list[LocalProcess]:
+        """Return the processes that are alive according to their pid files."""
+        return [one for one in self.processes if one.record() is not None]
 
-    def check_free(self) -> None:
+    def check_free(self, gateway_port: int | None = None) -> None:
         """Check that no node is running and all ports are free.
 
         Raises:
@@ -139,18 +184,19 @@ class ClusterDirectory:
                 if (record := node.record()) is not None
             )
             advice = f"`raftkv down --dir {self.directory}` stops it."
-            if len(running) < len(self.nodes):
+            if len(running) < len(self.processes):
                 advice += f" `{self.restart_command}` starts the other nodes again."
             raise InUseError(f"already running in {self.directory}: {names}. {advice}")
         _check_addresses(
             self.nodes, "Stop it, or choose other ports with --base-port and another --dir."
         )
+        _check_gateway_port(gateway_port, [one for node in self.nodes for one in node.addresses])
 
     def taken_client_addresses(self) -> list[str]:
         """Return the client addresses that are in use, each with its node id."""
         return [f"{node.client} ({node.id})" for node in self.nodes if not is_free(node.client)]
 
-    def start(self, overrides: Sequence[str] = ()) -> None:
+    def start(self, overrides: Sequence[str] = (), gateway_port: int | None = None) -> None:
         """Start every node with these `--set` overrides, without waiting for readiness."""
         from_environment = [
             f"{key}={os.environ[setting.environment_name]}"
@@ -159,38 +205,48 @@ class ClusterDirectory:
         ]
         text = json.dumps([*from_environment, *overrides])
         (self.directory / _OVERRIDES_FILE).write_text(text + "\n", encoding="utf-8")
-        for node in self.nodes:
-            node.spawn(*overrides)
+        self.gateway = None
+        (self.directory / _GATEWAY_FILE).unlink(missing_ok=True)
+        if gateway_port is not None:
+            self.gateway = LocalGateway(self.directory, self.nodes, gateway_port)
+            (self.directory / _GATEWAY_FILE).write_text(f"{gateway_port}\n", encoding="utf-8")
+        for one in self.processes:
+            one.spawn(*overrides)
 
-    def restart(self) -> list[LocalNode]:
+    def restart(self) -> list[LocalProcess]:
         """Restart the stopped nodes with the saved `--set` overrides, and return them.
 
         Raises:
             InUseError: A port of such a node is taken; no node was started.
             ClusterDirectoryError: The overrides cannot be read.
         """
-        stopped = [node for node in self.nodes if node.record() is None]
+        stopped = [one for one in self.processes if one.record() is None]
         _check_addresses(stopped, "If that is the node, started by hand, it is already running.")
         path = self.directory / _OVERRIDES_FILE
         try:
             overrides = json.loads(path.read_bytes()) if path.exists() else []
         except ValueError as error:
             raise ClusterDirectoryError(f"{path} is not valid JSON: {error}") from None
+        if self.gateway in stopped and self.gateway is not None:
+            # An override may name the password file.
+            current = open_cluster(self.directory, overrides)
+            if current is not None and current.gateway is not None:
+                self.gateway.login = current.gateway.login
         for node in stopped:
             node.spawn(*overrides)
         return stopped
 
-    def ended(self) -> list[tuple[LocalNode, int | None]]:
+    def ended(self) -> list[tuple[LocalProcess, int | None]]:
         """Return each exited node with its exit code, which is None if it was started elsewhere."""
-        return [(node, node.exit_code()) for node in self.nodes if node.has_ended()]
+        return [(node, node.exit_code()) for node in self.processes if node.has_ended()]
 
     def stop(
         self,
         *,
         stop_s_max: float = STOP_S_MAX,
-        killed: Callable[[LocalNode], None] = lambda node: None,
-    ) -> list[LocalNode]:
-        """Stop all running nodes concurrently.
+        killed: Callable[[LocalProcess], None] = lambda node: None,
+    ) -> list[LocalProcess]:
+        """Stop the running nodes and the gateway concurrently.
 
         Args:
             stop_s_max: Seconds after which a node that is still running is killed.
@@ -199,8 +255,8 @@ class ClusterDirectory:
         Returns:
             The nodes that were running.
         """
-        records = {node.id: node.record() or node.unrecorded() for node in self.nodes}
-        stopping = [node for node in self.nodes if records[node.id] is not None]
+        records = {node.id: node.record() or node.unrecorded() for node in self.processes}
+        stopping = [node for node in self.processes if records[node.id] is not None]
         for record in records.values():
             if record is not None:
                 record.terminate()
@@ -213,13 +269,14 @@ class ClusterDirectory:
                     killed(node)
                     end_s = float("inf")
                 time.sleep(_POLL_S)
-        for node in self.nodes:
+        for node in self.processes:
             node.pid_file.unlink(missing_ok=True)
         (self.directory / _OVERRIDES_FILE).unlink(missing_ok=True)
+        (self.directory / _GATEWAY_FILE).unlink(missing_ok=True)
         return stopping
 
 
-def _check_addresses(nodes: Sequence[LocalNode], advice: str) -> None:
+def _check_addresses(nodes: Sequence[LocalProcess], advice: str) -> None:
     taken = [
         f"{address} ({node.id})"
         for node in nodes
@@ -230,7 +287,19 @@ def _check_addresses(nodes: Sequence[LocalNode], advice: str) -> None:
         raise InUseError(f"in use by another program: {', '.join(taken)}. {advice}")
 
 
-def _is_running(node: LocalNode, record: ProcessRecord) -> bool:
+def _check_gateway_port(port: int | None, node_addresses: Sequence[str]) -> None:
+    if port is None:
+        return
+    if any(address.endswith(f":{port}") for address in node_addresses):
+        raise ClusterDirectoryError(f"--gateway {port} is a port of the nodes; choose another.")
+    if not is_free(f"{LOCAL_HOST}:{port}"):
+        raise InUseError(
+            f"in use by another program: {LOCAL_HOST}:{port}. "
+            "Stop it, or choose another port with --gateway."
+        )
+
+
+def _is_running(node: LocalProcess, record: ProcessRecord) -> bool:
     """Whether a process is still running; reaps it if it is our child and has exited."""
     if node.process is not None and node.process.pid == record.pid:
         return node.process.poll() is None
@@ -258,6 +327,7 @@ def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> ClusterDirec
                 client=config.listen.client,
                 addresses=(config.listen.client, config.listen.peer, config.listen.admin),
                 role=config.own_member.role,
+                password_file=config.security.password_file,
             )
         )
     return ClusterDirectory(directory, nodes) if nodes else None

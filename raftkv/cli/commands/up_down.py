@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import json
+import math
 import os
 import signal
 import sys
@@ -31,6 +32,7 @@ from raftkv.cli.commands.local_cluster import (
     ClusterDirectoryError,
     InUseError,
     LocalNode,
+    LocalProcess,
     make_cluster,
     open_cluster,
 )
@@ -54,6 +56,8 @@ from raftkv.errors import ConfigError
 # Generous, because the first election waits for all members and the machine may be busy.
 _READY_S_MAX = 30.0
 _REFRESH_S = 0.5
+# A gateway that is still not ready this long after the nodes is reported.
+_GATEWAY_S = 5.0
 _EXIT_MEANINGS = {
     0: "stopped as asked",
     2: "bad config",
@@ -105,6 +109,8 @@ def _exit_label(code: int) -> str:
 @click.option("--standalone", is_flag=True,
               help=f"{STANDALONE_HELP} Written to new files; overrides existing ones for this "
                    "run.")  # fmt: skip
+@click.option("--gateway", type=click.IntRange(1, 65535), metavar="PORT",
+              help="Also run a gateway, whose clients notice no failover.")  # fmt: skip
 @click.option("--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
               help="Override one setting on every node for this run; may be repeated.")  # fmt: skip
 @click.option(
@@ -120,6 +126,7 @@ def up(
     base_port: int | None,
     routing: str | None,
     standalone: bool,
+    gateway: int | None,
     overrides: tuple[str, ...],
     detach: bool,
     restart: bool,
@@ -130,7 +137,7 @@ def up(
     port is in use or the cluster already runs.
     """
     if restart:
-        if nodes or observers or witnesses or base_port or routing or standalone or overrides:
+        if any((nodes, observers, witnesses, base_port, routing, standalone, gateway, overrides)):
             raise click.UsageError(
                 "--restart keeps the settings of the running cluster, and takes only --dir"
             )
@@ -154,11 +161,11 @@ def up(
             standalone=standalone,
             overrides=overrides,
         )
-        cluster.check_free()
+        cluster.check_free(gateway)
     _set_profile_aside(cluster)
     with _stop_signals():
         try:
-            cluster.start(overrides)
+            cluster.start(overrides, gateway)
             count = count_of(len(cluster.nodes), "node")
             _say(f"Starting {count} in {cluster.directory}")
             view = _View(cluster)
@@ -306,7 +313,7 @@ def _stop(cluster: ClusterDirectory, *, failed: bool = False) -> None:
     raise SystemExit(terminal.EXIT_FAILED if failed else 0)
 
 
-def _report_killed(node: LocalNode) -> None:
+def _report_killed(node: LocalProcess) -> None:
     text = f"{node.id} did not stop in time and was killed"
     _say(click.style(text, fg="yellow"), err=True)
 
@@ -329,6 +336,8 @@ class _View:
         self._threads = ThreadPoolExecutor(max_workers=len(cluster.nodes))
         self._reported: set[str] = set()
         self._leader = ""
+        self.gateway_problem = ""
+        self._gateway_due_s = time.monotonic() + _GATEWAY_S
 
     def close(self) -> None:
         self._threads.shutdown(cancel_futures=True)
@@ -351,6 +360,21 @@ class _View:
                 self._leader = leader.node_id
                 term = f" in term {leader.term}" if leader.term else ""
                 say(f"{leader.node_id} leads{term} at {leader.address}")
+        self._check_gateway(say)
+
+    def _check_gateway(self, say: Reporter) -> None:
+        gateway = self.cluster.gateway
+        if gateway is None:
+            return
+        reason = "it has ended" if gateway.has_ended() else gateway.unready_reason()
+        self.gateway_problem = reason and f"the gateway is not ready: {reason}"
+        if not reason or not self.has_leader or gateway.has_ended():
+            self._gateway_due_s = time.monotonic() + _GATEWAY_S
+        elif time.monotonic() > self._gateway_due_s:
+            self._gateway_due_s = math.inf
+            say(click.style(self.gateway_problem, fg="yellow"))
+            say("  If it needs another login, set RAFTKV_USER and RAFTKV_PASSWORD_FILE for `up`.")
+            say(f"  Full log: {gateway.log}")
 
     def _ask(self, node: LocalNode) -> NodeStatus:
         status = self._client.node_status(node.client)
@@ -358,7 +382,7 @@ class _View:
             return _public_status(node) or status
         return status
 
-    def _report_exit(self, node: LocalNode, code: int | None, say: Reporter) -> None:
+    def _report_exit(self, node: LocalProcess, code: int | None, say: Reporter) -> None:
         colour = "green" if code == 0 else "red"
         meaning = "" if code is None else f" ({exit_meaning(code)})"
         say(click.style(f"{node.id} ended{meaning}", fg=colour))
@@ -374,8 +398,13 @@ class _View:
 
     @property
     def is_ready(self) -> bool:
-        """Whether a leader is elected and every node reports a leader."""
-        return self.has_leader and all(status.leader_id for status in self.statuses)
+        """Whether every node reports an elected leader, and the gateway resumes connections."""
+        is_led = self.has_leader and all(status.leader_id for status in self.statuses)
+        return is_led and not self.gateway_problem
+
+    @property
+    def has_nodes(self) -> bool:
+        return not all(node.has_ended() for node in self.cluster.nodes)
 
     def rows(self) -> list[list[terminal.Cell]]:
         """Return one table row per node, including its process."""
@@ -419,10 +448,11 @@ def _public_status(node: LocalNode) -> NodeStatus | None:
 def _hints(cluster: ClusterDirectory) -> list[str]:
     """Return suggested commands to try next."""
     first_port = cluster.nodes[0].client.rpartition(":")[2]
+    redis_options = f"-p {cluster.gateway.port}" if cluster.gateway else f"-c -p {first_port}"
     hints = [
         "raftkv set greeting hello",
         "raftkv cli",
-        f"redis-cli -c -p {first_port} GET greeting",
+        f"redis-cli {redis_options} GET greeting",
     ]
     is_named = os.environ.get(profile.VARIABLE, "") not in ("", profile.NONE)
     if is_named or not _has_default_ports(cluster):
@@ -436,12 +466,23 @@ def _await_leader(view: _View) -> str:
     with contextlib.closing(view):
         while not view.is_ready:
             view.refresh(_say)
-            if view.cluster.ended():
-                return "a node ended"
+            if ended := view.cluster.ended():
+                return (
+                    "the gateway ended" if ended[0][0] is view.cluster.gateway else "a node ended"
+                )
             if time.monotonic() > end_s:
+                if view.has_leader and view.gateway_problem:
+                    return view.gateway_problem
                 return f"no leader within {_READY_S_MAX:.0f} s"
             time.sleep(0.1)
     return ""
+
+
+def _announce(cluster: ClusterDirectory, say: Reporter) -> None:
+    say(f"Ready: {cluster.clients}")
+    if cluster.gateway:
+        say(f"URL:   {cluster.gateway.url}")
+    say(f"Watch: {cluster.page}")
 
 
 def _wait_until_ready(view: _View) -> None:
@@ -450,8 +491,7 @@ def _wait_until_ready(view: _View) -> None:
         terminal.echo_error(f"{failure}; stopping the others")
         view.cluster.stop(killed=_report_killed)
         raise SystemExit(terminal.EXIT_FAILED)
-    _say(f"Ready: {view.cluster.clients}")
-    _say(f"Watch: {view.cluster.page}")
+    _announce(view.cluster, _say)
     _say("Try:   " + "\n       ".join(_hints(view.cluster)))
     _say(f"Stop:  raftkv down --dir {view.cluster.directory}")
 
@@ -470,12 +510,11 @@ def _show_while_running(view: _View) -> None:
 
 def _show_lines(view: _View) -> None:
     ready = False
-    while len(view.cluster.ended()) < len(view.cluster.nodes):
+    while view.has_nodes:
         view.refresh(click.echo)
         if view.is_ready and not ready:
             ready = True
-            click.echo(f"Ready: {view.cluster.clients}")
-            click.echo(f"Watch: {view.cluster.page}")
+            _announce(view.cluster, click.echo)
         time.sleep(_REFRESH_S if ready else 0.1)
     view.refresh(click.echo)
 
@@ -487,7 +526,7 @@ def _show_live(view: _View) -> None:
 
     console = Console()
     with Live(console=console, refresh_per_second=8) as live:
-        while len(view.cluster.ended()) < len(view.cluster.nodes):
+        while view.has_nodes:
             view.refresh(lambda line: console.print(Text.from_ansi(line)))
             live.update(_panel(view))
             time.sleep(_REFRESH_S if view.has_leader else 0.1)
@@ -505,6 +544,10 @@ def _panel(view: _View) -> Any:
     )
     text, colour = findings.summary(view.statuses)
     lines = [Text(text, style=colour), Text("")]
+    if view.gateway_problem:
+        lines.insert(1, Text(view.gateway_problem, style="yellow"))
+    elif view.cluster.gateway:
+        lines += [Text(f"  For Redis clients: {view.cluster.gateway.url}", style="dim")]
     if view.has_leader:
         lines += [Text(f"  In a browser: {view.cluster.page}", style="dim")]
         lines += [Text("  In another shell:", style="dim")]

@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -20,7 +21,7 @@ from raftkv import Client
 from raftkv.deploy.ports import are_free, is_free
 from tests.support import waiting
 from tests.support.cli.process import WAIT_S, raftkv
-from tests.support.free_ports import free_base_port
+from tests.support.free_ports import free_base_port, free_port
 from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
@@ -225,6 +226,42 @@ def test_killed_nodes_are_started_again_with_the_settings_of_the_run(start, monk
     wait_until(lambda: "n1 ended" in up.lines)
     assert up.stop() == 0
     assert all(is_free(address) for address in up.nodes.split(","))
+
+
+def test_the_gateway_resumes_once_up_is_ready_and_is_managed_like_a_node(start, tmp_path):
+    port, password = free_port(), tmp_path / "password"
+    password.write_text("secret\n")
+    password.chmod(0o600)
+    up = start("--gateway", str(port), "--set", f"security.password_file={password}")
+    url = up.wait_for("URL:").split()[1]
+    with redis.from_url(url, password="secret", socket_timeout=WAIT_S) as store:
+        store.client_setname("kept")
+        os.kill(up.pid_of(up.wait_for(" leads").split()[0]), signal.SIGKILL)
+        assert (store.incr("visits"), store.client_getname()) == (1, "kept")
+    os.kill(up.pid_of("gateway"), signal.SIGKILL)
+    up.wait_for("gateway ended")
+    code, output, errors = raftkv("up", "--restart", "--dir", str(up.directory))
+    assert code == 0, output + errors
+    with redis.from_url(url, password="secret", socket_timeout=WAIT_S) as store:
+        assert store.incr("visits") == 2
+    assert up.stop() == 0
+    assert are_free([port])
+
+
+def test_a_detached_gateway_needs_a_free_port_and_stops_with_down(tmp_path):
+    base_port, port = free_base_port(), free_port()
+    up = ("up", "-d", "--nodes", "1", "--dir", str(tmp_path), "--base-port", str(base_port))
+    try:
+        assert raftkv(*up, "--gateway", str(base_port))[0] == 2
+        with socket.create_server(("127.0.0.1", port)):
+            code, _, errors = raftkv(*up, "--gateway", str(port))
+        assert (code, "another port with --gateway" in errors) == (4, True)
+        assert not list(tmp_path.glob("*.pid"))
+        assert f"URL:   redis://127.0.0.1:{port}" in raftkv(*up, "--gateway", str(port))[1]
+    finally:
+        _, output, _ = raftkv("down", "--dir", str(tmp_path))
+    assert output == "gateway stopped\nn1 stopped\n"
+    assert are_free([port])
 
 
 def test_detach_and_down(tmp_path: Path) -> None:
