@@ -26,6 +26,8 @@ import msgspec
 import raftkv
 from raftkv.cli.main import command as raftkv_command
 from raftkv.engine.messages import Message
+from raftkv.gateway.metrics import GATEWAY_METRICS
+from raftkv.gateway.statistics import CLOSE_REASONS, RELAY_REASONS
 from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, registry, transactions
 from raftkv.kv.catalog.table import Opcode
 from raftkv.lab.scenarios import SCENARIOS
@@ -162,6 +164,16 @@ def metrics() -> str:
     return table(("name", "labels", "meaning"), sorted((f"`{row[0]}`", *row[1:]) for row in rows))
 
 
+def gateway_metrics() -> str:
+    """List the gateway's metrics."""
+    rows = [(f"`raftkv_gateway_{name}`", meaning) for name, meaning in GATEWAY_METRICS.items()]
+    tables = [table(("name", "meaning"), rows)]
+    for kind, reasons in (("relayed", RELAY_REASONS), ("closed", CLOSE_REASONS)):
+        rows = [(f"`{reason}`", meaning) for reason, meaning in reasons.items()]
+        tables.append(table(("reason", f"a connection was {kind} because"), rows))
+    return "\n".join(tables)
+
+
 def metric_aliases() -> str:
     """List the counters that are also exported under their older names."""
     names = ", ".join(f"`raftkv_clients_{name}`" for name in sorted(CLIENT_ALIASES))
@@ -275,7 +287,7 @@ TABLES: dict[str, Callable[[], str]] = {
     make.__name__: make
     for make in (
         redis_commands, own_commands, unsupported_commands,
-        shared_options, command_line, metrics, metric_aliases,
+        shared_options, command_line, metrics, metric_aliases, gateway_metrics,
         opcodes, opcode_constants, raft_messages,
         state_report, client_arguments, client_methods, client_errors, lab_scenarios,
     )

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from raftkv.admin.recovery_probes import STALL_S
+from raftkv.cli.commands.gateway import gateway
 from tests.support.chaos import network
 from tests.support.cluster.processes import node_environment
 from tests.support.programs import report_absence
@@ -43,10 +44,19 @@ def test_the_manifests_pass_the_published_schemas(kubernetes, version):
         validator.validate(resources["StatefulSet", "raftkv"], version, strict=True)
 
 
+def test_the_sidecar_passes_the_schema_and_its_command_parses(kubernetes):
+    (manifest,) = kubernetes.documents("sidecar.yaml")
+    assert require("kubernetes_validate").validate(manifest, "1.29", strict=True) == "1.29"
+    (sidecar,) = manifest["spec"]["template"]["spec"]["initContainers"]
+    options = gateway.make_context("gateway", sidecar["command"][2:]).params
+    for probe in ("startupProbe", "livenessProbe"):
+        assert options["metrics"] == f"0.0.0.0:{sidecar[probe]['httpGet']['port']}"
+
+
 def test_the_kustomization_lists_every_manifest(kubernetes):
     (kustomization,) = kubernetes.documents("kustomization.yaml")
     names = {path.name for path in kubernetes.MANIFESTS.iterdir()}
-    others = {"kustomization.yaml", "backup-reader.yaml", "maintenance.yaml"}
+    others = {"kustomization.yaml", "backup-reader.yaml", "maintenance.yaml", "sidecar.yaml"}
     assert names - set(kustomization["resources"]) == others
 
 

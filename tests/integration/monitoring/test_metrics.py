@@ -39,7 +39,7 @@ def promtool(*arguments, given=""):
 
 
 def test_the_reference_lists_exactly_what_a_node_exports(scraped) -> None:
-    page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
+    page = (ROOT / "docs" / "reference" / "metrics.md").read_text().partition("## The gateway")[0]
     rows = dict(re.findall(r"^\| `(raftkv_\w+)` \|.*?\| (.*) \|$", page, re.MULTILINE))
     aliases = re.findall(r"`(raftkv_\w+)`", page.partition("generated: metric_aliases")[2])
     rows |= {name: f"Deprecated: use {name}_total" for name in aliases}
