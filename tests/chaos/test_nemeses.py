@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -17,6 +18,7 @@ import pytest
 from tests.chaos import failover
 from tests.support.chaos import network
 from tests.support.chaos.load import PLANTS
+from tests.support.programs import require_node_package
 
 pytestmark = pytest.mark.slow
 DIRECTORY = Path(__file__).resolve().parent
@@ -30,12 +32,12 @@ def _network() -> None:
         pytest.skip(problem)
 
 
-def run(name: str, tmp_path: Path, *options: str) -> tuple[int, str]:
+def run(name: str, tmp_path: Path, *options: str, limit_s: float = LIMIT_S) -> tuple[int, str]:
     """Run a script, always with the same dice; returns its exit code and its last line."""
     script = str(DIRECTORY / f"{name}.py")
     command = [sys.executable, script, "--dir", str(tmp_path), "--seed", "1", *options]
     done = subprocess.run(
-        command, capture_output=True, text=True, timeout=LIMIT_S, check=False,
+        command, capture_output=True, text=True, timeout=limit_s, check=False,
         env={key: value for key, value in os.environ.items() if not key.startswith("RAFTKV_")},
     )  # fmt: skip
     lines = done.stdout.strip().splitlines()
@@ -108,3 +110,20 @@ def test_a_power_cut_finds_what_a_weaker_sync_loses(tmp_path: Path) -> None:
     code, last = run("power_cut", tmp_path, *options, "--think-ms", "40", *settings)
     assert code == 1, last
     assert "the history is illegal" in last or "exited unexpectedly" in last
+
+
+@pytest.mark.parametrize("faults", [5, pytest.param(30, marks=pytest.mark.long)])
+def test_clients_of_a_resuming_gateway_notice_no_fault(faults: int, tmp_path: Path) -> None:
+    require_node_package("ioredis")
+    limit_s = LIMIT_S + 20 * faults
+    code, last = run("resumed_clients", tmp_path, "--faults", str(faults), limit_s=limit_s)
+    assert code == 0, last
+
+
+@pytest.mark.long
+def test_clients_of_a_plain_gateway_get_errors_and_lose_replies(tmp_path: Path) -> None:
+    require_node_package("ioredis")
+    options = ("--faults", "15", "--via", "gateway")
+    code, last = run("resumed_clients", tmp_path, *options, limit_s=4 * LIMIT_S)
+    assert code == 1
+    assert re.search(r" [1-9]\d* errors;.* [1-9]\d* lost.* history illegal", last), last

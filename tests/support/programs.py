@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 from typing import NoReturn
 
@@ -47,6 +48,19 @@ def require_release(version: str, directory: Path) -> Path:
     commit = RELEASES[version].commit
     require_commit(commit)
     return check_out(commit, directory)
+
+
+def require_node_package(name: str) -> None:
+    """Skip the test unless Node.js and this package are installed."""
+    if not has_node_package(name):
+        report_absence(name)
+
+
+def require_application(name: str) -> None:
+    """Skip the test unless the interpreter in `PYTHON_OF_APPS` can import this module."""
+    command = [os.environ.get("PYTHON_OF_APPS", sys.executable), "-c", f"import {name}"]
+    if subprocess.run(command, capture_output=True, check=False).returncode != 0:
+        report_absence(name)
 
 
 def report_absence(name: str) -> NoReturn:

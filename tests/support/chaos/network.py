@@ -2,7 +2,7 @@
 
 `enter` moves the process into private network and mount namespaces, as root or in a user namespace.
 The host sees none of it, and it disappears with the process. Each node gets a namespace with one
-link to a routing hub. Clients run in the hub, so they always reach every node.
+link to a routing hub. Clients run in the hub, so cuts do not affect them.
 
 * A cut silently drops the packets of one direction, by a policy rule of the hub (`from A to B
   blackhole`). Connections stay open and resume afterwards.
@@ -15,13 +15,14 @@ real addresses, which the first leader writes into the log.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, wraps
 from itertools import permutations
 from pathlib import Path
@@ -181,6 +182,16 @@ class PacketLinks(Links):
         gone = sorted(self._cut if directions is None else set(directions) & self._cut)
         self._ip(*(f"rule del {self._cut_rule(one)}" for one in gone))
         self._cut.difference_update(gone)
+
+    @contextlib.contextmanager
+    def silenced(self, node_id: str) -> Iterator[None]:
+        """Drop every packet that a node sends, to clients too."""
+        rule = ["ip", "-netns", node_id, "rule"]
+        subprocess.run([*rule, "add", "blackhole"], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run([*rule, "del", "blackhole"], check=True)
 
     def is_cut(self, direction: Direction) -> bool:
         """Whether every packet in a direction is dropped."""

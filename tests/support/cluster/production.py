@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import http.client
 import json
 import math
 import re
@@ -35,10 +36,12 @@ from tests.support.cluster.processes import (
     node_environment,
 )
 from tests.support.cluster.wire import Access, Endpoint
-from tests.support.free_ports import claim_ports
+from tests.support.free_ports import claim_ports, free_port
 from tests.support.repo import ROOT
 
-VIAS = ("leader", "follower", "gateway")
+# `resume` is a gateway with --resume.
+GATEWAYS = ("gateway", "resume")
+VIAS = ("leader", "follower", *GATEWAYS)
 _ROLES_POLL_S = 0.2
 
 
@@ -121,6 +124,7 @@ class ProductionCluster(Cluster):
         self.peer_secret = self.files / "peer.secret"
         self.app = Access(self.files / "ca.pem", "app", "APP_PASSWORD")
         self._has_users = False
+        self._gateways: dict[str, Endpoint] = {}
         self._environment = {} if profile.source == ROOT else {"PYTHONPATH": str(profile.source)}
         self._stack = contextlib.ExitStack()
         self._is_private = self.needs_links or profile.is_shaped
@@ -177,21 +181,26 @@ class ProductionCluster(Cluster):
             self._has_users = True
 
     def _add_users(self) -> None:
-        def accepts(line: str) -> bool:
+        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
+            self._set_user(line)
+        self.wait_until_converged()
+
+    def _set_user(self, line: str) -> None:
+        def accepts() -> bool:
             with contextlib.suppress(OSError):
                 return bool(self.wait_for_leader().call(*line.split()) == b"OK")
             return False
 
-        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
-            self.wait_until(lambda line=line: accepts(line), line)
-        self.wait_until_converged()
+        self.wait_until(accepts, line)
 
     # ------------------------------------------------------------ for applications
 
     def entry(self, via: str | ClusterNode) -> Endpoint:
         """Return the address for `app` of a node, or of one of `VIAS`."""
-        if via == "gateway":
-            return self._gateway
+        if via in GATEWAYS:
+            if via not in self._gateways:
+                self._gateways[via] = self._start_gateway(resume=via == "resume")
+            return self._gateways[via]
         if isinstance(via, str):
             leader = self.wait_for_leader()
             via = {"leader": leader, "follower": self.others(leader)[0]}[via]
@@ -202,8 +211,8 @@ class ProductionCluster(Cluster):
         """The addresses for `profile.via`; the list changes with the leader, but not its length."""
         if self.profile.via is None:
             return [self.entry(node) for node in self.nodes]
-        if self.profile.via == "gateway":
-            return [self._gateway]
+        if self.profile.via in GATEWAYS:
+            return [self.entry(self.profile.via)]
         entries = self._entries_under(self.wait_for_leader())
         closed = threading.Event()
         thread = threading.Thread(target=self._follow_leader, args=(entries, closed), daemon=True)
@@ -225,14 +234,32 @@ class ProductionCluster(Cluster):
                     term = status["term"]
                     entries[:] = self._entries_under(node)
 
-    @cached_property
-    def _gateway(self) -> Endpoint:
+    def gateway_counts(self) -> dict[str, int]:
+        """Return the counters of the resuming gateway that are not 0, such as `resumed`."""
+        if "resume" not in self._gateways:
+            return {}
+        with contextlib.closing(http.client.HTTPConnection(self._metrics, timeout=WAIT_S)) as port:
+            port.request("GET", "/metrics")
+            text = port.getresponse().read().decode()
+        found = re.findall(r'\nraftkv_gateway_(\w+)_total(?:{reason="(\w+)"})? ([1-9]\S*)', text)
+        return {f"{name} {reason}".strip(): int(float(count)) for name, reason, count in found}
+
+    def _start_gateway(self, *, resume: bool) -> Endpoint:
+        options: list[object] = []
+        if resume:
+            self._set_user("ACL SETUSER gateway +raft|gateway")
+            self._metrics = f"127.0.0.1:{free_port()}"
+            # A node's certificate also names 127.0.0.1.
+            own = self.files / "n1"
+            options = ["--resume", "--metrics", self._metrics, "--listen-cert", own / "node.pem",
+                       "--listen-key", own / "node-key.pem"]  # fmt: skip
         password = self.directory / "gateway-password"
         password.touch(0o600)
         password.write_text("GATEWAY_PASSWORD\n")
         process = self._spawn(
             "gateway", "--json", "--nodes", ",".join(self.addresses), "--listen", "127.0.0.1:0",
             "--cacert", self.app.cacert, "--user", "gateway", "--password-file", password,
+            *options,
         )  # fmt: skip
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
