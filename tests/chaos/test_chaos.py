@@ -12,6 +12,7 @@ import pytest
 from tests.chaos import (
     bit_rot,
     exactly_once,
+    job_queues,
     kill_storm,
     locks,
     lost_majority,
@@ -23,7 +24,12 @@ from tests.chaos import (
     wrong_clocks,
     year,
 )
-from tests.support.programs import require_commit
+from tests.support.programs import (
+    require_application,
+    require_commit,
+    require_node_package,
+    require_tool,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -73,6 +79,15 @@ def test_bit_rot(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 def test_exactly_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     # So few calls that none may raise.
     code = exactly_once.main(f"--dir {tmp_path} --duration 8 --calls 500 --kills 3".split())
+    assert_ok(code, capsys.readouterr().out)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("library", job_queues.LIBRARIES)
+def test_job_queues(library: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    require = {"sidekiq": require_tool, "rq": require_application, "bullmq": require_node_package}
+    require[library](library)
+    code = job_queues.main(f"--dir {tmp_path} --only {library} --seed 4500000".split())
     assert_ok(code, capsys.readouterr().out)
 
 

@@ -78,7 +78,7 @@ class Manual:
                 ["sh", "-c", command], cwd=self.directory, env=self.environment,
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
             )  # fmt: skip
-        self._stack.callback(_end, process)
+        self._stack.callback(end_group, process)
         return process
 
     def log(self, name):
@@ -141,7 +141,8 @@ class Manual:
         return leader is node
 
 
-def _end(process):
+def end_group(process):
+    """Kill a process that leads a session, with its children."""
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()

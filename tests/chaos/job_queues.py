@@ -1,0 +1,160 @@
+#!/usr/bin/env python3
+"""Checks that job queues behind `raftkv gateway --resume` run every job exactly once.
+
+    python tests/chaos/job_queues.py --kills 5 --seed 1 [--only sidekiq rq bullmq]
+
+The libraries log in as `app` over TLS, with timeouts and job locks of 60 seconds. Each round adds a
+backlog and kills the leader while the workers are in the middle of it. Jobs record their runs in a
+file. No worker may exit, and the library must count every job as finished, so that it would repeat
+none later. With `--via gateway`, which does not resume, the run should fail.
+
+Needs `sidekiq` on PATH, RQ in PYTHON_OF_APPS, and BullMQ in NODE_MODULES_OF_TESTS.
+
+Exit code 0: all promises held. 1: one was broken; data and logs are kept.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
+from tests.support.chaos.retries import ask_leader
+from tests.support.chaos.script import Script
+from tests.support.cluster.one_url import end_group
+from tests.support.cluster.processes import Cluster
+from tests.support.programs import node_path
+from tests.support.repo import ROOT
+
+
+class Library(NamedTuple):
+    """How to use one job queue.
+
+    Attributes:
+        producer: The command that adds a range of jobs.
+        workers: The command of each worker process.
+        backlog: Jobs for each round: a few seconds of work.
+        finished: The request for the library's own count of finished jobs.
+    """
+
+    producer: list[str | Path]
+    workers: list[list[str | Path]]
+    backlog: int
+    finished: tuple[str, str]
+
+
+_PROGRAMS = ROOT / "tests" / "support" / "chaos" / "jobs"
+_SIDEKIQ = _PROGRAMS / "sidekiq_jobs.rb"
+_RQ = [os.environ.get("PYTHON_OF_APPS", sys.executable), _PROGRAMS / "rq_jobs.py"]
+_BULLMQ = ["node", _PROGRAMS / "bullmq_jobs.js"]
+LIBRARIES = {
+    "sidekiq": Library(
+        ["ruby", _SIDEKIQ], [["sidekiq", "--require", _SIDEKIQ]], 4000, ("GET", "stat:processed")
+    ),
+    "rq": Library(_RQ, [_RQ] * 4, 100, ("ZCARD", "rq:finished:default")),
+    "bullmq": Library(_BULLMQ, [_BULLMQ] * 2, 1000, ("ZCARD", "bull:jobs:completed")),
+}
+
+
+class Application(contextlib.ExitStack):
+    """The processes of one library, which end with the `with` block."""
+
+    def __init__(self, cluster: Cluster, patience_s: float) -> None:
+        super().__init__()
+        self._directory = cluster.directory
+        self._environment = os.environ | node_path() | {"REDIS_URL": cluster.urls[0]}
+        self._patience_s = patience_s
+        self._runs = cluster.directory / "runs"
+        self._runs.touch()
+
+    def start(self, *command: object) -> subprocess.Popen[bytes]:
+        with (self._directory / "application.log").open("ab") as log:
+            process = subprocess.Popen(
+                list(map(str, command)), cwd=self._directory, env=self._environment,
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
+            )  # fmt: skip
+        self.callback(end_group, process)
+        return process
+
+    def runs(self) -> Counter[str]:
+        """Return how often each job has run."""
+        return Counter(self._runs.read_text().split())
+
+    def wait_for(self, count: Callable[[], int], goal: float) -> int:
+        """Return a count once it has reached the goal, or has stopped growing."""
+        last, changed_s = 0, time.monotonic()
+        while (now := count()) < goal and time.monotonic() - changed_s < self._patience_s:
+            if now != last:
+                last, changed_s = now, time.monotonic()
+            time.sleep(0.05)
+        return now
+
+
+def work_through_kills(script: Script, cluster: Cluster, library: Library) -> tuple[bool, str]:
+    """Return whether every job ran exactly once, and the figures."""
+    jobs = kills = 0
+    with Application(cluster, script.arguments.patience) as application:
+        workers = [application.start(*command) for command in library.workers]
+        producers = []
+        while kills < script.arguments.kills:
+            leader = cluster.wait_for_leader()
+            goal = jobs + library.backlog * script.random.uniform(0.1, 0.5)
+            producers.append(application.start(*library.producer, jobs, jobs + library.backlog))
+            jobs += library.backlog
+            if application.wait_for(lambda: len(application.runs()), goal) < goal:
+                break
+            leader.kill()
+            waiting = jobs - len(application.runs())
+            kills += waiting > 0
+            script.say(f"{cluster.directory.name}: kill {kills}, with {waiting} jobs waiting")
+            cluster.wait_for_leader(other_than=leader)
+            leader.start()
+            cluster.wait_until_caught_up(leader)
+        finished = application.wait_for(
+            lambda: int(ask_leader(cluster, [library.finished], at_once=1)[0] or 0), jobs
+        )
+        failed = sum(one.poll() is not None for one in workers)
+        failed += sum(one.wait(script.arguments.patience) != 0 for one in producers)
+    runs = application.runs()
+    lost, repeated = jobs - len(runs), runs.total() - len(runs)
+    return (kills, finished, lost, repeated, failed) == (script.arguments.kills, jobs, 0, 0, 0), (
+        f"{kills} kills, {jobs} jobs, {lost} never ran, {repeated} ran again, "
+        f"{finished} counted as finished, {failed} processes failed"
+    )
+
+
+def run(script: Script) -> str:
+    verdicts, lines = [], []
+    for name in script.arguments.only:
+        (directory := script.directory / name).mkdir()
+        with script.cluster(directory=directory) as cluster:
+            cluster.start()
+            is_ok, figures = work_through_kills(script, cluster, LIBRARIES[name])
+            script.say(f"{name}: gateway: {cluster.gateway_counts()}")
+        verdicts.append(is_ok)
+        lines.append(f"{name}: {figures}")
+        script.say(lines[-1])
+    assert all(verdicts), "; ".join(lines)
+    return "; ".join(lines)
+
+
+def main(arguments: list[str] | None = None) -> int:
+    script = Script(__doc__, default_duration_s=0.0)
+    script.parser.set_defaults(via="resume")
+    script.parser.add_argument("--only", nargs="+", choices=LIBRARIES, default=list(LIBRARIES))
+    script.add_number("--kills", 5, "for each library")
+    # Long enough for a library to recover a job whose lock has expired.
+    script.add_number("--patience", 130.0, "give up after this time without progress", "SECONDS")
+    return script.main(run, arguments)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
