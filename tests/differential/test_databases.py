@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from tests.support.cluster.wire import Wire, encode
-from tests.support.server.harness import Node
+from tests.support.differential.redis_process import RedisConnection
+from tests.support.differential.store_under_test import NodeUnderTest
 
 # Each `k` becomes a key, and each `d` a database.
 FORMS = (
@@ -25,13 +25,13 @@ CHOICES = {"k": ("a", "b", "c", "e"), "d": ("0", "1", "15")}
 @pytest.mark.parametrize("seed", range(3))
 def test_random_requests(redis_connection, seed):
     redis_connection.call(b"FLUSHALL")
-    chance, client = random.Random(seed), Node().client()
-    with Wire(redis_connection.address, error=str) as redis:
+    chance, call = random.Random(seed), NodeUnderTest().connect()
+    with RedisConnection(redis_connection.address) as redis:
         for number in range(2000):
             form = chance.choice(FORMS).split()
             words = [chance.choice(CHOICES.get(word, (word,))) for word in form]
             theirs = redis.call(*words)
-            ours = client.ask(encode(*words))
+            ours = call(*words)
             if words[0] == "KEYS":
                 ours, theirs = sorted(ours), sorted(theirs)
             assert ours == theirs, (number, words)

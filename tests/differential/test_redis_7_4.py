@@ -10,8 +10,6 @@ import re
 
 import pytest
 
-from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import Opcode
 from tests.support.cases import first_short
 from tests.support.differential.draw import Draw
 from tests.support.differential.pair import words
@@ -21,7 +19,6 @@ from tests.support.differential.run import both_protocols, compare
 from tests.support.differential.side_by_side import SideBySide
 from tests.support.differential.store_under_test import StoreUnderTest
 from tests.support.differential.streams import KEYS, stream_request
-from tests.support.kv.driver import apply
 from tests.support.programs import require_redis_7_4
 from tests.support.server.command_table import ALL
 from tests.tools.absent_commands import is_in_7_4, names
@@ -47,7 +44,7 @@ def check(request, server):
     """Return a function that sends one request to both sides and compares the replies."""
     ours = StoreUnderTest()
     ours.protocol = request.param
-    apply(ours.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+    ours.upgrade()
     server.pipeline([(b"FLUSHALL",), (b"HELLO", b"%d" % ours.protocol)])
 
     def check(*args):
@@ -118,7 +115,7 @@ def test_random_requests_on_the_other_types(is_later):
         pytest.skip("Redis 8 has changed some of these replies")
     with both_protocols(require_redis_7_4()) as plain:
         sides = WithEqualScores(plain.redis)
-        apply(sides.ours.store, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+        sides.ours.upgrade()
         outcome = compare(sides, 3000, 1)
     assert outcome.transactions > 0
     assert outcome.scripts > 0

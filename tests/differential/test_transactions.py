@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import re
-from io import BytesIO
-from typing import Any
 
 import pytest
 
-from tests.support.cluster.wire import encode
 from tests.support.differential.pair import words
 from tests.support.differential.redis_process import RedisConnection
-from tests.support.differential.replies import read_reply
-from tests.support.server.harness import Client, Node
+from tests.support.differential.store_under_test import NodeUnderTest
 
 # One test a line: what connections 1, 2, ... send, in order. Without a number it is 1.
 SCRIPTS = r"""
@@ -57,35 +53,13 @@ multi; set a 1; 2 get a; exec; 2 get a; 2 multi; set a 2; 2 get a; set a 3; 2 ex
 """
 
 
-class Side:
-    """Connections of ours to one node without sockets."""
-
-    def __init__(self, protocol: int) -> None:
-        self._node = Node()
-        self._protocol = protocol
-        self._clients: dict[str, Client] = {}
-
-    def call(self, name: str, *request: bytes) -> Any:
-        """Send one request on a connection and return its reply."""
-        if name not in self._clients:
-            self._clients[name] = self._node.client()
-            if self._protocol == 3:
-                self.call(name, b"HELLO", b"3")
-        client = self._clients[name]
-        client.send(encode(*request))
-        self._node.replica.turn()
-        reply = BytesIO(bytes(client.transport.written))
-        client.transport.written.clear()
-        return read_reply(reply)
-
-
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("script", SCRIPTS.strip().split("\n"))
 def test_connections_see_what_they_see_in_redis(
     redis_connection: RedisConnection, script: str, protocol: int
 ) -> None:
     redis_connection.call(b"FLUSHALL")
-    ours = Side(protocol)
+    node, ours = NodeUnderTest(), {}
     theirs: dict[str, RedisConnection] = {}
     try:
         for line in script.split(";"):
@@ -94,13 +68,15 @@ def test_connections_see_what_they_see_in_redis(
             name, request = found[1] or "1", words(found[2])
             if name not in theirs:
                 theirs[name] = RedisConnection(redis_connection.address)
+                ours[name] = node.connect()
                 if protocol == 3:
+                    ours[name](b"HELLO", b"3")
                     theirs[name].call(b"HELLO", b"3")
             expected = theirs[name].call(*request)
-            assert ours.call(name, *request) == expected, line
+            assert ours[name](*request) == expected, line
             if request == [b"reset"] and protocol == 3:
                 theirs[name].call(b"HELLO", b"3")
-                ours.call(name, b"HELLO", b"3")
+                ours[name](b"HELLO", b"3")
     finally:
         for connection in theirs.values():
             connection.close()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from io import BytesIO
 from random import Random
 from typing import Any
@@ -11,8 +11,10 @@ from typing import Any
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.kv.catalog.request_keys import qualify
 from raftkv.kv.catalog.result_keys import client_result
+from raftkv.kv.catalog.table import Opcode
 from raftkv.kv.lua.dry_run import has_script
 from raftkv.kv.store import KvStore
 from raftkv.resp.encoder import encode
@@ -21,8 +23,10 @@ from raftkv.server.command_table import Kind, check_allowed_in_transaction
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.ports import Command
 from raftkv.types import NullArray
+from tests.support.cluster import wire
 from tests.support.differential.replies import Failed, Simple, read_reply
-from tests.support.kv.driver import apply_scripts, scripting
+from tests.support.kv.driver import apply, apply_scripts, scripting
+from tests.support.server.harness import Node
 
 
 class StoreUnderTest:
@@ -36,6 +40,10 @@ class StoreUnderTest:
         self.database = 0
         self.seeds = Random(1)
         self.scripts = scripting(self.limits)
+
+    def upgrade(self) -> None:
+        """Move to the newest cluster version."""
+        apply(self.store, [(int(Opcode.SET_LEVEL), NEWEST)])
 
     def call(self, *arguments: bytes) -> Any:
         """Execute one request at the current wall time and return its reply."""
@@ -120,3 +128,23 @@ class StoreUnderTest:
             return spec.parse(arguments, self.limits)
         except CommandError as error:
             return error
+
+
+class NodeUnderTest:
+    """A whole node, for commands that depend on their connection."""
+
+    def __init__(self) -> None:
+        self._node = Node()
+
+    def connect(self) -> Callable[..., Any]:
+        """Return a function that sends one request on a new connection and returns its reply."""
+        client = self._node.client()
+
+        def call(*request: str | bytes) -> Any:
+            client.send(wire.encode(*request))
+            self._node.replica.turn()
+            reply = BytesIO(bytes(client.transport.written))
+            client.transport.written.clear()
+            return read_reply(reply)
+
+        return call
