@@ -72,6 +72,7 @@ class Callers:
         self._increment = increment
         self._ended = threading.Event()
         self._acknowledged_s: dict[str, list[float]] = {f"count:{n}": [] for n in range(count)}
+        self._spans_s: list[tuple[float, float]] = []
         self._threads = [
             threading.Thread(target=self._call, args=(key,), daemon=True)
             for key in self._acknowledged_s
@@ -89,11 +90,14 @@ class Callers:
 
     def _call(self, key: str) -> None:
         while not self._ended.wait(random.uniform(0, 2 * len(self._threads) / _WRITES_PER_S)):
+            begun_s = time.monotonic()
             try:
                 value = self._increment(key)
             except Exception as error:
                 self.errors.append(f"{key}: {error!r}")
                 continue
+            finally:
+                self._spans_s.append((begun_s, time.monotonic()))
             if key in self.counts and value != self.counts[key] + 1:
                 self.errors.append(f"{key} went from {self.counts[key]} to {value}")
             self.counts[key] = value
@@ -116,6 +120,10 @@ class Callers:
         """Return the longest time between any two acknowledgements that ended after a moment."""
         moments = sorted(one for times in self._acknowledged_s.values() for one in times)
         return max(after - before for before, after in pairwise(moments) if after > since_s)
+
+    def slowest_s(self, since_s: float) -> float:
+        """Return the duration of the slowest call that ended after a moment."""
+        return max(end_s - begun_s for begun_s, end_s in self._spans_s if end_s > since_s)
 
     def all_resumed_s(self, since_s: float) -> float:
         """Return the time from a moment until every caller had a write acknowledged."""

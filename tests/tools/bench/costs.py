@@ -234,6 +234,8 @@ class Benchmark:
             (one.name, OURS) if isinstance(one, Variant) else (OURS, one.name)
             for one in servers[1:]
         ]
+        if {"resume", "gateway"} <= set(options.variants):
+            pairs.append(("resume", "gateway"))
         tables = [*(_ratio_table(costs, *pair) for pair in pairs), _figure_table(costs)]
         return costs, "\n".join(tables)
 

@@ -71,11 +71,18 @@ def _add_bulk_s(entry: str) -> float:
     return float(subprocess.check_output(command, env=environment, timeout=rolling.PATIENCE_S))
 
 
+def _vias(cluster: ProductionCluster, options: argparse.Namespace) -> list[str]:
+    """Return the chosen entries, without those that the cluster's source tree lacks."""
+    command = cluster.profile.source / "raftkv" / "cli" / "commands" / "gateway.py"
+    can_resume = command.exists() and "--resume" in command.read_text()
+    return [via for via in VIAS if options.via in (None, via) and (can_resume or via != "resume")]
+
+
 def pipelines(cluster: ProductionCluster, options: argparse.Namespace) -> Iterator[Sample]:
     if not (has_bullmq := has_node_package("bullmq")):
         print("left out: BullMQ is not installed", file=sys.stderr)
     for _ in range(options.rounds):
-        for via in [options.via] if options.via else VIAS:
+        for via in _vias(cluster, options):
             with Wire(cluster.entry(via), timeout_s=rolling.PATIENCE_S) as wire:
                 for name, requests in PIPELINES.items():
                     yield _timed(f"{name}, {via}", partial(wire.pipeline, requests))
@@ -120,16 +127,31 @@ def _reconnecting_callers(
             wire.close()
 
 
+@contextlib.contextmanager
+def _steady_callers(
+    entry: str, cluster: ProductionCluster, count: int
+) -> Iterator[rolling.Callers]:
+    """Yield running callers that each have one connection, and never retry."""
+    with contextlib.ExitStack() as stack:
+        wires: dict[str, Wire] = defaultdict(lambda: stack.enter_context(Wire(entry)))
+        with rolling.Callers(
+            cluster, lambda key: int(wires[key].call("INCR", key)), count
+        ) as callers:
+            callers.wait_for_all()
+            yield callers
+
+
 def failover(cluster: ProductionCluster, options: argparse.Namespace) -> Iterator[Sample]:
     # Of the clients that connect to the leader, only ours would find the next one.
-    vias = [via for via in ("follower", "gateway") if options.via in (None, via)]
+    vias = [via for via in _vias(cluster, options) if via != "leader"]
     for via in [None, *vias] * options.rounds:
         # A node remembers the passwords that it has checked; a successor may have seen none.
         for node in cluster.followers():
             node.kill()
             node.start()
             cluster.wait_until_caught_up(node)
-        load = partial(_reconnecting_callers, cluster.entry(via)) if via else rolling.pooled_callers
+        plain = _steady_callers if via == "resume" else _reconnecting_callers
+        load = partial(plain, cluster.entry(via)) if via else rolling.pooled_callers
         with load(cluster, options.connections) as callers:
             leader = cluster.wait_for_leader()
             callers.errors.clear()
@@ -139,6 +161,7 @@ def failover(cluster: ProductionCluster, options: argparse.Namespace) -> Iterato
         name = f"`kill -9` of the leader, {via or 'our client'}"
         yield Sample(f"{name}: pause", callers.pause_s(killed_s), len(callers.errors))
         yield Sample(f"{name}: until all have written", callers.all_resumed_s(killed_s))
+        yield Sample(f"{name}: slowest request", callers.slowest_s(killed_s))
         cluster.heal()
 
 
@@ -162,6 +185,8 @@ PARTS = {part.__name__: part for part in (pipelines, failover, restarts)}
 
 
 def _cell(samples: list[Sample]) -> str:
+    if not samples:
+        return "-"
     times_ms = [one.seconds * 1000 for one in samples]
     text = f"{statistics.median(times_ms):,.0f}"
     if len(samples) > 1:
@@ -212,7 +237,9 @@ def main() -> None:
         f"`{profile}`; {options.connections} connections; restarts with {options.store_mb} MB and "
         f"{options.unions} unions.\n"
     )
-    rows = [[name, *map(_cell, columns.values())] for name, columns in found.items()]
+    rows = [
+        [name, *(_cell(columns[title]) for title in sources)] for name, columns in found.items()
+    ]
     print(report.table(["milliseconds: median (range)", *sources], rows))
 
 

@@ -75,11 +75,14 @@ class Encryption(Variant):
 class Gateway(Variant):
     """Clients connect through a gateway, whose processor time counts too."""
 
+    options: tuple[str, ...] = ()
+
     def start(self, directory: Path) -> None:
         super().start(directory)
         port = free_port()
         self._entry = f"127.0.0.1:{port}"
         words = ["gateway", "--nodes", ",".join(self.cluster.addresses), "--listen", self._entry]
+        words += self.options
         self._spawn([sys.executable, "-m", "raftkv", *words], directory / "gateway.log", port)
 
     def adapt(self, work: Work) -> Work | None:
@@ -87,6 +90,10 @@ class Gateway(Variant):
 
     def address_for(self, work: Work) -> str:
         return self._entry
+
+
+class ResumingGateway(Gateway):
+    options = ("--resume",)
 
 
 class Scripts(Variant):
@@ -108,6 +115,7 @@ def all_variants() -> list[Variant]:
         Acl("acl"),
         Encryption("encryption"),
         Gateway("gateway"),
+        ResumingGateway("resume"),
         Scripts("scripts"),
         Variant("lease", "reads.level=lease"),
         Variant("five-nodes", nodes=5),
