@@ -16,7 +16,7 @@ from raftkv.client._sync.connection import Connection, open_connection
 from raftkv.client.cluster_check import ASK_CLUSTER_ID, cluster_in, several_clusters
 from raftkv.client.protocol import Login, encode_arguments, encode_request, unreachable
 from raftkv.client.retry_policy import ExchangeStatus
-from raftkv.client.status import members_from_reply
+from raftkv.client.status import direct_address, members_from_reply
 from raftkv.engine.ready import KIND_CONFIGURATION
 from raftkv.errors import CommandError, ProtocolError, RequestError
 
@@ -240,9 +240,9 @@ class Nodes:
 
     def learn_members(self) -> None:
         """Replace the learned addresses with the current members, if the user may list them."""
-        with contextlib.suppress(ProtocolError, KeyError):
+        with contextlib.suppress(ProtocolError):
             members = members_from_reply(self._call("RAFT", "MEMBERS"))
-            listed = [str(member["client"]) for member in members]
+            listed = list(filter(None, map(direct_address, members)))
             current, *others = self.addresses
             kept = [one for one in others if one in self._given or one in listed]
             self.addresses = list(dict.fromkeys([current, *kept, *listed]))

@@ -129,3 +129,11 @@ def members_from_reply(reply: object) -> list[dict[str, Any]]:
     if not isinstance(reply, list):
         raise ProtocolError(f"unexpected reply type: {reply!r:.200}")
     return [to_mapping(member) for member in reply]
+
+
+def direct_address(member: Mapping[str, Any]) -> str:
+    """Return where to log in to a listed member; empty if the list came through a gateway.
+
+    A resuming gateway terminates TLS, so a client without TLS would expose its password there.
+    """
+    return "" if member.get("gateway") else str(member.get("client", ""))

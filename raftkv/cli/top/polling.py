@@ -14,7 +14,7 @@ from raftkv import Client
 from raftkv.cli.top.figures import Answer, fields_of, sample_of
 from raftkv.client.cluster_check import cluster_in, cluster_key, cluster_name, several_clusters
 from raftkv.client.retry_policy import Request
-from raftkv.client.status import members_from_reply, status_from_reply
+from raftkv.client.status import direct_address, members_from_reply, status_from_reply
 from raftkv.errors import CommandError, DefiniteError, NoLeaderError, RequestError
 
 # A node waits 2 s for a peer, and as long for a leader that could confirm a login.
@@ -73,7 +73,7 @@ class Poller:
                 if isinstance(members, RequestError):
                     raise members
             listed = [] if isinstance(members, RequestError) else members_from_reply(members)
-            addresses = {str(one.get("id")): str(one.get("client")) for one in listed}
+            addresses = {str(one.get("id")): direct_address(one) for one in listed}
             missing = [node for node in {**relayed, **addresses} if node not in answers]
 
             def ask(node: str) -> Answer:

@@ -128,6 +128,9 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
     # Clients take this address for the node to use, and a witness leads only to hand over.
     address = "" if leader is None or leader.is_witness else context.address_of(leader)
     witnesses = status.configuration.witnesses
+    if context.client.session.gateway:
+        # Clients log in at these addresses, which those of a gateway must not.
+        address, witnesses = "", ()
     return _status_fields(status, address) | {
         "raft_member_role": (
             MemberRole.WITNESS if context.is_witness else status.member_role

@@ -47,6 +47,8 @@ def handle_members(context: CommandContext, arguments: list[bytes]) -> object:
                 fields[b"match_index"] = peer.match_index
         fields[b"role"] = member.role.value.encode()
         fields[b"admitted"] = int(bool(member.disk_id))
+        if gateway := context.client.session.gateway:
+            fields[b"gateway"] = gateway.encode()
         members.append(fields)
     return members
 
@@ -115,6 +117,10 @@ def _require_leadership(context: CommandContext) -> None:
     """Raise an error that names the leader, unless it is this node."""
     if context.node.replica.is_leader:
         return
+    if context.client.session.gateway:
+        # The gateway takes the client's next connection to the leader.
+        context.client.quit()
+        raise CommandError("NOTAPPLIED not leader")
     leader = context.node.leader_tracker.leader
     if leader is None:
         raise CommandError(NO_LEADER)

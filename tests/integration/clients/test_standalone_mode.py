@@ -1,12 +1,15 @@
-"""raftkv's own client and commands, given one address of nodes in standalone mode."""
+"""raftkv's own client and commands, given one address that looks like a single Redis."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
 from raftkv import Client
 from tests.support.cli.runner import run_command
 from tests.support.cluster.fixtures import shared_cluster
+from tests.support.cluster.processes import node_environment
 from tests.support.cluster.stalls import STEADY
 
 pytestmark = pytest.mark.slow
@@ -28,6 +31,26 @@ def test_the_commands_reach_every_node(cluster, tmp_path):
     assert len(json.loads(command(address, "top", "--json"))["nodes"]) == 3
     command(address, "export", str(tmp_path / "keys.jsonl"))
     assert "greeting" in (tmp_path / "keys.jsonl").read_text()
+
+
+def test_the_client_and_the_commands_stay_with_a_resuming_gateway(cluster, tmp_path):
+    nodes = ",".join(cluster.addresses)
+    arguments = ["--json", "gateway", "--resume", "--nodes", nodes, "--listen", "127.0.0.1:0"]
+    with subprocess.Popen(
+        [sys.executable, "-m", "raftkv", *arguments], env=node_environment(), stdout=subprocess.PIPE
+    ) as gateway:
+        try:
+            address = json.loads(gateway.stdout.readline())["url"].removeprefix("redis://")
+            with Client(address) as client:
+                assert client.incr("visits") == 1
+                for _ in range(2):
+                    client.execute("RAFT", "TRANSFER")
+                assert client.incr("visits") == 2
+                assert client.addresses == (address,)
+            command(address, "backup", "create", str(tmp_path / "backup"))
+            assert len(json.loads(command(address, "top", "--json"))["nodes"]) == 3
+        finally:
+            gateway.kill()
 
 
 def test_a_script_sees_one_redis(cluster):

@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from raftkv.client.status import direct_address, members_from_reply
 from raftkv.types import MemberRole
 from tests.support.differential.redis_process import running_redis
 from tests.support.programs import require_redis_7_4
@@ -99,8 +100,16 @@ def test_hello_slots_is_cluster_slots_with_its_permission():
     assert entry[entry.index(b"client-info") + 1].endswith(b" lib-ver=")
 
 
-def test_no_node_is_named_to_the_client_of_a_gateway():
-    assert through_gateway(Node()).ask("HELLO SLOTS") == []
+def test_the_client_of_a_gateway_is_not_sent_to_a_node():
+    """Without TLS to the gateway, it would send its password in the clear to a TLS port."""
+    node = Node("n2", roles={"n3": MemberRole.WITNESS})
+    client = through_gateway(node)
+    assert client.ask("HELLO SLOTS") == []
+    assert b"127.0.0.1" not in client.ask("INFO raft")
+    for one, expected in ((client, ""), (node.client(), "127.0.0.1:7001")):
+        assert direct_address(members_from_reply(one.ask("RAFT MEMBERS"))[0]) == expected
+    assert client.ask("RAFT TRANSFER") == "NOTAPPLIED not leader"
+    assert client.transport.closed
 
 
 def test_the_clients_of_a_gateway_are_listed_and_killed_with_its_address():
