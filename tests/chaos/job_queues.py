@@ -121,13 +121,14 @@ def work_through_kills(script: Script, cluster: Cluster, library: Library) -> tu
         finished = application.wait_for(
             lambda: int(ask_leader(cluster, [library.finished], at_once=1)[0] or 0), jobs
         )
-        failed = sum(one.poll() is not None for one in workers)
-        failed += sum(one.wait(script.arguments.patience) != 0 for one in producers)
+        exited = sum(one.poll() is not None for one in workers)
+        failed = sum(one.wait(script.arguments.patience) != 0 for one in producers)
     runs = application.runs()
     lost, repeated = jobs - len(runs), runs.total() - len(runs)
-    return (kills, finished, lost, repeated, failed) == (script.arguments.kills, jobs, 0, 0, 0), (
+    is_complete = (kills, finished) == (script.arguments.kills, jobs)
+    return is_complete and not (lost or repeated or exited or failed), (
         f"{kills} kills, {jobs} jobs, {lost} never ran, {repeated} ran again, "
-        f"{finished} counted as finished, {failed} processes failed"
+        f"{finished} counted as finished, {exited} workers exited, {failed} producers failed"
     )
 
 
