@@ -247,7 +247,6 @@ class ProductionCluster(Cluster):
     def _start_gateway(self, *, resume: bool) -> Endpoint:
         options: list[object] = []
         if resume:
-            self._set_user("ACL SETUSER gateway +raft|gateway")
             self._metrics = f"127.0.0.1:{free_port()}"
             # A node's certificate also names 127.0.0.1.
             own = self.files / "n1"
