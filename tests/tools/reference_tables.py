@@ -28,7 +28,14 @@ from raftkv.cli.main import command as raftkv_command
 from raftkv.engine.messages import Message
 from raftkv.gateway.metrics import GATEWAY_METRICS
 from raftkv.gateway.statistics import CLOSE_REASONS, RELAY_REASONS
-from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, registry, transactions
+from raftkv.kv.apply import (
+    chunked_commands,
+    exactly_once,
+    forward_markers,
+    gateway_sessions,
+    registry,
+    transactions,
+)
 from raftkv.kv.catalog.table import Opcode
 from raftkv.lab.scenarios import SCENARIOS
 from raftkv.observe.health_watch import MEMORY_METRICS
@@ -193,7 +200,14 @@ def _operands(handler: object) -> str:
 def opcodes() -> str:
     """List the layouts of the commands in the log, which are the docstrings of their handlers."""
     handlers: dict[Opcode, object] = {Opcode.WHOLE: chunked_commands.whole_handler({})}
-    for family in (registry, transactions, exactly_once, chunked_commands, forward_markers):
+    for family in (
+        registry,
+        transactions,
+        exactly_once,
+        gateway_sessions,
+        chunked_commands,
+        forward_markers,
+    ):
         handlers.update(family.HANDLERS)
     handlers.update(registry.SLICED_HANDLERS)
     handlers[Opcode.ANSWER] = transactions._answer

@@ -14,9 +14,8 @@ from collections.abc import Coroutine, Iterator
 from pathlib import Path
 from typing import Any
 
-from raftkv.resp.gateway_frames import MARK
-
 from raftkv.gateway.server import Gateway
+from raftkv.resp.gateway_frames import MARK
 from tests.support.cluster.processes import WAIT_S, Cluster
 from tests.support.cluster.wire import encode, split_address
 from tests.support.free_ports import free_port

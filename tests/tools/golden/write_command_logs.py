@@ -23,6 +23,7 @@ from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.apply import chunked_commands
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.gateway_sessions import owner_for, session_field
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
@@ -321,9 +322,25 @@ def new_in_version_5():
     return log
 
 
+def gateway_sessions():
+    """Batches of a resuming gateway, which are fenced and replayed after a snapshot."""
+    log, owner = Log(), owner_for(7)
+    log.append([(int(Opcode.SESSION_OPEN), 120_000, owner)])
+    field, attempt = session_field(1, owner), session_field(1, owner, is_attempt=True)
+    requests = ("SET a 1", "SET b 2", "INCR a", "MGET a b", "SETRANGE big 1100000 x", "GETDEL big")
+    batch = [(int(Opcode.ONCE), field, n, 1, *log.parse(one)) for n, one in enumerate(requests, 1)]
+    pop = (int(Opcode.ONCE), attempt, 7, 1, *log.parse("BLPOP jobs 0", 3))
+    log.append([*batch, pop, log.parse("RPUSH jobs a b", 3), pop])
+    log.take_snapshot()
+    log.append([(int(Opcode.SESSION_FENCE), field, 1, 9)])
+    log.append([*batch, pop, (int(Opcode.ONCE), field, 8, 1, *log.parse("INCR a"))])
+    log.append([(int(Opcode.SESSION_FENCE), field, 7, 0), *batch])
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
-    new_in_version_4, new_in_version_5,
+    new_in_version_4, new_in_version_5, gateway_sessions,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -95,6 +95,13 @@ def test_a_snapshot_of_a_release_and_the_rest_of_its_log_give_the_same_state(lev
     assert snapshot_hash(store) == image_hash
 
 
+def test_the_sessions_of_gateways_keep_their_format():
+    entries, image_hash, (_, snapshot) = logs("5-gateway")
+    for store in (KvStore(), load_snapshot(snapshot)):
+        replay(store, entries)
+        assert snapshot_hash(store) == image_hash
+
+
 @pytest.mark.parametrize("level", COMMAND_LOGS)
 def test_the_logs_of_a_release_use_all_its_opcodes(level):
     used = set()

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from raftkv.kv.apply import chunked_commands, exactly_once, forward_markers, registry, transactions
+from raftkv.kv.apply import (
+    chunked_commands,
+    exactly_once,
+    forward_markers,
+    gateway_sessions,
+    registry,
+    transactions,
+)
 from raftkv.kv.catalog import opcodes
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands import mvcc_reads, ranges, scan
@@ -118,6 +125,7 @@ def test_every_opcode_has_exactly_one_handler() -> None:
         *sliced,
         *transactions.HANDLERS,
         *exactly_once.HANDLERS,
+        *gateway_sessions.HANDLERS,
         *chunked_commands.HANDLERS,
         *forward_markers.HANDLERS,
         Opcode.WHOLE,

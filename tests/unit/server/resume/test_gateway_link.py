@@ -1,6 +1,8 @@
 """The rules of docs/internals/gateway.md, on simulated nodes."""
 
+import ast
 import random
+from pathlib import Path
 
 import pytest
 
@@ -317,6 +319,18 @@ class TestLimits:
         client.link.send(data)
         client.receive()
         assert (client.replies()[0][:18], client.ended) == ("ERR Protocol error", frames.CLOSE)
+
+
+def test_the_frames_keep_their_format(cluster, client):
+    cluster.set_user("app", "~* +@all")
+    client.start()
+    path = Path(__file__).parents[3] / "golden" / "gateway-frames-v5.txt"
+    lines = [*map(ast.literal_eval, path.read_text().splitlines())]
+    for sent, expected in zip(lines[::2], lines[1::2], strict=True):
+        client.link.transport.written.clear()
+        client.link.send(sent)
+        cluster.sim.run(200)
+        assert client.link.transport.written == expected
 
 
 REQUESTS = [
