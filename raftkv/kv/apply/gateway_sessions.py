@@ -81,7 +81,9 @@ def is_from_gateway(command: Command) -> bool:
 def execute_numbered(keyspace: Keyspace, command: Command) -> object:
     """Execute the wrapped command at most once per session and number.
 
-    Operands: as in `execute_once`. An attempt that finds nothing leaves its number unused.
+    An attempt of a blocking command that finds nothing leaves its number unused.
+
+    Operands: session id, write number, lowest unfinished write number, opcode, argument, ...
     """
     field = command[1]
     if type(field) is not bytes or len(field) != _FIELD.size:
