@@ -11,6 +11,7 @@ both. The owner is a number that no user has, so no KV command can reach such a 
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
@@ -37,6 +38,7 @@ from raftkv.kv.catalog.opcodes import (
 from raftkv.kv.catalog.utf8 import utf8_result
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.guard import GUARD, uninterruptible
+from raftkv.kv.state.hot_loops import set_run
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.sessions import (
     FENCED,
@@ -53,6 +55,7 @@ from raftkv.types import NullArray
 _FIELD: Final = struct.Struct("<qQ?")
 _OWNER_BIT: Final = 1 << 62
 _ONCE: Final = int(Opcode.ONCE)
+_SET: Final = int(Opcode.SET)
 # A result of up to this size takes no more room than the error that would replace it.
 _ALWAYS_KEPT_BYTES: Final = 64
 # The other half is left to KV ONCE, which refuses writes when there is no room.
@@ -114,6 +117,32 @@ def execute_numbered(keyspace: Keyspace, command: Command) -> object:
         stored = utf8_result(result)  # As a snapshot will hold it.
     sessions.keep(session, number, stored, size_bytes if stored is result else size_of(stored))
     return result
+
+
+def numbered_set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
+    """Like `hot_loops.set_run`, for the plain SETs of one batch that have unused numbers."""
+    head = commands[first]
+    if len(head) != ONCE_HEAD + 3 or head[ONCE_HEAD] != _SET or not is_from_gateway(head):
+        return first
+    _, field, number, lowest = head[:ONCE_HEAD]
+    try:
+        session = _advance(keyspace, field, lowest, number)
+    except (CommandError, TypeError):
+        return first
+    if number < session.lowest:
+        return first
+
+    def unwrapped() -> Iterator[Command]:
+        answers = session.answers
+        for expected, position in enumerate(range(first, len(commands)), number):
+            command = commands[position]
+            if command[:ONCE_HEAD] != (_ONCE, field, expected, lowest) or expected in answers:
+                return
+            yield command[ONCE_HEAD:]
+
+    count = set_run(keyspace, unwrapped(), 0)
+    keyspace.system.sessions.keep_all(session, range(number, number + count), OK)
+    return first + count
 
 
 @uninterruptible

@@ -8,7 +8,7 @@ repeated here. tests/unit/kv/apply/test_fast_path.py compares the runs with the 
 from __future__ import annotations
 
 from binascii import crc_hqx
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -66,7 +66,7 @@ def mget(keyspace: Keyspace, command: Command) -> object:
     return values
 
 
-def set_run(keyspace: Keyspace, commands: Sequence[Command], first: int) -> int:
+def set_run(keyspace: Keyspace, commands: Iterable[Command], first: int) -> int:
     """Execute consecutive plain SETs from `first`; return the position of the next command.
 
     Equivalent to `strings.set_plain` for a key that is new, or a string with no deadline or lease.

@@ -234,6 +234,10 @@ class Sessions:
         if lowest <= first:
             return
         answers = session.answers
+        if 2 < len(answers) <= lowest - first and max(answers) < lowest:
+            answers.clear()
+            self.size_bytes -= session.size_bytes
+            session.size_bytes = 0
         numbers = (
             range(first, lowest)
             if lowest - first <= len(answers)
@@ -263,6 +267,13 @@ class Sessions:
         session.answers[number] = (result, size_bytes)
         session.size_bytes += size_bytes
         self.size_bytes += size_bytes
+
+    def keep_all(self, session: OnceSession, numbers: range, result: object) -> None:
+        """Like `keep`, for several writes with the same result."""
+        size_bytes = size_of(result) + RESULT_BASE_BYTES
+        session.answers.update(dict.fromkeys(numbers, (result, size_bytes)))
+        session.size_bytes += size_bytes * len(numbers)
+        self.size_bytes += size_bytes * len(numbers)
 
     def drop(self, session: OnceSession) -> None:
         """Remove a session and its results."""
