@@ -28,7 +28,7 @@ END_OF_INPUT: Final = 3  # the client sends no more, and may be gone
 REPLIES: Final = 10  # a part of the answer
 ANSWER: Final = 11  # its end; the first `count` requests have their replies
 RESTORED: Final = 12  # the connection has the state that the gateway sent
-CLOSE: Final = 13  # the client must be closed, after the replies in the body
+CLOSE: Final = 13  # close the client after these replies; `count` is 1 if its batch has ended
 
 # From the node, and back from the gateway on a later connection. It does not read their bodies.
 SETTINGS: Final = 20  # replaces the earlier settings; a restore ends with it

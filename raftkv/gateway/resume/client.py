@@ -182,7 +182,7 @@ class ResumedClient(asyncio.Protocol):
     def frame_received(self, kind: int, count: int, body: bytes) -> None:
         conversation = self._conversation
         if kind == frames.CLOSE:
-            self.write(conversation.last_replies(body))
+            self.write(conversation.last_replies(body, has_ended=count > 0))
             self.close("" if self._input_has_ended else "by_node")
         elif kind == frames.RELAY:
             conversation.receive(frames.ANSWER, 0, b"")

@@ -142,12 +142,17 @@ class Conversation:
         self.losses = 0
         self._terms.clear()
 
-    def last_replies(self, rest: bytes) -> bytes:
+    def last_replies(self, rest: bytes, *, has_ended: bool) -> bytes:
         """Return what the client gets when the node closes it.
 
         That is nothing for a batch in doubt: an error could deny a write that was executed.
         """
-        return b"" if self.batch and self.batch.is_in_doubt else self._take_replies(rest)
+        batch = self.batch
+        if batch is not None and batch.is_in_doubt:
+            return b""
+        replies = self._take_replies(rest)
+        # Otherwise each QUIT would cost a session.
+        return self._complete(batch, 0, replies) if batch is not None and has_ended else replies
 
     def link_lost(self, term: int) -> str:
         """Drop the incomplete answer; return why the client cannot be resumed, or ""."""

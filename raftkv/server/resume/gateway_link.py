@@ -320,7 +320,9 @@ class GatewayLink:
             return b""
         self._pipeline.quit()
         self.detach()
-        return b"".join(self._frame_of_replies(frames.CLOSE))
+        replies = self._pipeline.replies
+        has_ended = self._taken > 0 and not (replies.writes_pending or replies.reads_pending)
+        return b"".join(self._frame_of_replies(frames.CLOSE, has_ended))
 
     def detach(self) -> None:
         """Stop numbering requests, because the connection closes or is relayed from now on."""

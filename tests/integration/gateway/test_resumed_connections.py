@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import shutil
 import socket
+import struct
 import threading
 
 import pytest
@@ -129,9 +130,18 @@ def test_the_session_of_a_client_that_left_is_closed(node, served):
     before = len(node.call("KV", "SESSION", "LIST"))
     wire.send(b"BRPOP jobs 0\r\n")
     wait_until(lambda: blocked(node))
+    wire.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     wire.close()
     wait_until(lambda: len(node.call("KV", "SESSION", "LIST")) == before - 1)
     assert blocked(node) == 0
+
+
+def test_short_connections_share_sessions(node, served):
+    before = node.call("KV", "SESSION", "LIST")
+    for count in range(1, 21):
+        with Wire(served[0].address) as wire:
+            assert wire.pipeline([("INCR", "n"), ("QUIT",)]) == [count, b"OK"]
+    assert node.call("KV", "SESSION", "LIST") == before
 
 
 def test_the_session_of_a_blocked_client_is_renewed(node, served, monkeypatch):

@@ -62,7 +62,7 @@ class ResumedClient:
         data, transport.written = bytes(transport.written), bytearray()
         for kind, count, body in self._reader.read(data):
             if kind in (frames.CLOSE, frames.RELAY):
-                self._output += self.conversation.last_replies(body)
+                self._output += self.conversation.last_replies(body, has_ended=count > 0)
                 self.ended = kind
             elif kind != frames.RESTORED:
                 self._output += self.conversation.receive(kind, count, body)

@@ -322,7 +322,7 @@ class TestLimits:
 
 
 def test_the_frames_keep_their_format(cluster, client):
-    cluster.set_user("app", "~* +@all")
+    cluster.set_user("app", "~* &* +@all")
     client.start()
     path = Path(__file__).parents[3] / "golden" / "gateway-frames-v5.txt"
     lines = [*map(ast.literal_eval, path.read_text().splitlines())]
