@@ -123,6 +123,10 @@ def _remote_side(
     with Wire(node) as wire:
         flushes = [("FLUSHALL",), ("SCRIPT", "FLUSH"), ("FUNCTION", "FLUSH")]
         assert set(wire.pipeline(flushes)) == {b"OK"}
+    # The generator's own questions would be nine in ten of the gateway's requests.
+    monkeypatch.setattr(
+        side_by_side.SideBySide, "type_of", lambda sides, key: sides.their(b"TYPE", key).text
+    )
     with contextlib.ExitStack() as connections:
 
         def connect() -> RedisConnection:
