@@ -29,6 +29,8 @@ _THINK_S = 0.01
 _PIPELINE_LENGTHS = (*range(2, 30), 700)
 # The checker's states hold whole queues, so producers wait for consumers.
 _BACKLOG_MAX = 20
+# Keeps the readers of the stream ahead of its writers, so that they block.
+_ADD_SHARE = 0.5
 
 
 @dataclass
@@ -138,7 +140,7 @@ class Worker:
         return bool(element)
 
     def add(self) -> None:
-        if self._read("xlen", "stream") < 5 * _BACKLOG_MAX:
+        if self._read("xlen", "stream") < _BACKLOG_MAX and self._dice.random() < _ADD_SHARE:
             element = next(self._elements)
             number = _number_of(self._call("XADD", "stream", "*", "job", element))
             self._record("xadd", "stream", [number, element], f"{number}-0")
