@@ -194,7 +194,11 @@ class ClusterDirectory:
 
     def taken_client_addresses(self) -> list[str]:
         """Return the client addresses that are in use, each with its node id."""
-        return [f"{node.client} ({node.id})" for node in self.nodes if not is_free(node.client)]
+        return [
+            f"{node.client} ({node.id})"
+            for node in self.nodes
+            if node.client and not is_free(node.client)
+        ]
 
     def start(self, overrides: Sequence[str] = (), gateway_port: int | None = None) -> None:
         """Start every node with these `--set` overrides, without waiting for readiness."""
@@ -401,6 +405,11 @@ def make_cluster(
         cluster = open_cluster(directory, overrides)
         assert cluster is not None
         return cluster
+    if closed := [node.id for node in cluster.nodes if not node.client]:
+        raise ClusterDirectoryError(
+            f"`raftkv up` needs a plain client port, but {closed[0]} has no listen.client. "
+            "Set one, or run each node with `raftkv start`."
+        )
     count = len(cluster.nodes)
     first_port = split_address(cluster.nodes[0].client)[1]
     if nodes not in (None, count) or base_port not in (None, first_port):

@@ -367,13 +367,14 @@ class _View:
         if gateway is None:
             return
         reason = "it has ended" if gateway.has_ended() else gateway.unready_reason()
-        self.gateway_problem = reason and f"the gateway is not ready: {reason}"
+        self.gateway_problem = reason and f"the gateway is not ready: {reason.rstrip('.')}"
         if not reason or not self.has_leader or gateway.has_ended():
             self._gateway_due_s = time.monotonic() + _GATEWAY_S
         elif time.monotonic() > self._gateway_due_s:
             self._gateway_due_s = math.inf
             say(click.style(self.gateway_problem, fg="yellow"))
-            say("  If it needs another login, set RAFTKV_USER and RAFTKV_PASSWORD_FILE for `up`.")
+            if any(code in reason for code in ("NOAUTH", "NOPERM", "WRONGPASS")):
+                say("  To give it a login, set RAFTKV_USER and RAFTKV_PASSWORD_FILE for `up`.")
             say(f"  Full log: {gateway.log}")
 
     def _ask(self, node: LocalNode) -> NodeStatus:

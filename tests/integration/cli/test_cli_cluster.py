@@ -264,6 +264,17 @@ def test_a_detached_gateway_needs_a_free_port_and_stops_with_down(tmp_path):
     assert are_free([port])
 
 
+def test_up_refuses_nodes_with_only_a_tls_port(tmp_path):
+    port = free_base_port()
+    raftkv("init", "--nodes", "1", "--dir", str(tmp_path), "--base-port", str(port))
+    path = tmp_path / "node1.toml"
+    text = path.read_text().replace("\nclient = ", "\nclient_tls = ", 1)
+    path.write_text(f'{text}\n[tls]\ncert_file = "c"\nkey_file = "k"\n')
+    code, _, errors = raftkv("up", "-d", "--dir", str(tmp_path))
+    assert (code, "needs a plain client port" in errors) == (2, True), errors
+    assert raftkv("down", "--dir", str(tmp_path))[0] == 0
+
+
 def test_detach_and_down(tmp_path: Path) -> None:
     directory = str(tmp_path / "cluster")
     base_port = free_base_port()
