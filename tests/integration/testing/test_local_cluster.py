@@ -120,6 +120,7 @@ def test_both_urls_survive_a_failover_while_the_clock_is_frozen(monkeypatch):
     with LocalCluster(password="secret") as cluster:
         with monkeypatch.context() as frozen:
             frozen.setattr(time, "monotonic", lambda: 2e9)  # As freezegun does.
+            assert eventually(cluster.url, "PING")
             with redis.from_url(cluster.resuming_url, socket_timeout=WAIT_S) as store:
                 store.client_setname("kept")
                 assert store.incr("visits") == 1
