@@ -588,7 +588,7 @@ class _Search:
             self.offender = None
             if limit_us != FOREVER:
                 self.offender = next(
-                    one
-                    for position, one in enumerate(self.operations)
-                    if self._returns[position] == limit_us and not taken >> position & 1
+                    self.operations[position]
+                    for position in self._candidates(taken)[0]
+                    if self._returns[position] == limit_us
                 )
