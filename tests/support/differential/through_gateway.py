@@ -30,6 +30,11 @@ LEFT_OUT = (
     "test_lua_libraries.py",
     # These need other limits than the node's.
     "that_is_too_long",
+    # These expect the consumer groups of Redis 7.0, which only older cluster versions have.
+    # test_redis_7_4.py compares the current ones.
+    "test_stream_groups.py",
+    *(f"test_a_value_moves_there_and_back[{number}-stream]" for number in range(3)),
+    "test_old_encodings_mean_the_same[a stream",
     # This starts the run.
     "test_through_gateway.py",
 )
