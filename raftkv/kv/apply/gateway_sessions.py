@@ -51,9 +51,10 @@ from raftkv.kv.state.sessions import (
 )
 from raftkv.types import NullArray
 
-# The session id, its owner, and whether the command is an attempt of a blocking command.
-_FIELD: Final = struct.Struct("<qQ?")
-_OWNER_BIT: Final = 1 << 62
+# The session id, and whether the command is an attempt of a blocking command.
+_FIELD: Final = struct.Struct("<q?")
+# All gateways share it, so that sessions outlive a change of a gateway's user.
+GATEWAY_OWNER: Final = 1 << 62
 _ONCE: Final = int(Opcode.ONCE)
 _SET: Final = int(Opcode.SET)
 # A result of up to this size takes no more room than the error that would replace it.
@@ -68,13 +69,8 @@ _INSIDE: Final[dict[int, Handler]] = {
 _RECORDING_INSIDE: Final = recording(_INSIDE)
 
 
-def owner_for(user: int) -> int:
-    """Return the owner of the sessions of the gateways that log in as this user."""
-    return user | _OWNER_BIT
-
-
-def session_field(session_id: int, owner: int, *, is_attempt: bool = False) -> bytes:
-    return _FIELD.pack(session_id, owner, is_attempt)
+def session_field(session_id: int, *, is_attempt: bool = False) -> bytes:
+    return _FIELD.pack(session_id, is_attempt)
 
 
 def is_from_gateway(command: Command) -> bool:
@@ -170,7 +166,7 @@ def _advance(keyspace: Keyspace, field: bytes, first: int, last: int) -> OnceSes
     """Renew a session, and drop the results before the batch that begins at `first`.
 
     Raises:
-        CommandError: The session has expired, or has another owner.
+        CommandError: The session has expired, or is no gateway's.
     """
     if (
         type(first) is not int
@@ -178,10 +174,10 @@ def _advance(keyspace: Keyspace, field: bytes, first: int, last: int) -> OnceSes
         or not 0 <= last - first < WINDOW_NUMBERS_MAX
     ):
         raise TypeError("a logged batch has numbers outside a session's window")
-    session_id, owner, _ = _FIELD.unpack(field)
+    session_id, _ = _FIELD.unpack(field)
     sessions = keyspace.system.sessions
     session = sessions.find(session_id, keyspace.lease_time_ms)
-    if session is None or session.owner != owner:
+    if session is None or session.owner != GATEWAY_OWNER:
         raise CommandError(EXPIRED)
     sessions.renew(session, keyspace.lease_time_ms)
     if first > session.lowest:

@@ -27,14 +27,14 @@ def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
         return _connect(context, *operands)
     if not 0 < len(operands) <= 2 * BATCH_REQUESTS_MAX:
         raise CommandError(SYNTAX_ERROR)
-    numbers, sessions, user = [*map(_number, operands)], node.gateway_sessions, session.user_number
+    numbers, sessions = [*map(_number, operands)], node.gateway_sessions
     if action == b"OPEN" and len(numbers) == 1:
-        return DeferredResult(partial(sessions.open, user, min(numbers[0], BATCH_REQUESTS_MAX)))
+        return DeferredResult(partial(sessions.open, min(numbers[0], BATCH_REQUESTS_MAX)))
     if action == b"RENEW" and len(numbers) % 2 == 0:
         lowest_numbers = dict(zip(numbers[::2], numbers[1::2], strict=True))
-        return DeferredResult(partial(sessions.renew, user, lowest_numbers))
+        return DeferredResult(partial(sessions.renew, lowest_numbers))
     if action == b"CLOSE":
-        return DeferredResult(partial(sessions.close, user, numbers))
+        return DeferredResult(partial(sessions.close, numbers))
     raise CommandError(SYNTAX_ERROR)
 
 

@@ -51,11 +51,9 @@ class Numbering:
     def __init__(
         self,
         source: BatchSource,
-        owner: int,
         propose: Callable[[Sequence[Command], Completion], None],
     ) -> None:
         self.source = source
-        self._owner = owner
         self._propose = propose
         self.last_ids: dict[bytes, bytes] = {}
         # By id(request); the requests are kept so that their ids are not reused.
@@ -78,7 +76,7 @@ class Numbering:
 
     def fence(self, request_count: int, completion: Completion) -> None:
         """Stop all copies of the batch; complete with the positions that were executed."""
-        field = session_field(self._session_id, self._owner)
+        field = session_field(self._session_id)
         self._propose([(int(Opcode.SESSION_FENCE), field, self._first, request_count)], completion)
 
     def admit(self, requests: list[Request]) -> list[Request]:
@@ -98,7 +96,7 @@ class Numbering:
         if self._session_id:
             run, first = cast(Run, completion), self._first
             position = self._positions[id(run.requests[run.first])]
-            field, last = session_field(self._session_id, self._owner), first + self._last_write
+            field, last = session_field(self._session_id), first + self._last_write
             commands = [
                 (_ONCE, field, number, first) + command  # noqa: RUF005 (faster)
                 if number <= last or command[0] in WRITE_OPCODES
@@ -119,7 +117,7 @@ class Numbering:
             run.deadline_ms -= min(self._waited_ms, run.pop.timeout_ms - 1)
         if self._session_id and run.pop.command[0] in WRITE_OPCODES:
             position = self._positions[id(request)]
-            field = session_field(self._session_id, self._owner, is_attempt=True)
+            field = session_field(self._session_id, is_attempt=True)
             run.wrapper = (_ONCE, field, self._first + position, self._first)
             if self.owed:
                 run.is_replay = True

@@ -21,7 +21,6 @@ from typing import Final, Protocol
 import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
-from raftkv.kv.apply.gateway_sessions import owner_for
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.resp import gateway_frames as frames
@@ -81,7 +80,7 @@ class GatewayLink:
         headers = _ARGUMENT_HEADER_BYTES * limits.request_arguments_max
         self._reader = FrameReader(limits.request_bytes_max + headers + _SPARE_BYTES)
         self._state = ConnectionState(connection.session, connection.transaction)
-        numbering = Numbering(self, owner_for(gateway.user_number), pipeline.propose)
+        numbering = Numbering(self, pipeline.propose)
         pipeline.numbering, pipeline.propose = numbering, numbering.propose
         connection.set_hook(HookOrder.NUMBERING, numbering.admit)
         self.error: str | None = None

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv.kv.apply.exactly_once import session_of_user
-from raftkv.kv.apply.gateway_sessions import owner_for, session_field
+from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, session_field
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.sessions import SESSIONS_MAX
@@ -48,19 +48,19 @@ class GatewaySessions:
         self._replica = replica
         self.trusted_cas: Callable[[], list[bytes]] = list
 
-    def open(self, user: int, count: int, slot: Completion) -> None:
+    def open(self, count: int, slot: Completion) -> None:
         count = min(count, _SESSIONS_MAX - self._replica.store.session_count)
-        command = (int(Opcode.SESSION_OPEN), SESSION_TTL_S * 1000, owner_for(user))
+        command = (int(Opcode.SESSION_OPEN), SESSION_TTL_S * 1000, GATEWAY_OWNER)
         self._propose([command] * count, slot)
 
-    def renew(self, user: int, lowest_numbers: dict[int, int], slot: Completion) -> None:
-        opcode, owner = int(Opcode.SESSION_FENCE), owner_for(user)
+    def renew(self, lowest_numbers: dict[int, int], slot: Completion) -> None:
+        opcode = int(Opcode.SESSION_FENCE)
         pairs = lowest_numbers.items()
-        self._propose([(opcode, session_field(id_, owner), low, 0) for id_, low in pairs], slot)
+        self._propose([(opcode, session_field(id_), low, 0) for id_, low in pairs], slot)
 
-    def close(self, user: int, ids: list[int], slot: Completion) -> None:
-        opcode, owner = int(Opcode.SESSION_CLOSE), owner_for(user)
-        self._propose([(opcode, session_of_user(id_, owner)) for id_ in ids], slot)
+    def close(self, ids: list[int], slot: Completion) -> None:
+        opcode = int(Opcode.SESSION_CLOSE)
+        self._propose([(opcode, session_of_user(id_, GATEWAY_OWNER)) for id_ in ids], slot)
 
     def _propose(self, commands: list[Command], slot: Completion) -> None:
         if commands and self._replica.store.cluster_version >= cluster_version.GATEWAY_SESSIONS:

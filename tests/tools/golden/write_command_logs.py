@@ -23,7 +23,7 @@ from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.apply import chunked_commands
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.apply.gateway_sessions import owner_for, session_field
+from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, session_field
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
@@ -324,9 +324,9 @@ def new_in_version_5():
 
 def gateway_sessions():
     """Batches of a resuming gateway, which are fenced and replayed after a snapshot."""
-    log, owner = Log(), owner_for(7)
-    log.append([(int(Opcode.SESSION_OPEN), 120_000, owner)])
-    field, attempt = session_field(1, owner), session_field(1, owner, is_attempt=True)
+    log = Log()
+    log.append([(int(Opcode.SESSION_OPEN), 120_000, GATEWAY_OWNER)])
+    field, attempt = session_field(1), session_field(1, is_attempt=True)
     requests = ("SET a 1", "SET b 2", "INCR a", "MGET a b", "SETRANGE big 1100000 x", "GETDEL big")
     batch = [(int(Opcode.ONCE), field, n, 1, *log.parse(one)) for n, one in enumerate(requests, 1)]
     pop = (int(Opcode.ONCE), attempt, 7, 1, *log.parse("BLPOP jobs 0", 3))

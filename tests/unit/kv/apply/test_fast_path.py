@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.apply.gateway_sessions import session_field
+from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, session_field
 from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import check_invariants
@@ -145,8 +145,8 @@ def test_a_run_notes_for_a_view_what_it_has_yet_to_read(read: int) -> None:
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 20), commands), max_size=6))
 def test_numbered_sets_are_executed_and_kept_as_one_by_one(numbered):
-    entry = [(int(Opcode.SESSION_OPEN), 60_000, 7)] * 2 + [
-        (int(Opcode.ONCE), session_field(session, 7), number, first, *command)
+    entry = [(int(Opcode.SESSION_OPEN), 60_000, GATEWAY_OWNER)] * 2 + [
+        (int(Opcode.ONCE), session_field(session), number, first, *command)
         for session, first, batch in numbered
         for number, command in enumerate(batch, first)
     ]

@@ -247,17 +247,22 @@ class TestPermissions:
         count, denial = other.replies()
         assert (count, denial[:6]) == (1, "NOPERM")
 
-    def test_kept_results_are_out_of_reach_of_other_clients(self, cluster, client, direct):
+    def test_kept_results_are_out_of_reach_of_other_clients(self, client, direct):
         client.lose_answer("INCR n")
         id_ = client.conversation.batch.session.id
         replies = direct(
             f"KV OUTCOME {id_} 1", f"KV ONCE {id_} 1 1 INCR n", f"KV SESSION CLOSE {id_}"
         )
         assert replies == ["UNKNOWN session expired"] * 2 + [0]
-        cluster.set_user("other", "+raft|gateway")
-        other = cluster.client("leader", "other")
-        assert cluster.ask(other, f"RAFT GATEWAY RENEW {id_} 9") == [["UNKNOWN session expired"]]
         assert client.replies() == [1]
+
+    def test_sessions_outlive_a_change_of_the_gateways_user(self, cluster, client):
+        cluster.set_user("gateway", "+raft|gateway")
+        assert ResumedClient(cluster, "gateway", client.pool).ask("INCR n") == [1]
+
+    def test_a_gateway_cannot_use_the_session_of_a_client(self, direct):
+        (id_,) = direct("KV SESSION OPEN")
+        assert direct(f"RAFT GATEWAY RENEW {id_} 9") == [["UNKNOWN session expired"]]
 
     def test_a_gateway_that_loses_its_permission_loses_its_links(self, cluster):
         cluster.set_user("gateway", "+raft|gateway")
