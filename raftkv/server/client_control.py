@@ -291,11 +291,15 @@ class ClientHandle:
         session.gateway, session.is_standalone = gateway_address, True
         self._clear()
         services.accounts.admit(session)
-        services.quotas.forget(connection)
+        usage = connection.usage
+        services.quotas.exempt(connection, usage.request_count, usage.bytes_received)
         connection.serve_gateway(client_address, gateway)
         if refusal := services.quotas.place(connection, always=is_resumed):
             self.quit()
             raise CommandError(refusal)
+
+    def exempt_from_quotas(self) -> None:
+        self._services.quotas.exempt(self._connection)
 
     def _clear(self) -> None:
         connection, services = self._connection, self._services

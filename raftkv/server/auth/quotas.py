@@ -173,6 +173,14 @@ class Quotas:
         client.quotas = ()
         self._delayed.pop(client, None)
 
+    def exempt(self, client: Limited, request_count: int = 0, size: int = 0) -> None:
+        """Take a gateway's connection out of its quotas, and refund this much of its input."""
+        for quota in client.quotas:
+            for meter in quota.meters:
+                meter.give_back((request_count, size, 0)[meter.kind])
+        self.forget(client)
+        client.set_delayed(False)
+
     # ------------------------------------------------------------- rate limiting
 
     def admit(self, client: Limited, requests: list[Request], size: int) -> list[Request]:

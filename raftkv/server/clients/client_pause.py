@@ -102,7 +102,8 @@ class ClientPause:
 
     def _is_held(self, client: PausableClient, args: Request) -> bool:
         if self._holds_all:
-            return True
+            # A gateway that took the pause for an outage would close its clients.
+            return args[:2] != [b"RAFT", b"GATEWAY"]
         if args[0].lower() == b"exec":
             # Only a write from before the pause can be in the transaction; a later one is held.
             return any(map(self._writes, client.unsubmitted()))

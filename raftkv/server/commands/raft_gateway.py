@@ -22,6 +22,8 @@ def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
     if not node.leader_tracker.leads or node.leader_tracker.draining:
         raise CommandError("NOTAPPLIED not leader")
     if action == b"INFO" and not operands:
+        # All clients of the gateway depend on this connection.
+        context.client.exempt_from_quotas()
         return _describe(context)
     if action == b"CONNECT" and len(operands) == 5:
         return _connect(context, *operands)

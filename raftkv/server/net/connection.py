@@ -213,7 +213,7 @@ class ClientConnection(asyncio.Protocol):
             if _MARK_START in data or _BACKSLASH in data or self._parser.carried:
                 self._look_for_prefix(data)
             requests = self._parser.parse(data)
-            if self.quotas:
+            if self.quotas and not (self._link and self._link.is_resuming):
                 requests = self.service.client_services.quotas.admit(self, requests, size)
             if requests:
                 # Truncated, because an unknown command name can be very long.
@@ -295,7 +295,7 @@ class ClientConnection(asyncio.Protocol):
         try:
             if isinstance(self._parser, HookedParser):
                 requests = self._parser.pass_on(requests)
-            if self.quotas:
+            if self.quotas and not (self._link and self._link.is_resuming):
                 requests = self.service.client_services.quotas.admit(self, requests, 0)
             self.usage.request_count += len(requests)
             (self.trace or stream).take(requests)

@@ -389,6 +389,8 @@ class RequestDispatcher:
         pipeline.wait(requests, position + 1)
 
     def _refuse_growth(self, pipeline: RequestPipeline, single: Single) -> int:
+        if pipeline.is_replaying:
+            return self._propose(pipeline, single)
         requests, position, _, _ = single
         pipeline.refuse(CommandError(OUT_OF_MEMORY), requests[position])
         return 1

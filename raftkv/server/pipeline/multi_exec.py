@@ -146,7 +146,8 @@ class MultiExec:
             # EXEC may or may not run, so the database of later requests would be unknown.
             pipeline.quit()
             raise CommandError(_SELECT_INSIDE)
-        if spec.grows and self._leader_tracker.leads and self._leader_tracker.is_full:
+        node = self._leader_tracker
+        if spec.grows and node.leads and node.is_full and not pipeline.is_replaying:
             raise CommandError(OUT_OF_MEMORY)
         if spec.kind != _LOCAL and (leader := self._redirects_to(pipeline)) is not None:
             transaction.has_failed = True

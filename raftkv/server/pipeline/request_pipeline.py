@@ -212,6 +212,11 @@ class RequestPipeline:
             arguments, self.context.replica.store.scripts
         )
 
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the current requests only fetch the results of an earlier execution."""
+        return self.numbering is not None and self.numbering.owed is not None
+
     def begin(self, run: Run) -> Completion:
         """Reserve reply positions for a group of requests; return the callback for its results."""
         self.replies.expect(run)

@@ -60,6 +60,7 @@ class GatewayLink:
         error: Message of the protocol error that stopped it, if any.
         carried: Incomplete input is buffered, or there was an error.
         frames_replies: The connection must pass its replies to `collect`.
+        is_resuming: The input repeats what an earlier link has carried, so no rate limit applies.
         plain_parser: Parses the requests inside frames, and all input of a relayed connection.
     """
 
@@ -89,7 +90,7 @@ class GatewayLink:
         self._is_busy = False  # the gateway awaits an answer
         self._taken = 0  # requests that are being executed
         self._resent: list[Request] = []  # requests that wait for their fence
-        self._changes_state = self._reports_block = self._has_reported_block = False
+        self._changes_state = self.is_resuming = self._has_reported_block = False
         self._replies: list[bytes] = []
         self._reply_bytes = 0
 
@@ -111,12 +112,13 @@ class GatewayLink:
             self.error, self.carried = self.plain_parser.error, self.plain_parser.carried
             return requests
         requests = []
+        self.is_resuming = self.is_resuming and self._is_busy
         try:
             for kind, count, body in self._reader.read(data):
                 numbering = self._pipeline.numbering
                 if numbering is None:
                     if kind == frames.RELAY:
-                        self._is_relayed, self.carried = True, False
+                        self._is_relayed, self.carried, self.is_resuming = True, False, False
                         return self.parse(body) if body else []
                 elif kind == frames.END_OF_INPUT:
                     self._input_has_ended = True
@@ -150,7 +152,7 @@ class GatewayLink:
         taken, last_write, changes_state = cut_batch(self._context.table, requests, self._is_denied)
         self._changes_state = changes_state or not self._pipeline.may_batch
         self._is_busy, self._has_reported_block = True, False
-        self._reports_block = waited_ms > 0
+        self.is_resuming = waited_ms > 0
         if is_resent:
             # A replay ends with a kept result, so all its requests are numbered.
             numbering.begin(session_id, first, waited_ms, count)
@@ -172,7 +174,7 @@ class GatewayLink:
     # ------------------------------------------------------------ resuming
 
     def _restore(self, numbering: Numbering, kind: int, body: bytes) -> None:
-        connection = self._connection
+        connection, self.is_resuming = self._connection, True
         if kind == frames.BLOCKED:
             numbering.last_ids = _LAST_IDS.decode(body)
         elif kind == frames.TRANSACTION:
@@ -279,7 +281,7 @@ class GatewayLink:
         if self._input_has_ended:
             self._pipeline.quit()
             self._pipeline.flush_soon()
-        elif (self._reports_block or numbering.last_ids) and not self._has_reported_block:
+        elif (self.is_resuming or numbering.last_ids) and not self._has_reported_block:
             self._has_reported_block = True
             body = msgspec.msgpack.encode(numbering.last_ids)
             self._connection.send([encode_frame(frames.BLOCKED, 0, body)], is_framed=True)

@@ -110,10 +110,19 @@ class TestLostAnswers:
         cluster.set_user("app", "-@write")
         assert (client.replies(), client.ended) == ([], frames.CLOSE)
 
-    def test_a_write_that_filled_the_memory_is_replayed(self, client, direct):
-        assert direct("CONFIG SET maxmemory 1000") == [OK]
-        client.lose_answer(["SET", "v", b"x" * 2000])
-        assert client.replies() == [OK]
+    @pytest.mark.parametrize(
+        ("requests", "replies"),
+        [
+            (["SET k 1"], [OK]),
+            (["BRPOPLPUSH jobs taken 0"], [b"a"]),
+            (["MULTI", "SET k 1", "EXEC"], [OK, QUEUED, [OK]]),
+        ],
+    )
+    def test_a_write_is_replayed_at_maxmemory(self, client, direct, requests, replies):
+        direct("CONFIG SET maxmemory 10000", "RPUSH jobs a")
+        client.lose_answer(*requests)
+        direct(["SET", "v", b"x" * 20_000])
+        assert client.replies() == replies
         assert client.ask("SET w 1")[0].startswith("OOM")
 
 
@@ -299,7 +308,23 @@ class TestLimits:
         other.ask("AUTH app any")
         client.lose_answer(*["INCR n"] * 100)
         assert other.ask("INCR n")[0].startswith("NOTAPPLIED")
-        assert (client.replies(), client.ended) == ([], frames.CLOSE)
+        assert client.replies() == [*range(1, 101)]
+
+    def test_resuming_is_neither_charged_to_a_rate_limit_nor_stopped_by_it(self):
+        cluster = ServedCluster(limits=Limits(address_commands_per_second_max=2))
+        client = ResumedClient(cluster)
+        client.start("BLPOP jobs 1")
+        for _ in range(8):
+            client.lose()
+            client.start()
+            cluster.sim.run_until(client.receive)
+            client.start()
+            assert client.link.transport.reading
+        assert client.replies() == [None]
+
+    def test_a_pause_does_not_hide_the_leader_from_the_gateway(self, direct):
+        direct("CLIENT PAUSE 60000 ALL")
+        assert direct("RAFT GATEWAY OPEN 1") == [[1]]
 
     def test_a_killed_client_is_not_resumed(self, client, direct):
         client.ask("PING")
