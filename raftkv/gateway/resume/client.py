@@ -13,7 +13,7 @@ from typing import Final, Protocol, cast
 
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
-from raftkv.gateway.resume.linker import Linker
+from raftkv.gateway.resume.linker import Linker, addresses_of
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.gateway.resume.session_pool import NO_SESSION
 from raftkv.gateway.statistics import Counters
@@ -54,10 +54,12 @@ class ResumedClient(asyncio.Protocol):
     Attributes:
         is_relayed: It closes with its node.
         stalled_since_s: Since when it is known to wait for a leader.
+        issuer: Name of the CA that signed its certificate; None without a certificate.
         failure: Why the last attempt to open a link failed.
     """
 
     _transport: asyncio.Transport
+    issuer: object
 
     def __init__(self, host: ClientHost) -> None:
         self._host = host
@@ -72,6 +74,7 @@ class ResumedClient(asyncio.Protocol):
         self._leader: Leader | None = None  # that of the latest link
         self._lost_s = 0.0
         self._awaits_node = self._input_has_ended = self._is_finishing = self._is_closed = False
+        self._is_gone = False  # its socket has closed
         self._is_reading = self._is_writable = True
 
     @property
@@ -82,13 +85,10 @@ class ResumedClient(asyncio.Protocol):
             return False
         return batch is None or batch.is_in_doubt or self._host.watch.leader is None
 
-    @property
-    def issuer(self) -> object:
-        """Name of the CA that signed the client's certificate; None without a certificate."""
-        return (self._transport.get_extra_info("peercert") or {}).get("issuer")
-
     def held_bytes(self) -> int:
-        held = self._conversation.held_bytes() + self._transport.get_write_buffer_size()
+        held = self._conversation.held_bytes()
+        if not self._is_gone:
+            held += self._transport.get_write_buffer_size()
         if (link := self._link) is not None:
             held += link.reader.held_bytes + link.transport.get_write_buffer_size()
         return held
@@ -100,6 +100,9 @@ class ResumedClient(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=_BUFFER_BYTES)
         with contextlib.suppress(OSError):
             keep_alive(transport.get_extra_info("socket"))
+        self.issuer = (transport.get_extra_info("peercert") or {}).get("issuer")
+        self._verified_by = transport.get_extra_info("sslcontext")
+        self._addresses = addresses_of(transport)
         self._host.opened(self)
         self.start_link()
 
@@ -109,6 +112,10 @@ class ResumedClient(asyncio.Protocol):
         self.note_growth(len(data))
 
     def eof_received(self) -> bool:
+        self._end_input()
+        return self._transport.can_write_eof()
+
+    def _end_input(self) -> None:
         """Answer what has arrived. As on a node, requests that wait for a leader are dropped."""
         self._input_has_ended = True
         batch = self._conversation.batch
@@ -118,7 +125,6 @@ class ResumedClient(asyncio.Protocol):
             elif self._link is not None:
                 self._link.send(encode_frame(frames.END_OF_INPUT))
         self.advance()
-        return self._transport.can_write_eof()
 
     def pause_writing(self) -> None:
         self._is_writable = False
@@ -132,12 +138,17 @@ class ResumedClient(asyncio.Protocol):
         self.advance()
 
     def write(self, data: bytes) -> None:
-        if data and not self._transport.is_closing():
+        if data and not (self._is_gone or self._transport.is_closing()):
             self._transport.write(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._release()
-        self._host.closed(self)
+        """Go on with a pipeline whose client did not wait for the replies, as a node would."""
+        self._is_gone = True
+        queue, is_sent = self._conversation.queue, self._conversation.batch is not None
+        if (len(queue.requests) > is_sent or queue.unparsed) and self._is_writable:
+            self._end_input()
+        else:
+            self._release()
 
     # ------------------------------------------------------------ requests and answers
 
@@ -157,7 +168,7 @@ class ResumedClient(asyncio.Protocol):
         elif not self._awaits_node and self._is_writable:
             self._send_batch(link)
         is_wanted = len(queue.unparsed) < _BUFFER_BYTES
-        if is_wanted != self._is_reading and not self._transport.is_closing():
+        if is_wanted != self._is_reading and not (self._is_gone or self._transport.is_closing()):
             self._is_reading = is_wanted
             (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
 
@@ -227,7 +238,7 @@ class ResumedClient(asyncio.Protocol):
             if not self._may_use(leader):
                 return
             try:
-                link = await host.linker.open(leader, self._transport, is_resumed=is_resumed)
+                link = await host.linker.open(leader, self._addresses, is_resumed=is_resumed)
                 break
             except OSError as error:
                 self.failure = f"{leader.node.address}: {str(error) or 'no answer in time'}"
@@ -254,9 +265,7 @@ class ResumedClient(asyncio.Protocol):
         refusal = self._host.refusal(leader)
         if previous is None and not refusal:
             # The files may have changed since its handshake.
-            refusal = self._host.linker.refusal(
-                leader, self._transport.get_extra_info("sslcontext")
-            )
+            refusal = self._host.linker.refusal(leader, self._verified_by)
         if refusal:
             self.close("refused", f"ERR the gateway cannot serve clients: {refusal}")
         elif previous is not None and previous.cluster_id != leader.cluster_id:
@@ -306,7 +315,7 @@ class ResumedClient(asyncio.Protocol):
         if self._conversation.batch is None:
             self.close()
         else:
-            self.eof_received()
+            self._end_input()
 
     def close(self, reason: str = "", error: str = "") -> None:
         """Close after the replies so far. `error` is sent only if no request can have run."""
@@ -317,12 +326,14 @@ class ResumedClient(asyncio.Protocol):
         if error and self._conversation.batch is None and not self.is_relayed:
             self.write(encode_error(error))
         self._release()
-        self._transport.close()
+        if not self._is_gone:
+            self._transport.close()
 
     def abort(self) -> None:
         """Close at once, and discard the unread replies."""
         self._release()
-        self._transport.abort()
+        if not self._is_gone:
+            self._transport.abort()
 
     def _release(self) -> None:
         self._is_closed = True
@@ -332,3 +343,5 @@ class ResumedClient(asyncio.Protocol):
         self._conversation = Conversation(self._pool)
         if self._leader is not None:
             self._leader.node.clients.discard(self)
+        if self._is_gone:
+            self._host.closed(self)

@@ -39,7 +39,7 @@ class Linker:
         return ""
 
     async def open(
-        self, leader: Leader, client: asyncio.BaseTransport, *, is_resumed: bool
+        self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
     ) -> NodeLink | str:
         """Return a link for a client, or the node's refusal.
 
@@ -57,7 +57,7 @@ class Linker:
             if leader.limits is None:
                 return link
             try:
-                refusal = await self._shake_hands(link, leader, client, is_resumed=is_resumed)
+                refusal = await self._shake_hands(link, leader, addresses, is_resumed=is_resumed)
             except BaseException:
                 link.abort()
                 raise
@@ -66,9 +66,9 @@ class Linker:
         return refusal or link
 
     async def _shake_hands(
-        self, link: NodeLink, leader: Leader, client: asyncio.BaseTransport, *, is_resumed: bool
+        self, link: NodeLink, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
     ) -> str:
-        operands = (leader.cluster_id.encode(), *_addresses_of(client), b"%d" % is_resumed)
+        operands = (leader.cluster_id.encode(), *addresses, b"%d" % is_resumed)
         requests = [encode_request((b"RAFT", b"GATEWAY", b"CONNECT", *operands))]
         if self._login is not None:
             requests.insert(0, encode_request((b"AUTH", *self._login)))
@@ -84,7 +84,7 @@ class Linker:
         return ""
 
 
-def _addresses_of(client: asyncio.BaseTransport) -> tuple[bytes, bytes, bytes]:
+def addresses_of(client: asyncio.BaseTransport) -> tuple[bytes, bytes, bytes]:
     """Return the port that a client came to, and its own IP address and port.
 
     The node fills in the gateway's address for a local client, so that machines stay distinct.

@@ -136,6 +136,13 @@ def test_the_session_of_a_client_that_left_is_closed(node, served):
     assert blocked(node) == 0
 
 
+def test_the_requests_of_a_client_that_does_not_wait_are_executed(node, served):
+    with Wire(served[0].address) as wire:
+        wire.send(b"SELECT 0\r\nINCR n\r\n" * 10)
+    wait_until(lambda: node.call("GET", "n") == b"10")
+    wait_until(lambda: served[1]().resumable == 1)
+
+
 def test_short_connections_share_sessions(node, served):
     before = node.call("KV", "SESSION", "LIST")
     for count in range(1, 21):
