@@ -268,7 +268,7 @@ class ResumedClient(asyncio.Protocol):
             refusal = self._host.linker.refusal(leader, self._verified_by)
         if refusal:
             self.close("refused", f"ERR the gateway cannot serve clients: {refusal}")
-        elif previous is not None and previous.cluster_id != leader.cluster_id:
+        elif previous is not None and not previous.shares_cluster_with(leader):
             self.close("cluster_changed")
         elif previous is not None and leader.limits is None and not self.is_relayed:
             self.close("unprotected")

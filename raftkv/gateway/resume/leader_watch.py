@@ -46,6 +46,10 @@ class Leader:
     client_cas: frozenset[bytes] | None = None
     refusal: str = ""
 
+    def shares_cluster_with(self, other: Leader) -> bool:
+        """Whether no ids tell the two clusters apart. Release 0.3.0 names none."""
+        return len({self.cluster_id, other.cluster_id} - {""}) < 2
+
 
 class LeaderWatch:
     """Follows the leader that discovery finds.
