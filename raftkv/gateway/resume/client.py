@@ -142,10 +142,10 @@ class ResumedClient(asyncio.Protocol):
             self._transport.write(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Go on with a pipeline whose client did not wait for the replies, as a node would."""
+        """Go on with the requests of a client that did not wait for the replies, as a node would."""
         self._is_gone = True
-        queue, is_sent = self._conversation.queue, self._conversation.batch is not None
-        if (len(queue.requests) > is_sent or queue.unparsed) and self._is_writable:
+        queue = self._conversation.queue
+        if (queue.requests or queue.unparsed) and self._is_writable:
             self._end_input()
         else:
             self._release()

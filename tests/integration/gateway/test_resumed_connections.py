@@ -125,14 +125,13 @@ def test_a_half_closed_connection_gets_its_replies(served, end, last):
     assert wire.read_to_end() == b"".join(b":%d\r\n" % n for n in range(1, 2001)) + last
 
 
-def test_the_session_of_a_client_that_left_is_closed(node, served):
-    wire, _ = served
-    before = len(node.call("KV", "SESSION", "LIST"))
+def test_a_client_that_left_stops_waiting(node, served):
+    wire, statistics = served
     wire.send(b"BRPOP jobs 0\r\n")
     wait_until(lambda: blocked(node))
     wire.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     wire.close()
-    wait_until(lambda: len(node.call("KV", "SESSION", "LIST")) == before - 1)
+    wait_until(lambda: statistics().resumable == 0)
     assert blocked(node) == 0
 
 
@@ -164,12 +163,14 @@ def test_the_session_of_a_blocked_client_is_renewed(node, served, monkeypatch):
     wait_until(lambda: remaining_ms(with_time - 1) > remaining_ms(with_time) + 50)
 
 
-def test_a_batch_is_not_resent_for_ever(node, served, monkeypatch):
+def test_a_batch_is_given_up_with_its_session_after_many_resends(node, served, monkeypatch):
     wire, statistics = served
+    before = len(node.call("KV", "SESSION", "LIST"))
     lose_answers(monkeypatch)
     wire.send(b"INCR n\r\n")
     assert wire.read_to_end() == b""
     assert (node.call("GET", "n"), statistics().closed_total["resends"]) == (b"1", 1)
+    wait_until(lambda: len(node.call("KV", "SESSION", "LIST")) == before - 1)
 
 
 def test_beyond_the_pool_requests_run_but_are_not_resent(node, monkeypatch):
