@@ -83,6 +83,12 @@ class FakeNode:
                 return _encode([{"client": node.address} for node in cluster.members])
             case [b"RAFT", b"ROUTING"]:
                 return _encode(cluster.routing)
+            case [b"RAFT", b"GATEWAY", *_] if not self.cluster_id:  # As in release 0.3.0.
+                return b"-ERR unknown subcommand 'GATEWAY'. Try RAFT HELP.\r\n"
+            case [b"RAFT", b"GATEWAY", b"INFO"]:
+                return b"*5\r\n%b:1\r\n:99\r\n:99\r\n$-1\r\n" % _encode(self.cluster_id)
+            case [b"RAFT", b"GATEWAY", *_]:
+                return b"*1\r\n:1\r\n"
         self.requests.append(request)
         return b"" if request == [b"HANG"] else _encode(request[1] if request[1:] else self.id)
 

@@ -289,3 +289,15 @@ async def test_both_sockets_probe_a_silent_machine_as_early_as_a_node_does(runne
             assert opened.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             assert opened.getsockopt(socket.IPPROTO_TCP, idle) == 300
             assert opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT) == 3
+
+
+@on_the_loop
+async def test_resuming_falls_back_to_a_relay_under_an_older_leader(runner, cluster):
+    async with Gateway(cluster.addresses, resume=True) as gateway:
+        client = await cluster.connect(gateway.address)
+        assert await client.call(b"WHO") == b"n2"
+        assert gateway.statistics().relayed_total["old_leader"] == 1
+        assert "below 5" in gateway.unready_reason
+        cluster.leader, cluster.nodes[2].cluster_id = "n3", "c" * 32
+        await until(lambda: not gateway.unready_reason)
+        assert await client.call(b"WHO") == b"n2"

@@ -56,6 +56,6 @@ def test_allowed(rules):
 
 
 def test_every_administrative_subcommand_has_its_equivalents():
-    # RAFT ON is checked by the command that it wraps.
-    assert {*EQUIVALENTS, "raft|on"} == covered_by("raft") & covered_by("@admin")
+    # RAFT ON is checked by the command that it wraps, and Redis has nothing like RAFT GATEWAY.
+    assert {*EQUIVALENTS, "raft|on", "raft|gateway"} == covered_by("raft") & covered_by("@admin")
     assert {name for names in EQUIVALENTS.values() for name in names} <= NAMES | ABSENT

@@ -2,7 +2,6 @@
 
 import ast
 import random
-from pathlib import Path
 
 import pytest
 
@@ -11,6 +10,7 @@ from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import RESULT_LOST
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.gateway_frames import BATCH_HEAD, encode_frame
+from tests.support.repo import GOLDEN
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
 
@@ -354,7 +354,7 @@ class TestLimits:
 def test_the_frames_keep_their_format(cluster, client):
     cluster.set_user("app", "~* &* +@all")
     client.start()
-    path = Path(__file__).parents[3] / "golden" / "gateway-frames-v5.txt"
+    path = GOLDEN / "gateway-frames-v5.txt"
     lines = [*map(ast.literal_eval, path.read_text().splitlines())]
     for sent, expected in zip(lines[::2], lines[1::2], strict=True):
         client.link.transport.written.clear()
