@@ -40,11 +40,11 @@ _RETRY_S: Final = 0.05
 _log = logging.getLogger("raftkv.gateway")
 
 
-class _ListenerLog:
-    """Logs the failures of the TLS listener; implements `seams.Observer`."""
+class EventLog:
+    """Logs the failures that code shared with the nodes reports; implements `seams.Observer`."""
 
     def event(self, name: str, /, **fields: object) -> None:
-        _log.warning("%s: %s", name.replace("_", " "), ", ".join(map(str, fields.values())))
+        _log.warning("%s %s", name, " ".join(f"{key}={value}" for key, value in fields.items()))
 
 
 class Gateway:
@@ -170,7 +170,7 @@ class Gateway:
             self._server = await loop.create_unix_server(accept, self.address, backlog=_BACKLOG)
         elif self._listen_tls is not None:
             listener = SocketListener(
-                self.address, accept, _ListenerLog(), port=Port.CLIENT, tls=self._listen_tls
+                self.address, accept, EventLog(), port=Port.CLIENT, tls=self._listen_tls
             )
             await listener.start()
             self._server = listener

@@ -18,7 +18,7 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
 from raftkv.config.value_types import is_loopback, split_address
-from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, Gateway
+from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, EventLog, Gateway
 from raftkv.gateway.tls import ListenerTls
 from raftkv.observe.systemd import Notifier
 from raftkv.transport.fd_limit import clients_possible
@@ -45,13 +45,6 @@ class _Formatter(logging.Formatter):
         if self._as_json:
             return json.dumps(fields)
         return terminal.printable_text(" ".join(fields.values()))
-
-
-class _Events:
-    """Logs the failures that code shared with the nodes reports."""
-
-    def event(self, name: str, /, **fields: object) -> None:
-        _log.warning("%s %s", name, " ".join(f"{key}={value}" for key, value in fields.items()))
 
 
 @click.command()
@@ -177,7 +170,7 @@ class _Service:
             if metrics is not None:
                 from raftkv.admin.gateway_port import GatewayPort  # Slow to import.
 
-                port = GatewayPort(metrics, server, self._certificate, _Events())
+                port = GatewayPort(metrics, server, self._certificate, EventLog())
                 with self._listening_on(metrics):
                     await port.start()
                 stack.callback(port.close)
@@ -191,7 +184,7 @@ class _Service:
                 stack.callback(asyncio.create_task(self._log_readiness()).cancel)
             if self._certificate:
                 stack.callback(asyncio.create_task(self._keep_reloading()).cancel)
-            notifier = Notifier(os.environ, _Events())
+            notifier = Notifier(os.environ, EventLog())
             notifier.serving(self._state)
             await stop.wait()
             notifier.stopping()
