@@ -142,7 +142,7 @@ class ResumedClient(asyncio.Protocol):
             self._transport.write(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Go on with the requests of a client that did not wait for the replies, as a node would."""
+        """Go on with the requests of a client that did not wait for replies, as a node would."""
         self._is_gone = True
         queue = self._conversation.queue
         if (queue.requests or queue.unparsed) and self._is_writable:

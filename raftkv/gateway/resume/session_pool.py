@@ -8,6 +8,7 @@ Does no I/O; `leader_watch` opens, renews and closes the sessions.
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -108,7 +109,9 @@ class SessionPool:
 
     def add(self, ids: list[int], asked_s: float) -> None:
         """Add the sessions that the cluster has granted."""
-        sessions = [Session(id_, asked_s) for id_ in ids]
+        # A cluster that has lost the end of its log grants an id again. With numbers far apart,
+        # one holder finds the session expired, instead of getting the other's results.
+        sessions = [Session(id_, asked_s, 1 + secrets.randbits(48)) for id_ in ids]
         self._all.update(sessions)
         self._free += sessions
         self.is_refused = not ids

@@ -6,6 +6,7 @@ import random
 import pytest
 
 from raftkv.config.schema import Limits
+from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import RESULT_LOST
 from raftkv.resp import gateway_frames as frames
@@ -258,12 +259,18 @@ class TestPermissions:
 
     def test_kept_results_are_out_of_reach_of_other_clients(self, client, direct):
         client.lose_answer("INCR n")
-        id_ = client.conversation.batch.session.id
+        id_, n = client.conversation.batch.session.id, client.conversation.batch.session.first
         replies = direct(
-            f"KV OUTCOME {id_} 1", f"KV ONCE {id_} 1 1 INCR n", f"KV SESSION CLOSE {id_}"
+            f"KV OUTCOME {id_} {n}", f"KV ONCE {id_} {n} {n} INCR n", f"KV SESSION CLOSE {id_}"
         )
         assert replies == ["UNKNOWN session expired"] * 2 + [0]
         assert client.replies() == [1]
+
+    def test_a_session_that_is_granted_twice_leaks_no_reply(self, cluster, client):
+        pool = SessionPool(lambda: None)
+        pool.add([1], 0)
+        assert client.ask("SET secret s", "GETDEL secret") == [OK, b"s"]
+        assert ResumedClient(cluster, pool=pool).ask("INCR n", "INCR n") in ([], [1, 2])
 
     def test_sessions_outlive_a_change_of_the_gateways_user(self, cluster, client):
         cluster.set_user("gateway", "+raft|gateway")
