@@ -14,7 +14,7 @@ _PIECE_BYTES: Final = 32 * 1024
 # A batch ends with the request that exceeds this.
 _BATCH_BYTES: Final = 256 * 1024
 _WINDOW_MIN: Final = 16
-_REQUEST_OVERHEAD_BYTES: Final = 160
+_ARGUMENT_OVERHEAD_BYTES: Final = 64
 # Makes the node report a protocol error, in its place among the replies.
 _INVALID: Final = b"*x\r\n"
 
@@ -49,7 +49,9 @@ class RequestQueue:
         return None if self._parser is None else self._parser.error
 
     def held_bytes(self) -> int:
-        parsed = sum(sum(map(len, one)) + _REQUEST_OVERHEAD_BYTES for one in self.requests)
+        parsed = sum(
+            sum(map(len, one)) + _ARGUMENT_OVERHEAD_BYTES * len(one) for one in self.requests
+        )
         return len(self.unparsed) + parsed + (self._parser.held_bytes if self._parser else 0)
 
     def fill(self) -> bool:

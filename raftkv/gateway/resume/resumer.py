@@ -17,7 +17,7 @@ from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.transport.tls_recheck import CertificateRecheck
 
-# Beyond this, the clients that hold the most are closed. It is checked after an eighth has arrived.
+# Beyond this, the clients that hold the most are closed.
 BUFFER_BYTES_MAX: Final = 512 * 1024 * 1024
 _SWEEP_S: Final = 0.25
 _IDLE_LINKS_PER_SWEEP: Final = 32
@@ -115,7 +115,8 @@ class Resumer:
     def note_growth(self, size: int) -> None:
         """Count received bytes, and enforce the limit on memory."""
         self._growth += size
-        if self._growth < BUFFER_BYTES_MAX // 8:
+        # Once parsed, short arguments take ten times their size.
+        if self._growth < BUFFER_BYTES_MAX // 32:
             return
         self._growth = 0
         held = {client: client.held_bytes() for client in self.clients}

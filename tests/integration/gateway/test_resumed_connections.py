@@ -206,6 +206,13 @@ def test_the_client_with_the_largest_buffer_is_closed_at_the_limit(served, monke
     assert (wire.call("PING"), statistics().closed_total["memory"]) == (b"PONG", 1)
 
 
+def test_short_arguments_count_with_their_overhead(node, served):
+    wire, statistics = served
+    wire.send(encode("BLPOP", *range(1000), 0))
+    wait_until(lambda: blocked(node))
+    assert statistics().buffer_bytes > 50_000
+
+
 def test_a_request_is_held_for_a_bounded_time_and_another_cluster_gets_none(node):
     with (
         serving([node.client], hold_s=1) as (gateway, statistics),
