@@ -214,7 +214,8 @@ class ClientConnection(asyncio.Protocol):
                 self._look_for_prefix(data)
             requests = self._parser.parse(data)
             if self.quotas and not (self._link and self._link.is_resuming):
-                requests = self.service.client_services.quotas.admit(self, requests, size)
+                used = max(size - self._link.returned_bytes, 0) if self._link else size
+                requests = self.service.client_services.quotas.admit(self, requests, used)
             if requests:
                 # Truncated, because an unknown command name can be very long.
                 usage.last_command = requests[-1][0][:_SHOWN_BYTES]

@@ -61,6 +61,7 @@ class GatewayLink:
         carried: Incomplete input is buffered, or there was an error.
         frames_replies: The connection must pass its replies to `collect`.
         is_resuming: The input repeats what an earlier link has carried, so no rate limit applies.
+        returned_bytes: About how much of the last input the gateway has to send again.
         plain_parser: Parses the requests inside frames, and all input of a relayed connection.
     """
 
@@ -92,7 +93,7 @@ class GatewayLink:
         self._resent: list[Request] = []  # requests that wait for their fence
         self._changes_state = self.is_resuming = self._has_reported_block = False
         self._replies: list[bytes] = []
-        self._reply_bytes = 0
+        self._reply_bytes = self.returned_bytes = 0
 
     # ------------------------------------------------------------ input
 
@@ -111,7 +112,7 @@ class GatewayLink:
             requests = self.plain_parser.parse(data)
             self.error, self.carried = self.plain_parser.error, self.plain_parser.carried
             return requests
-        requests = []
+        requests, self.returned_bytes = [], 0
         self.is_resuming = self.is_resuming and self._is_busy
         try:
             for kind, count, body in self._reader.read(data):
@@ -164,7 +165,13 @@ class GatewayLink:
         if not taken:
             self._connection.send([encode_frame(frames.RELAY)], is_framed=True)
             self.detach()
-        return requests if taken == count else requests[:taken]
+        if taken < count:
+            del requests[taken:]
+            size = sum(
+                len(argument) + _ARGUMENT_HEADER_BYTES for one in requests for argument in one
+            )
+            self.returned_bytes = max(len(body) - size, 0)
+        return requests
 
     def _is_denied(self, request: Request) -> bool:
         """Whether a request is certain to be refused. During a pause, the rules may yet change."""

@@ -329,6 +329,12 @@ class TestLimits:
             assert client.link.transport.reading
         assert client.replies() == [None]
 
+    def test_the_rest_of_a_batch_is_charged_once(self):
+        cluster = ServedCluster(limits=Limits(user_input_bytes_per_second_max=100_000))
+        requests = ["MEMORY USAGE k", ["SET", "k", b"x" * 5000]] * 10
+        assert ResumedClient(cluster).ask(*requests)[1::2] == [OK] * 10
+        assert cluster.server("leader").service.statistics.reads_delayed == 0
+
     def test_a_pause_does_not_hide_the_leader_from_the_gateway(self, direct):
         direct("CLIENT PAUSE 60000 ALL")
         assert direct("RAFT GATEWAY OPEN 1") == [[1]]
