@@ -24,6 +24,7 @@ class Linker:
     def __init__(self, login: Login | None, tls: Tls | None) -> None:
         self._login = login
         self._tls = tls
+        self.login_error = ""  # that of the last handshake
 
     def refusal(self, leader: Leader, verified_by: ssl.SSLContext | None) -> str:
         """Return why a client that was accepted with this context must not be served, or ""."""
@@ -80,7 +81,9 @@ class Linker:
         if is_temporary or len(replies) < len(requests):
             raise ConnectionError(decode_text(error[1:]) or "closed by the server")
         if replies[-1] != b"+OK":
-            return f"ERR the leader refuses the gateway: {decode_text(error[1:])}"
+            self.login_error = f"the leader refuses the gateway: {decode_text(error[1:])}"
+            return f"ERR {self.login_error}"
+        self.login_error = ""
         return ""
 
 

@@ -61,7 +61,8 @@ class Resumer:
         if leader is None:
             return "the leader has not accepted the gateway yet"
         has_sessions = leader.limits is not None and len(self.watch.pool) > 0
-        return self.refusal(leader) or ("" if has_sessions else f"no session: {_NO_SESSION}")
+        refusal = self.refusal(leader) or self.linker.login_error
+        return refusal or ("" if has_sessions else f"no session: {_NO_SESSION}")
 
     def refusal(self, leader: Leader) -> str:
         """Return why no client is served under this leader, or ""."""
@@ -158,5 +159,6 @@ class Resumer:
                 elif client.stalled_since_s is None:
                     client.stalled_since_s = now_s
                 elif now_s - client.stalled_since_s >= self._hold_s:
-                    why = self._discovery.problems() or client.failure or "no leader elected"
-                    client.close("no_leader", f"CLUSTERDOWN the gateway found no leader ({why})")
+                    failure = "" if self.watch.leader is None else client.failure
+                    why = failure or self._discovery.problems() or "no leader elected"
+                    client.close("no_leader", f"CLUSTERDOWN no leader serves the gateway ({why})")

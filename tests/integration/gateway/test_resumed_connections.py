@@ -243,6 +243,12 @@ def test_clients_are_refused_until_the_gateway_has_its_permission(node, tmp_path
         wait_until(lambda: not gateway.unready_reason)
         with Wire(path) as wire:
             assert wire.call("INCR", "n") == 1
+        node.call("ACL", "SETUSER", "gateway", "resetpass")
+        node.call("ACL", "SETUSER", "default", "-raft|gateway")
+        with Wire(path) as wire:
+            assert b"WRONGPASS" in wire.read_to_end()
+        node.call("ACL", "SETUSER", "default", "+@all")
+        assert "WRONGPASS" in gateway.unready_reason
 
 
 def test_required_certificates_are_verified_and_name_no_user(tmp_path):
