@@ -12,6 +12,7 @@ from functools import partial
 
 from raftkv.engine.ready import Proposal
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.gateway_sessions import is_from_gateway
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.kv.lua.host import ScriptHost
@@ -92,7 +93,9 @@ class WritePath:
         may still be in flight and arrive after all members have been upgraded.
         """
         fences = [
-            (int(Opcode.OUTCOME), *command[1:3]) for command in commands if command[0] == _ONCE
+            (int(Opcode.OUTCOME), *command[1:3])
+            for command in commands
+            if _may_have_copies(command)
         ]
         if not fences or self._version_upgrade.refusals(
             fences, self._context.store.cluster_version
@@ -175,6 +178,11 @@ class WritePath:
             self._context.wake()
 
 
+def _may_have_copies(command: Command) -> bool:
+    """Whether a command is a KV ONCE. A gateway's command is fenced before it is sent again."""
+    return command[0] == _ONCE and not is_from_gateway(command)
+
+
 class _Refusal:
     """Delays the errors for unsupported commands until no retry of them can execute."""
 
@@ -190,7 +198,7 @@ class _Refusal:
         outcomes = iter(results)
         answers: list[object] = []
         for command, refusal in zip(self._commands, self._refusals, strict=True):
-            outcome = next(outcomes) if command[0] == _ONCE else None
+            outcome = next(outcomes) if _may_have_copies(command) else None
             is_kept = isinstance(outcome, list) and len(outcome) == len(("applied", None))
             if isinstance(outcome, ErrorReply):
                 answers.append(outcome)
