@@ -38,6 +38,7 @@ class Handling(enum.Enum):
 
     JOINS = enum.auto()
     WRITES = enum.auto()  # joins, and the reads before it must be kept
+    UNKEPT = enum.auto()  # a read that cannot be logged, so it joins only batches without writes
     ALONE = enum.auto()  # is the only request of its batch
     RELAYED = enum.auto()
 
@@ -61,7 +62,9 @@ def handling_of(spec: CommandSpec, request: Request) -> Handling:
         return Handling.WRITES if is_of_keys else Handling.RELAYED
     if spec.kind == Kind.BLOCKING and not spec.may_block(request):
         return Handling.JOINS if "readonly" in spec.flags else Handling.WRITES
-    return Handling.JOINS if spec.kind == Kind.READ and not subcommand else Handling.ALONE
+    if spec.kind in (Kind.BLOCKING, Kind.WATCH):
+        return Handling.ALONE
+    return Handling.JOINS if spec.kind == Kind.READ and not subcommand else Handling.UNKEPT
 
 
 def cut_batch(
@@ -74,11 +77,13 @@ def cut_batch(
         write, or -1; and whether they may change the connection's state outside MULTI.
     """
     plain = table.plain
-    last_write, changes_state = -1, False
+    last_write, changes_state, may_write = -1, False, True
     for position, request in enumerate(requests):
         spec = plain.get(request[0])
         if spec is not None:
             if spec.kind == _WRITE:
+                if not may_write:
+                    return position, last_write, changes_state
                 last_write = position
             continue
         try:
@@ -89,8 +94,10 @@ def cut_batch(
         else:
             handling = handling_of(spec, request)
         changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)
-        if handling is Handling.WRITES:
+        if handling is Handling.WRITES and may_write:
             last_write = position
+        elif handling is Handling.UNKEPT and last_write < 0:
+            may_write = False
         elif handling is not Handling.JOINS:
             runs = handling is Handling.ALONE or is_denied(request)
             return position or int(runs), last_write, changes_state

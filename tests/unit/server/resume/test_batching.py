@@ -1,10 +1,12 @@
 """Every command, and every setting of a connection, has a decided fate in a failover."""
 
+import pytest
+
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.commands.registry import standard_commands
-from raftkv.server.resume.batching import Handling, handling_of
+from raftkv.server.resume.batching import Handling, cut_batch, handling_of
 from raftkv.server.resume.connection_state import COPIED
 
 HANDLINGS = {
@@ -33,7 +35,21 @@ def test_every_resumable_write_can_be_numbered():
     for row in ROWS:
         if row.logged and HANDLINGS[row.name.lower()] is not Handling.RELAYED:
             assert {Opcode[name] for name in row.logged} <= ONCE_OPCODES, row.name
-            assert HANDLINGS[row.name.lower()] is not Handling.JOINS, row.name
+            assert HANDLINGS[row.name.lower()] in (Handling.WRITES, Handling.ALONE), row.name
+
+
+@pytest.mark.parametrize(
+    ("lines", "taken"),
+    [
+        ("EVAL_RO s 0, GET k, EVAL_RO s 0, DEL k", 3),
+        ("MULTI, KEYS *, EXEC", 2),
+        ("GET k, DEL k, SCAN 0", 2),
+        ("BLPOP k 0, GET k", 1),
+    ],
+)
+def test_a_batch_ends_before_what_cannot_be_replayed_with_it(lines, taken):
+    requests = [line.split() for line in lines.encode().split(b",")]
+    assert cut_batch(standard_commands(), requests, lambda _: False)[0] == taken
 
 
 def test_every_setting_of_a_connection_is_accounted_for():
