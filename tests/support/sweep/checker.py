@@ -37,8 +37,9 @@ def faults(case: Case, context: Context, outcome: Outcome) -> Iterator[str]:
         yield outcome.failure
     has_prefix = any(MARK in word for word in case.words)
     for one in leaves([outcome.setup, outcome.replies, [reply for _, reply in outcome.contents]]):
-        if isinstance(one, Failed) and _NEVER.search(one.text) and not _is_redirect(case, one):
-            yield f"the error {one.text!r}"
+        if isinstance(one, Failed) and _NEVER.search(one.text):
+            if not (context.at_follower and _needs_leader(case, one)):
+                yield f"the error {one.text!r}"
     if not has_prefix and case.row.name not in _QUOTE_EARLIER_REQUESTS:
         for one in leaves(outcome.replies):
             text = one if isinstance(one, bytes) else getattr(one, "text", b"")
@@ -53,8 +54,10 @@ def faults(case: Case, context: Context, outcome: Outcome) -> Iterator[str]:
             yield f"the repeated request got {outcome.replies[1:2]}"
 
 
-def _is_redirect(case: Case, reply: Failed) -> bool:
-    """Whether a follower names the leader for a command that it never forwards."""
+def _needs_leader(case: Case, reply: Failed) -> bool:
+    """Whether a reply is the refusal of a command that followers never forward."""
+    if case.row.name == "RAFT|GATEWAY":
+        return reply.text == "NOTAPPLIED not leader"
     return case.row.name in ("RAFT|MEMBER", "RAFT|TRANSFER") and reply.text.startswith("MOVED")
 
 
