@@ -158,6 +158,25 @@ describe("the connection", () => {
     expect(heard.slice(2)).toEqual(["login No leader. Trying again …"]);
   });
 
+  it("asks for a login right after a logout, even if no node responds", () => {
+    const connection = new Connection("n1:1", false, events);
+    connection.identify({ user: "ann", password: "right" });
+    newest("n1:1").loginRequest("needed");
+    newest("n1:1").say();
+    connection.identify(null);
+    expect(heard).toEqual(["n1", "login "]);
+    vi.advanceTimersByTime(1000);
+    expect(heard.slice(2)).toEqual(["lost"]);
+  });
+
+  it("does not ask for a login after a logout if the feed needed none", () => {
+    const connection = new Connection("n1:1", false, events);
+    newest("n1:1").say();
+    connection.identify({ user: "ann", password: "right" });
+    connection.identify(null);
+    expect(heard).toEqual(["n1"]);
+  });
+
   it("says so when a login gets no answer", () => {
     new Connection("n1:1", false, events).identify({ user: "ann", password: "right" });
     newest("n1:1").loginRequest("needed");

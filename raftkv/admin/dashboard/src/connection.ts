@@ -43,6 +43,7 @@ export class Connection {
   private timer = 0;
   private lossTimer = 0;
   private isAsked = false;
+  private hasSentCredentials = false;
   private credentials: Credentials | null = null;
   /** Why the last credentials were rejected; still shown after a reconnection. */
   private refusal = "";
@@ -68,6 +69,10 @@ export class Connection {
     this.credentials = credentials;
     this.refusal = "";
     if (credentials === null) {
+      // Hide what the login gave access to, without waiting for a node.
+      if (this.hasSentCredentials) this.events.login("");
+      this.hasSentCredentials = false;
+      this.resetLoss();
       this.retry();
     } else if (this.isAsked) {
       this.events.checking();
@@ -103,8 +108,7 @@ export class Connection {
       this.candidates = [];
       this.events.moved(address);
     }
-    window.clearTimeout(this.lossTimer);
-    this.lossTimer = 0;
+    this.resetLoss();
     const message = JSON.parse(text) as Message | LoginMessage;
     if ("login" in message) {
       this.asked(message);
@@ -135,6 +139,7 @@ export class Connection {
 
   private sendCredentials(credentials: Credentials): void {
     this.socket?.send(JSON.stringify(credentials));
+    this.hasSentCredentials = true;
     // The node delays its reply after failed logins.
     window.clearTimeout(this.timer);
     this.timer = window.setTimeout(() => {
@@ -165,6 +170,11 @@ export class Connection {
     const pause = PAUSES_MS[Math.min(this.failures, PAUSES_MS.length - 1)] ?? 0;
     this.failures += 1;
     this.timer = window.setTimeout(() => this.connect(), pause);
+  }
+
+  private resetLoss(): void {
+    window.clearTimeout(this.lossTimer);
+    this.lossTimer = 0;
   }
 
   private dropAll(): void {
