@@ -61,7 +61,8 @@ def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page
         page.get_by_text("No node is responding").wait_for()
         page.get_by_role("button", name="Log out").click()
         page.get_by_role("alert").get_by_text("The node is not responding").wait_for()
-        assert not alarm.count() and not page.get_by_text("cannot reach a majority").count()
+        assert not alarm.count()
+        assert not page.get_by_text("cannot reach a majority").count()
 
 
 def test_the_page_works_beside_nodes_of_0_2_0(tmp_path, page):
