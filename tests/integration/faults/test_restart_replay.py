@@ -19,10 +19,11 @@ def test_a_killed_node_replays_before_it_is_ready_and_a_stopped_one_need_not(tmp
         cluster.start()
         leader = cluster.wait_until_settled()
         node = cluster.others(leader)[0]
-        leader.call("ZADD", "a", *(number // 2 for number in range(10_000)))
+        leader.call("ZADD", "a", *(number // 2 for number in range(200)))
+        # Much work for a small result: a large history would make the snapshot not worth its cost.
         while apply_s(node) < 1:
             for _ in range(10):
-                leader.call("ZUNIONSTORE", "b", 2, "a", "a")
+                leader.call("ZUNIONSTORE", "b", 500, *["a"] * 500)
         committed = leader.status(10)["commit_index"]
         node.kill()
         node.start()
