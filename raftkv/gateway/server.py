@@ -27,7 +27,7 @@ from raftkv.gateway.relay import ClientEnd, NodeEnd
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.resume.resumer import Resumer
-from raftkv.gateway.statistics import Counters, Snapshot
+from raftkv.gateway.statistics import Counters, Statistics
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 
@@ -135,11 +135,11 @@ class Gateway:
             return self._discovery.problems() or "no leader elected"
         return "" if self._resumer is None else self._resumer.unready_reason
 
-    def statistics(self) -> Snapshot:
+    def statistics(self) -> Statistics:
         counters, resumer = self._counters, self._resumer
         clients = () if resumer is None else resumer.clients
         relayed = sum(client.is_relayed for client in clients)
-        return Snapshot(
+        return Statistics(
             resumable=len(clients) - relayed,
             relayed=relayed + len(self._clients.difference(self._waiting)),
             waiting=len(self._waiting) + sum(client.is_stalled for client in clients),

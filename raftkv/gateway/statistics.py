@@ -27,7 +27,7 @@ CLOSE_REASONS: Final = {
 
 @dataclass(slots=True)
 class Counters:
-    """The totals since the start; see `Snapshot`."""
+    """The totals since the start; see `Statistics`."""
 
     accepted: int = 0
     resumed: int = 0
@@ -37,7 +37,7 @@ class Counters:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Snapshot:
+class Statistics:
     """The gateway's state at one moment.
 
     Attributes:

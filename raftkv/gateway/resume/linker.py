@@ -58,7 +58,7 @@ class Linker:
             if leader.limits is None:
                 return link
             try:
-                refusal = await self._shake_hands(link, leader, addresses, is_resumed=is_resumed)
+                refusal = await self._handshake(link, leader, addresses, is_resumed=is_resumed)
             except BaseException:
                 link.abort()
                 raise
@@ -66,7 +66,7 @@ class Linker:
             link.abort()
         return refusal or link
 
-    async def _shake_hands(
+    async def _handshake(
         self, link: NodeLink, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
     ) -> str:
         operands = (leader.cluster_id.encode(), *addresses, b"%d" % is_resumed)

@@ -127,7 +127,7 @@ class Numbering:
         """Withhold the answer if the outcome of a run is one that the client must not see."""
         failure = run.failure
         if failure is None:
-            if run.results and type(last := run.results[0]) is ErrorReply and last == _EXPIRED:
+            if run.results and type(first := run.results[0]) is ErrorReply and first == _EXPIRED:
                 self.source.hand_back()
         elif self.owed is not None or not failure.definite or failure.reason not in _REFUSALS:
             self.source.hand_back()

@@ -38,7 +38,7 @@ class Handling(enum.Enum):
 
     JOINS = enum.auto()
     WRITES = enum.auto()  # joins, and the reads before it must be kept
-    UNKEPT = enum.auto()  # a read that cannot be logged, so it joins only batches without writes
+    UNLOGGED = enum.auto()  # a read that cannot be logged; joins only batches without writes
     ALONE = enum.auto()  # is the only request of its batch
     RELAYED = enum.auto()
 
@@ -64,7 +64,7 @@ def handling_of(spec: CommandSpec, request: Request) -> Handling:
         return Handling.JOINS if "readonly" in spec.flags else Handling.WRITES
     if spec.kind in (Kind.BLOCKING, Kind.WATCH):
         return Handling.ALONE
-    return Handling.JOINS if spec.kind == Kind.READ and not subcommand else Handling.UNKEPT
+    return Handling.JOINS if spec.kind == Kind.READ and not subcommand else Handling.UNLOGGED
 
 
 def cut_batch(
@@ -96,7 +96,7 @@ def cut_batch(
         changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)
         if handling is Handling.WRITES and may_write:
             last_write = position
-        elif handling is Handling.UNKEPT and last_write < 0:
+        elif handling is Handling.UNLOGGED and last_write < 0:
             may_write = False
         elif handling is not Handling.JOINS:
             runs = handling is Handling.ALONE or is_denied(request)
