@@ -11,7 +11,7 @@ import pytest
 from rich.console import Console
 
 from raftkv.cli import terminal
-from raftkv.cli.commands import export_import, watch
+from raftkv.cli.commands import export, watch
 from raftkv.cli.replies import render, uncoloured
 from raftkv.client.watching import Change, WatchEvent
 from raftkv.errors import CommandError
@@ -77,7 +77,7 @@ WRITERS = {
     "table": lambda: terminal.echo_table(("name",), [[HOSTILE], [(HOSTILE, "")]]),
     "typed error": lambda: print(render(CommandError(HOSTILE), paint=uncoloured)),
     "typed INFO": lambda: print(render(HOSTILE.encode(), command="INFO", paint=uncoloured)),
-    "export": lambda: export_import._Output("-", {"format": "resp"}, restart=False).write(
+    "export": lambda: export._Output("-", {"format": "resp"}, restart=False).write(
         HOSTILE.encode()
     ),
 }

@@ -5,7 +5,7 @@ import stat
 
 import pytest
 
-from raftkv.cli.commands import export_import
+from raftkv.cli.commands import export
 from raftkv.deploy.cluster_files import ensure_peer_secret
 from raftkv.storage.encryption_keys import add_data_key, load_data_keys, write_plain
 from tests.support.cli.runner import run_command
@@ -49,7 +49,7 @@ def test_an_unfinished_export_is_private_too(run, cluster, tmp_path, monkeypatch
         raise OSError(28, "No space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr(export_import._Output, "finish", fail)
+        patch.setattr(export._Output, "finish", fail)
         assert run("export", str(tmp_path / "keys.jsonl")).exit_code == 1
     assert [mode_of(path) for path in tmp_path.iterdir()] == [0o600, 0o600]
     # As version 0.2.0 left it.

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import Client
-from raftkv.cli.commands import export_import
+from raftkv.cli.commands import export
 from raftkv.migrate import importer
 from raftkv.migrate.jsonl import encode_command
 from tests.support.cli.runner import Run
@@ -78,23 +78,23 @@ def test_an_interrupted_export_goes_on(
 ) -> None:
     cluster.keys.clear()
     cluster.keys.update({b"k%02d" % number: b"v" for number in range(40)})
-    monkeypatch.setattr(export_import, "_PAGE_KEYS", 10)
+    monkeypatch.setattr(export, "_PAGE_KEYS", 10)
     file = tmp_path / "keys.jsonl"
-    real_page_done = export_import._Output.page_done
+    real_page_done = export._Output.page_done
 
-    def die_behind_page_2(self: export_import._Output, cursor: int) -> None:
+    def die_behind_page_2(self: export._Output, cursor: int) -> None:
         real_page_done(self, cursor)
         if cursor == 20:
             self.write(b"half a li")
             raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(export_import._Output, "page_done", die_behind_page_2)
+    monkeypatch.setattr(export._Output, "page_done", die_behind_page_2)
     result = run("export", str(file))
     assert result.exit_code == 1
     assert "No space left" in result.stderr
     assert not file.exists()
     monkeypatch.undo()
-    monkeypatch.setattr(export_import, "_PAGE_KEYS", 10)
+    monkeypatch.setattr(export, "_PAGE_KEYS", 10)
     cluster.executed.clear()
 
     assert run("export", str(file), "--match", "k*").exit_code == 1  # other options
@@ -285,14 +285,14 @@ def test_an_import_interrupted_before_it_began_has_done_nothing(
 def test_an_interrupted_export_says_how_to_go_on(
     run: Run, cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(export_import, "_PAGE_KEYS", 1)
-    real_page_done = export_import._Output.page_done
+    monkeypatch.setattr(export, "_PAGE_KEYS", 1)
+    real_page_done = export._Output.page_done
 
-    def interrupt_behind_page_1(self: export_import._Output, cursor: int) -> None:
+    def interrupt_behind_page_1(self: export._Output, cursor: int) -> None:
         real_page_done(self, cursor)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(export_import._Output, "page_done", interrupt_behind_page_1)
+    monkeypatch.setattr(export._Output, "page_done", interrupt_behind_page_1)
     file = str(tmp_path / "keys.jsonl")
     result = run("export", file)
     assert result.exit_code == 1
@@ -302,7 +302,7 @@ def test_an_interrupted_export_says_how_to_go_on(
     result = run("export")
     assert (result.exit_code, keys_of(result.stdout)) == (1, ["a"])
     assert result.stderr == "error: interrupted\nthe output is incomplete\n"
-    monkeypatch.setattr(export_import._Output, "page_done", real_page_done)
+    monkeypatch.setattr(export._Output, "page_done", real_page_done)
     result = run("export", file)
     assert (result.exit_code, result.stderr) == (0, "resuming after 1 key\n")
 

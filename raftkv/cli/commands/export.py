@@ -1,4 +1,4 @@
-"""`raftkv export` and `raftkv import`: options, files and summaries.
+"""`raftkv export`: options, files and summaries.
 
 The formats and the copying itself are in `raftkv.migrate`.
 
@@ -12,8 +12,6 @@ import contextlib
 import json
 import os
 import sys
-import time
-import zlib
 from collections.abc import Iterator
 from functools import cache, partial
 from pathlib import Path
@@ -22,24 +20,20 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.options import Target, offline_if, target_options
+from raftkv.cli.options import Target, offline_if
 from raftkv.cli.progress import shown_progress
 from raftkv.cli.target import open_clients
+from raftkv.cli.transfers import STDIO, counted, file_errors, on_interrupt, summarise
 from raftkv.encoding.text import printable
-from raftkv.errors import CommandError, ConfigError, IndefiniteError, RaftKvError
+from raftkv.errors import CommandError, ConfigError, RaftKvError
 from raftkv.file_writing import PRIVATE, create_file, full_sync, link_target
-from raftkv.kv.catalog.databases import DATABASES
 
 if TYPE_CHECKING:
     from raftkv import Client
-    from raftkv.cli.import_sources import Opened
     from raftkv.migrate.databases import Clients
-    from raftkv.migrate.importer import Importer
     from raftkv.migrate.jsonl import Part
     from raftkv.migrate.leased_keys import LeasedKeys
-    from raftkv.migrate.redis_importer import RedisImporter
 
-_STDIO = "-"
 _PAGE_KEYS = 500
 
 
@@ -57,7 +51,7 @@ class _Output:
         self._request = request
         self._path: Path | None = None
         self._stream: BinaryIO = sys.stdout.buffer
-        if name == _STDIO:
+        if name == STDIO:
             return
         if os.path.exists(name) and not os.path.isfile(name):
             # A pipe or a device must not be renamed over.
@@ -130,7 +124,7 @@ class _Output:
 
 
 @click.command("export")
-@click.argument("file", default=_STDIO, type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", default=STDIO, type=click.Path(dir_okay=False, allow_dash=True))
 @click.option("--format", "format_", type=click.Choice(["jsonl", "resp"]),
               help="Write JSON lines or Redis commands; default: by FILE's extension.")  # fmt: skip
 @click.option(
@@ -156,25 +150,25 @@ def export(
     With --data-dir, the export contains everything in that node's log, including writes that the
     node did not know to be committed. The directory is not changed.
     """
-    if file != _STDIO and os.path.exists(file) and not force:
+    if file != STDIO and os.path.exists(file) and not force:
         raise click.UsageError(f"{file} exists; --force replaces it.")
     format_ = format_ or ("resp" if file.endswith(".resp") else "jsonl")
     request = {"format": format_, "match": match, "type": kind}
     if data_dir is not None:
         request["data_dir"] = os.path.abspath(data_dir)
     advice = "the output is incomplete"
-    if file != _STDIO:
+    if file != STDIO:
         advice = f"run the same command{' without --restart' if restart else ''} to resume"
-    with _on_interrupt(advice):
+    with on_interrupt(advice):
         keys, leased = _export(file, request, target, restart=restart, key_file=data_key_file)
     count = len(leased.left_out)
-    text = f"exported {_counted(keys, 'key')}"
+    text = f"exported {counted(keys, 'key')}"
     if count:
-        text += f"; left out {_counted(count, 'leased key')}, which would never expire in a copy"
+        text += f"; left out {counted(count, 'leased key')}, which would never expire in a copy"
     if leased.unknown:
         warning = f"{leased.unknown}: the export may contain leased keys that will never expire"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
-    _summarise({"keys": keys, "leased": count}, target, text, err=file == _STDIO)
+    summarise({"keys": keys, "leased": count}, target, text, err=file == STDIO)
 
 
 def _export(
@@ -199,10 +193,10 @@ def _export(
         return b"".join(map(encode_command, commands))
 
     match, kind = request["match"], request["type"]
-    with _file_errors(file), _source(request.get("data_dir"), key_file, target) as clients:
+    with file_errors(file), _source(request.get("data_dir"), key_file, target) as clients:
         output = _Output(file, request, restart=restart)
         if output.cursor and not target.json:
-            click.echo(f"resuming after {_counted(output.keys, 'key')}", err=True)
+            click.echo(f"resuming after {counted(output.keys, 'key')}", err=True)
         total = None if match or kind else _key_count(clients(0))
         with contextlib.closing(output), shown_progress("export", total, as_bytes=False) as show:
             leased = LeasedKeys()
@@ -247,141 +241,3 @@ def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Cli
         warning = f"the directory is damaged, so the newest writes may be missing: {found.damage}"
         click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
     yield cast("Clients", cache(partial(StoreClient, found.store)))
-
-
-@click.command("import")
-@click.argument("file", default=_STDIO, metavar="[FILE | redis://...]",
-                type=click.Path(allow_dash=True))  # fmt: skip
-@click.option("--aof", "is_log", is_flag=True,
-              help="Treat FILE as a complete Redis append-only file.")  # fmt: skip
-@click.option("--keep-existing", is_flag=True, help="Skip keys that already exist.")
-@click.option("--offset", type=click.IntRange(min=0), default=0, metavar="BYTES",
-              help="Resume at this offset, as printed by a failed import.")  # fmt: skip
-@click.option("--db", "database", type=click.IntRange(min=0), metavar="NUMBER",
-              help="Import only this Redis database; default: all.")  # fmt: skip
-@click.option("--into", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
-              help="Target database for --db; default: the same number.")  # fmt: skip
-@target_options
-def import_(
-    file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
-    is_log: bool, target: Target,
-) -> None:  # fmt: skip
-    """Load keys from a file, standard input or a running Redis server.
-
-    A file may contain JSON lines from `raftkv export`, Redis commands (RESP), an RDB dump, an
-    append-only file, or the output of `etcdctl get --prefix "" -w json` or `consul kv export`. FILE
-    may also be Redis' appendonlydir. Give a Redis server as
-    redis://[USER:PASSWORD@]HOST[:PORT][/DB]; the password defaults to REDISCLI_AUTH. All its
-    databases are copied unless one is selected.
-
-    Each key is replaced as a whole, so importing keys again is safe. RESP commands are sent
-    unchanged, and each is executed exactly once.
-    """
-    target.announce_writes()
-    began_s = time.monotonic()
-    with contextlib.ExitStack() as stack:
-        stack.enter_context(_file_errors(file))
-        with _on_interrupt("nothing was imported"):
-            from raftkv.cli.import_sources import ImportOptions, open_source
-
-            choices = ImportOptions(offset, database, into, keep_existing, is_log)
-            opened = open_source(file, choices, target, stack)
-        try:
-            with _file_errors(file):
-                opened.importer.run()
-        except (RaftKvError, KeyboardInterrupt) as error:
-            _report_losses(opened.importer)
-            unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
-            kind = IndefiniteError if unknown else RaftKvError
-            raise kind(f"{str(error) or 'interrupted'}\n{_how_to_resume(opened, error)}") from None
-    _report(opened.importer, time.monotonic() - began_s, target)
-
-
-def _how_to_resume(opened: Opened, error: BaseException) -> str:
-    """Describe how far a failed import got, and how to resume it."""
-    importer = opened.importer
-    text = f"{_counted(importer.counts.keys, importer.unit)} done"
-    if importer.counts.failed:
-        text += f", {importer.counts.failed:,} failed and will not be sent again"
-    skipping = getattr(error, "next_offset", None)
-    offset = skipping or importer.offset
-    text += (
-        f"; {'to skip it, ' if skipping else ''}resume {opened.advice.format(offset, offset + 1)}"
-    )
-    if opened.is_piped and (selected := getattr(importer, "database", 0)):
-        text += f", with SELECT {selected} as the first command"
-    return text
-
-
-def _report_losses(importer: Importer | RedisImporter) -> None:
-    """Print the failures and skipped data of the import so far."""
-    for failure in importer.counts.failures:
-        terminal.echo_error(failure)
-    for line in importer.left_out.lines():
-        shown = terminal.printable_text(line)
-        click.echo(f"{click.style('left out:', fg='yellow')} {shown}", err=True)
-
-
-def _report(importer: Importer | RedisImporter, seconds: float, target: Target) -> None:
-    """Print the summary of an import, and exit with 1 if it is incomplete."""
-    from raftkv.migrate.redis_importer import RedisImporter
-
-    counts = importer.counts
-    phrases = [f"imported {_counted(counts.keys, importer.unit)}"]
-    phrases += [
-        f"{number:,} {what}"
-        for number, what in (
-            (counts.kept, "kept"), (counts.expired, "expired"), (counts.empty, "empty"),
-            (counts.failed, "failed"),
-        )
-        if number
-    ]  # fmt: skip
-    _report_losses(importer)
-    shown: dict[str, Any] = {
-        "done": counts.keys, "kept": counts.kept, "expired": counts.expired,
-        "empty": counts.empty, "failed": counts.failed,
-    }  # fmt: skip
-    text = ", ".join(phrases)
-    if isinstance(importer, RedisImporter):
-        if counts.keys:
-            kinds = ", ".join(f"{kind} {count:,}" for kind, count in importer.kinds.most_common())
-            rate = counts.keys / max(seconds, 0.001)
-            text += f" ({kinds}) in {seconds:,.1f} s, {rate:,.0f} per second"
-        if importer.libraries:
-            text += f", function libraries: {importer.libraries}"
-        shown |= {"types": importer.kinds, "libraries": importer.libraries}
-    if isinstance(importer, RedisImporter) or importer.left_out.is_incomplete:
-        shown |= importer.left_out.as_json()
-    _summarise(shown, target, text, err=False)
-    if counts.failed or importer.left_out.is_incomplete:
-        raise SystemExit(terminal.EXIT_FAILED)
-
-
-@contextlib.contextmanager
-def _on_interrupt(advice: str) -> Iterator[None]:
-    """Report Ctrl-C as a definite failure; use only around code that sends no writes."""
-    try:
-        yield
-    except KeyboardInterrupt:
-        raise RaftKvError(f"interrupted\n{advice}") from None
-
-
-@contextlib.contextmanager
-def _file_errors(file: str) -> Iterator[None]:
-    """Convert file errors to CLI errors."""
-    try:
-        yield
-    except BrokenPipeError:
-        raise
-    except OSError as error:
-        raise RaftKvError(f"{file}: {error.strerror or error}") from error
-    except (EOFError, zlib.error) as error:
-        raise RaftKvError(f"{file}: {error}") from error
-
-
-def _counted(number: int, unit: str) -> str:
-    return f"{number:,} {unit}" if number == 1 else f"{number:,} {unit}s"
-
-
-def _summarise(counts: dict[str, Any], target: Target, text: str, *, err: bool) -> None:
-    click.echo(json.dumps(counts) if target.json else text, err=err)
