@@ -25,6 +25,7 @@ from raftkv.cli.terminal import echo_warning
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
 from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
+from raftkv.migrate.compare.jsonl_source import JsonlSource
 from raftkv.migrate.databases import Clients
 from raftkv.migrate.deadlines import ExpiryWatch
 from raftkv.migrate.etcd_consul import DumpFile, detect_format
@@ -83,23 +84,50 @@ def open_source(
 ) -> Opened:
     """Open a URL, an append-only directory, a file, or standard input for `-`."""
     if is_address(name):
-        if choices.is_log:
-            raise click.UsageError("--aof requires a file or a directory.")
         return _open_redis(name, choices, target, stack)
+    file = _manifest_or_stream(name, stack)
+    if isinstance(file, Path):
+        clients = open_clients(target, stack, exactly_once=True)
+        return _opened_log(_replay_manifest(file, choices, stack), clients, choices, stack)
+    return _open_file(file, name, choices, target, stack)
+
+
+def open_for_comparison(
+    name: str, choices: ImportOptions, stack: contextlib.ExitStack
+) -> ImportSource:
+    """Open the same sources as `open_source`; commands count by the keys that they result in."""
+    if is_address(name):
+        return _connect(name, choices, stack, verb="compare")
+    if not choices.is_log and name.lower().removesuffix(".gz").endswith(".incr.aof"):
+        raise click.UsageError("FILE has only the latest changes: compare its directory.")
+    file = _manifest_or_stream(name, stack)
+    if isinstance(file, Path):
+        return _replay_manifest(file, choices, stack)
+    stream, total = _unpacked(file)
+    head = peek(stream, _HEAD_BYTES)[:_HEAD_BYTES]
+    if not (choices.is_log or _says_log(name, head)):
+        if source := _source_in(stream, choices, total):
+            return source
+        if not holds_commands(head):
+            return JsonlSource(stream, now_ms=_now_ms())
+    return _replay_file(stream, choices, total)
+
+
+def _manifest_or_stream(name: str, stack: contextlib.ExitStack) -> Path | BinaryIO:
     if name == "-":
-        return _open_file(sys.stdin.buffer, name, choices, target, stack)
+        return sys.stdin.buffer
     if "@" in name and ":" in name and not Path(name).exists():
         # Probably a mistyped URL, whose password must not appear in the error.
         raise click.UsageError("FILE does not exist, and a URL must begin with redis://.")
-    if manifest := manifest_at(Path(name)):
-        return _open_manifest(manifest, choices, target, stack)
-    return _open_file(stack.enter_context(Path(name).open("rb")), name, choices, target, stack)
+    return manifest_at(Path(name)) or stack.enter_context(Path(name).open("rb"))
 
 
-def _open_redis(
-    address: str, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
-) -> Opened:
-    """Connect to a running Redis, and to the cluster."""
+def _connect(
+    address: str, choices: ImportOptions, stack: contextlib.ExitStack, *, verb: str
+) -> RedisSource:
+    """Connect to a running Redis."""
+    if choices.is_log:
+        raise click.UsageError("--aof requires a file or a directory.")
     try:
         parsed = parse_address(address, echo_warning)
     except ValueError as error:
@@ -111,8 +139,15 @@ def _open_redis(
     source = RedisSource(parsed, offset=choices.offset, database=database)
     stack.callback(source.close)
     if source.is_part:
-        warning = f"{parsed.place} is one node of a Redis Cluster: import each of its masters"
-        click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
+        echo_warning(f"{parsed.place} is one node of a Redis Cluster: {verb} each of its masters")
+    return source
+
+
+def _open_redis(
+    address: str, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
+) -> Opened:
+    """Connect to a running Redis, and to the cluster."""
+    source = _connect(address, choices, stack, verb="import")
     clients = open_clients(target, stack, exactly_once=True)
     show = stack.enter_context(shown_progress("import", source.key_count, as_bytes=False))
     importer = RedisImporter(
@@ -122,12 +157,11 @@ def _open_redis(
     return Opened(importer, "with --offset {}")
 
 
-def _open_manifest(
-    manifest: Path, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
-) -> Opened:
-    """Replay the files of an append-only directory, and connect to the cluster."""
+def _replay_manifest(
+    manifest: Path, choices: ImportOptions, stack: contextlib.ExitStack
+) -> AppendOnlyLog:
+    """Replay the files of an append-only directory."""
     _check_log_options(choices)
-    clients = open_clients(target, stack, exactly_once=True)
     try:
         # Open all files at once, because a running server deletes them after a rewrite.
         files = {path: stack.enter_context(path.open("rb")) for path in listed_files(manifest)}
@@ -141,7 +175,15 @@ def _open_manifest(
                 log.read(file, is_last=number == len(files))
             except RaftKvError as error:
                 raise RaftKvError(f"{path}: {error}") from None
-    return _opened_log(log, clients, choices, stack)
+    return log
+
+
+def _replay_file(stream: BinaryIO, choices: ImportOptions, size: int | None) -> AppendOnlyLog:
+    _check_log_options(choices)
+    with shown_progress("replay", size, as_bytes=True) as show:
+        log = AppendOnlyLog(now_ms=_now_ms(), database=choices.database, progress=show)
+        log.read(stream)
+    return log
 
 
 def _opened_log(
@@ -160,14 +202,10 @@ def _open_file(
 ) -> Opened:
     """Detect a file's format and connect to the cluster."""
     offset, keep_existing = choices.offset, choices.keep_existing
-    can_seek = stream is not sys.stdin.buffer and stream.seekable()
-    total = os.fstat(stream.fileno()).st_size if can_seek else None
+    can_seek = _can_seek(stream)
     if offset and not can_seek:
         raise click.UsageError("--offset requires a regular file.")
-    stream = _with_head(stream)
-    if begins_with(_GZIP, stream):
-        # Offsets refer to the uncompressed data, whose size is unknown.
-        stream, total = _with_head(cast(BinaryIO, GzipFile(fileobj=stream))), None
+    stream, total = _unpacked(stream)
     head = peek(stream, _HEAD_BYTES)[:_HEAD_BYTES]
     is_log = choices.is_log or (not offset and _says_log(name, head))
     source = None if is_log else _source_in(stream, choices, total)
@@ -177,11 +215,7 @@ def _open_file(
         # A pipe may never end, so it is not read ahead; `Importer` reports such keys.
         is_log = _outlives_deadlines(stream)
     if is_log:
-        _check_log_options(choices)
-        with shown_progress("replay", total, as_bytes=True) as show:
-            log = AppendOnlyLog(now_ms=_now_ms(), database=choices.database, progress=show)
-            log.read(stream)
-        return _opened_log(log, clients, choices, stack)
+        return _opened_log(_replay_file(stream, choices, total), clients, choices, stack)
     show = stack.enter_context(shown_progress("import", total, as_bytes=True))
     if source is None:
         plain = Importer(
@@ -195,6 +229,20 @@ def _open_file(
         progress=lambda place, _keys: show(place),
     )  # fmt: skip
     return Opened(importer, "with --offset {}" if can_seek else "with a file and --offset {}")
+
+
+def _can_seek(stream: BinaryIO) -> bool:
+    return stream is not sys.stdin.buffer and stream.seekable()
+
+
+def _unpacked(stream: BinaryIO) -> tuple[BinaryIO, int | None]:
+    """Return a file's uncompressed data, whose head can be peeked, and its size if known."""
+    size = os.fstat(stream.fileno()).st_size if _can_seek(stream) else None
+    stream = _with_head(stream)
+    if begins_with(_GZIP, stream):
+        # Offsets refer to the uncompressed data, whose size is unknown.
+        return _with_head(cast(BinaryIO, GzipFile(fileobj=stream))), None
+    return stream, size
 
 
 def _now_ms() -> int:

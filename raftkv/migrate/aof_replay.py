@@ -296,7 +296,7 @@ class Replay:
                 if not is_wanted(number):
                     self._left_out.databases[number] += 1
                 elif isinstance(held, _Lost):
-                    self._left_out.add(key, held.reason)
+                    self._left_out.skip(number, key, held.reason)
                 else:
                     if key in database.with_producers:
                         self._left_out.add(key, PRODUCERS)

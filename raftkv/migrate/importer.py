@@ -56,6 +56,7 @@ FAILURES_SHOWN = 5
 _CONNECTION_COMMANDS = frozenset(
     {b"WATCH", b"UNWATCH", b"QUIT", b"MONITOR"} | {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"}
 )
+UNFINISHED_KEY = "the file ends before the last part of a key that spans several lines"
 _EXPIRED_TOO_SOON = (
     "uses of keys that had already expired; if this is an append-only file, import it with --aof"
 )
@@ -200,7 +201,7 @@ class Importer:
         count = size = 0
         # Positions after the last complete key, and after the last line read.
         end = last = LinePosition(self.offset, self._number)
-        for part, line in self._parts(lines.read_from(end)):
+        for part, line in checked_parts(lines.read_from(end)):
             beside = is_staged(part) and self._stages_beside(part)
             commands = import_commands(part, keep_existing=self._keep_existing, beside=beside)
             batch.append((part, commands))
@@ -213,9 +214,7 @@ class Importer:
                 self._send_keys(batch, end)
                 batch, count, size = [], 0, 0
         if batch and batch[-1][0].more:
-            raise RaftKvError(
-                f"{last}: the file ends before the last part of a key that spans several lines"
-            )
+            raise RaftKvError(f"{last}: {UNFINISHED_KEY}")
         self._send_keys(batch, last)
 
     def _stages_beside(self, part: Part) -> bool:
@@ -227,32 +226,6 @@ class Importer:
             except CommandError as error:
                 self._is_confined = is_denied(error)
         return self._is_confined
-
-    def _parts(self, lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]]:
-        """Yield each parsed chunk with its line, checking that a key's chunks are in order."""
-        expected: tuple[tuple[bytes, int], str, int] | None = None
-        for line in lines:
-            try:
-                part = part_of(line.text)
-            except RaftKvError as error:
-                raise RaftKvError(f"{line.begin}: {error}") from None
-            location = located_key(part.key, part.database)
-            part = part._replace(key=location[0], database=location[1])
-            if part.number or expected is not None:
-                # A key that was replaced during the export starts over at part 0.
-                restarts = expected is not None and part.number == 0 and location == expected[0]
-                if not restarts and (location, part.kind, part.number) != expected:
-                    raise RaftKvError(
-                        f"{line.begin}: the parts of a key that spans several lines are missing or "
-                        "out of order"
-                    )
-            if part.more and part.kind == "string":
-                raise RaftKvError(
-                    f"{line.begin}: a string value is split over several lines; only collections "
-                    "can be"
-                )
-            expected = (location, part.kind, part.number + 1) if part.more else None
-            yield part, line
 
     def _send_keys(self, batch: list[tuple[Part, list[Command]]], end: LinePosition) -> None:
         counts = replace(self.counts)
@@ -376,6 +349,32 @@ class Importer:
         self.counts.failed += 1
         if len(self.counts.failures) < FAILURES_SHOWN:
             self.counts.failures.append(str(reply))
+
+
+def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]]:
+    """Yield each parsed chunk with its line, checking that a key's chunks are in order."""
+    expected: tuple[tuple[bytes, int], str, int] | None = None
+    for line in lines:
+        try:
+            part = part_of(line.text)
+        except RaftKvError as error:
+            raise RaftKvError(f"{line.begin}: {error}") from None
+        location = located_key(part.key, part.database)
+        part = part._replace(key=location[0], database=location[1])
+        if part.number or expected is not None:
+            # A key that was replaced during the export starts over at part 0.
+            restarts = expected is not None and part.number == 0 and location == expected[0]
+            if not restarts and (location, part.kind, part.number) != expected:
+                raise RaftKvError(
+                    f"{line.begin}: the parts of a key that spans several lines are missing or "
+                    "out of order"
+                )
+        if part.more and part.kind == "string":
+            raise RaftKvError(
+                f"{line.begin}: a string value is split over several lines; only collections can be"
+            )
+        expected = (location, part.kind, part.number + 1) if part.more else None
+        yield part, line
 
 
 def holds_commands(head: bytes) -> bool:

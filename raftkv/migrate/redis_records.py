@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
@@ -52,6 +52,9 @@ class LeftOut:
         functions: Number of function libraries skipped because they belong to no database.
         refused: Other problems, such as rejected function libraries.
         commands_at: Offset of the AOF commands that follow the RDB data; 0 if there are none.
+        hides_databases: The source refused to show any database but 0.
+        hides_libraries: The source refused to show its function libraries.
+        on_key: Called with the database, name and reason of each key that the source skips.
     """
 
     keys: Counter[str] = field(default_factory=Counter)
@@ -61,22 +64,31 @@ class LeftOut:
     functions: int = 0
     refused: list[str] = field(default_factory=list)
     commands_at: int = 0
+    hides_databases: bool = False
+    hides_libraries: bool = False
+    on_key: Callable[[int, bytes, str], None] | None = None
 
     def add(self, key: bytes, reason: str) -> None:
         """Record a skipped key."""
         self.keys[reason] += 1
         self.examples.setdefault(reason, key)
 
+    def skip(self, database: int, key: bytes, reason: str) -> None:
+        """Record a key that the source has but does not yield."""
+        self.add(key, reason)
+        if self.on_key is not None:
+            self.on_key(database, key, reason)
+
     def supported(self, record: Record, *, of_valkey: bool = False) -> Record | None:
         """Convert a record to an encoding that raftkv supports, or record it as skipped."""
         try:
             value = to_supported_encoding(record.value, of_valkey=of_valkey)
         except ProtocolError:
-            self.add(record.key, UNREADABLE)
+            self.skip(record.database, record.key, UNREADABLE)
             return None
         reason = skip_reason(value[0])
         if reason is not None:
-            self.add(record.key, reason)
+            self.skip(record.database, record.key, reason)
             return None
         if has_producers(record.value):
             self.add(record.key, PRODUCERS)

@@ -122,6 +122,7 @@ class RedisSource:
     Attributes:
         left_out: What the server contains but is not imported.
         libraries: Source code of its function libraries.
+        database: The database that is read, or None for all.
         key_count: Number of keys at the start.
         is_part: The server is a Redis Cluster node, and so holds only some of the keys.
     """
@@ -141,6 +142,7 @@ class RedisSource:
                 yet, or `offset` belongs to another server.
         """
         self.left_out = LeftOut(one_database=database is not None)
+        self.database = database
         self._place = address.place
         self._databases: list[int] = []
         try:
@@ -237,6 +239,7 @@ class RedisSource:
             if one != self._selected:
                 (reply,) = self._execute_all([("SELECT", one)])
                 if _is_forbidden(reply):
+                    self.left_out.hides_databases = True
                     self.left_out.refused.append(
                         "databases other than 0, if there are any: the user needs +select, or "
                         "use --db 0"
@@ -275,6 +278,7 @@ class RedisSource:
         (payload,) = self._execute_all([("FUNCTION", "DUMP")])
         if isinstance(payload, RequestError):
             if not (_is_unknown(payload) or self.left_out.one_database):
+                self.left_out.hides_libraries = True
                 self.left_out.refused.append(f"libraries of functions, if there are any: {payload}")
             return []
         reader = Reader(payload[:-_FOOTER_BYTES], bytes_max=1 << 62, items_max=1)
@@ -283,6 +287,23 @@ class RedisSource:
             reader.take(1)
             libraries.append(read_string(reader))
         return libraries
+
+    def visible_slots(self) -> set[int] | None:
+        """Return the hash slots of which a scan finds every key; None for all.
+
+        If that is unknown, the set is empty and `left_out` says why.
+        """
+        # A raftkv node hides keys from a restricted user's SCAN, and then refuses RANDOMKEY.
+        if _is_key_forbidden(self._execute_all([("RANDOMKEY",)])[0]):
+            self.left_out.refused.append(f"{_FORBIDDEN}, if there are any")
+            return set()
+        if not self.is_part:
+            return None
+        (nodes,) = self._execute_all([("CLUSTER", "NODES")])
+        if isinstance(nodes, RequestError):
+            self.left_out.refused.append(f"keys that {self._place} lacks in its slots: {nodes}")
+            return set()
+        return _own_slots(nodes)
 
     def groups(self) -> Iterator[tuple[int, list[Record]]]:
         place = self._offset
@@ -347,8 +368,8 @@ class RedisSource:
             now_ms = int(clock[0]) * 1000 + int(clock[1]) // 1000
         records: list[Record] = []
         for key, ttl_ms, payload in zip(keys, replies[::2], replies[1::2], strict=True):
-            if _is_forbidden(payload) and "' command" not in str(payload):
-                self.left_out.add(key, _FORBIDDEN)
+            if _is_key_forbidden(payload):
+                self.left_out.skip(database, key, _FORBIDDEN)
                 continue
             for reply in (ttl_ms, payload):
                 if isinstance(reply, RequestError):
@@ -382,6 +403,24 @@ class RedisSource:
 
 def _is_forbidden(reply: object) -> bool:
     return isinstance(reply, RequestError) and str(reply).startswith("NOPERM")
+
+
+def _is_key_forbidden(reply: object) -> bool:
+    return _is_forbidden(reply) and "' command" not in str(reply)
+
+
+def _own_slots(nodes: bytes) -> set[int]:
+    """Return the slots of the node that gave this reply to CLUSTER NODES, or of its master."""
+    rows = [line.split() for line in nodes.splitlines()]
+    owners = {name for row in rows if b"myself" in row[2] for name in (row[0], row[3])}
+    # A slot in brackets is being moved, and is also listed under its owner.
+    spans = (span.split(b"-") for row in rows if row[0] in owners for span in row[8:])
+    return {
+        slot
+        for span in spans
+        if span[0].isdigit()
+        for slot in range(int(span[0]), int(span[-1]) + 1)
+    }
 
 
 def _is_unknown(reply: object) -> bool:

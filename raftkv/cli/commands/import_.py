@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from raftkv.migrate.importer import Importer
     from raftkv.migrate.redis_importer import RedisImporter
 
+_TOLERANCE_MS = 2000
+
 
 @click.command("import")
 @click.argument("file", default=STDIO, metavar="[FILE | redis://...]",
@@ -32,10 +34,18 @@ if TYPE_CHECKING:
               help="Import only this Redis database; default: all.")  # fmt: skip
 @click.option("--into", type=click.IntRange(0, DATABASES - 1), metavar="NUMBER",
               help="Target database for --db; default: the same number.")  # fmt: skip
+@click.option("--compare", is_flag=True,
+              help="Write nothing; list the keys that differ from the source.")  # fmt: skip
+@click.option(
+    "--tolerance-ms",
+    type=click.IntRange(min=0),
+    metavar="MS",
+    help=f"Difference in expiry that --compare accepts; default: {_TOLERANCE_MS}.",
+)
 @target_options
 def import_(
     file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
-    is_log: bool, target: Target,
+    is_log: bool, compare: bool, tolerance_ms: int | None, target: Target,
 ) -> None:  # fmt: skip
     """Load keys from a file, standard input or a running Redis server.
 
@@ -47,15 +57,28 @@ def import_(
 
     Each key is replaced as a whole, so importing keys again is safe. RESP commands are sent
     unchanged, and each is executed exactly once.
+
+    With --compare, the exit code is 0 only if everything was compared and nothing differs.
     """
+    with on_interrupt("nothing was imported"):
+        from raftkv.cli.import_sources import ImportOptions, open_source
+
+    choices = ImportOptions(offset, database, into, keep_existing, is_log)
+    if compare:
+        if offset:
+            raise click.UsageError("--compare reads the whole source: omit --offset.")
+        from raftkv.cli.commands.import_compare import compare_with
+
+        tolerance_ms = _TOLERANCE_MS if tolerance_ms is None else tolerance_ms
+        compare_with(file, choices, target, tolerance_ms=tolerance_ms)
+        return
+    if tolerance_ms is not None:
+        raise click.UsageError("--tolerance-ms requires --compare.")
     target.announce_writes()
     began_s = time.monotonic()
     with contextlib.ExitStack() as stack:
         stack.enter_context(file_errors(file))
         with on_interrupt("nothing was imported"):
-            from raftkv.cli.import_sources import ImportOptions, open_source
-
-            choices = ImportOptions(offset, database, into, keep_existing, is_log)
             opened = open_source(file, choices, target, stack)
         try:
             with file_errors(file):
