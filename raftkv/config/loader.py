@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from raftkv.config.cache_tables import CACHES, read_caches
 from raftkv.config.limit_relations import fit_limits
 from raftkv.config.schema import (
     MEMBERS_MAX,
@@ -83,6 +84,8 @@ MEMBER_KEYS: Mapping[str, SettingKind] = {
         "`witness` votes and holds no data. A witness's own file must always say so.",
     ),
 }
+# The arrays of tables.
+_ARRAYS = (CACHES, MEMBERS)
 ENVIRONMENT_PREFIX = "RAFTKV_"
 # Suffixes of the variables that Kubernetes adds to every pod for each Service. For a Service named
 # `raftkv-node`, they have the same prefix as settings.
@@ -252,12 +255,12 @@ class _Reader:
         """Read settings from a parsed TOML document."""
         origin = f"file {source}"
         for section, table in document.items():
-            if section == MEMBERS:
-                self._set(MEMBERS, table, origin)
+            if section in _ARRAYS:
+                self._set(section, table, origin)
             elif section not in SECTIONS and not isinstance(table, dict | list):
                 self.problems.append(f"{section}: is outside any section{_suggest_key(section)}")
             elif section not in SECTIONS:
-                advice = did_you_mean(section, [*SECTIONS, MEMBERS])
+                advice = did_you_mean(section, [*SECTIONS, *_ARRAYS])
                 self.problems.append(f"{section}: unknown section{advice}")
             elif not isinstance(table, dict):
                 self.problems.append(f"{section}: is {type_name(table)}, not a table")
@@ -266,9 +269,9 @@ class _Reader:
                     self._set(f"{section}.{name}", value, origin)
 
     def read_environment(self, environment: Mapping[str, str]) -> None:
-        """Read the variables `RAFTKV_<SECTION>_<KEY>` and `RAFTKV_MEMBERS`."""
+        """Read the variables `RAFTKV_<SECTION>_<KEY>`, `RAFTKV_MEMBERS` and `RAFTKV_CACHES`."""
         keys = {setting.environment_name: setting.key for setting in SETTINGS.values()}
-        keys[ENVIRONMENT_PREFIX + MEMBERS.upper()] = MEMBERS
+        keys |= {ENVIRONMENT_PREFIX + key.upper(): key for key in _ARRAYS}
         prefixes = tuple(f"{ENVIRONMENT_PREFIX}{section.upper()}_" for section in SECTIONS)
         services = []
         for name in sorted(environment):
@@ -326,9 +329,11 @@ class _Reader:
             )
         # Every node must bootstrap the same cluster, whatever the order in its file.
         members = tuple(sorted(self.values[MEMBERS], key=lambda member: member.id))
-        config = Config(members=members, **sections)
+        config = Config(members=members, caches=self.values.get(CACHES, ()), **sections)
         values = tuple(
-            SettingValue(key, self.values[key], self.origins[key]) for key in (*SETTINGS, MEMBERS)
+            SettingValue(key, self.values[key], self.origins[key])
+            for key in (*SETTINGS, *_ARRAYS)
+            if key in self.values
         )
         given = {key for key, origin in self.origins.items() if origin not in (DEFAULT, FITTED)}
         warnings = (*self.warnings, *find_warnings(self.values, given))
@@ -337,7 +342,7 @@ class _Reader:
     def _set_from_text(self, key: str, text: str, origin: str) -> None:
         """Read a value that was given as a string, in a flag or an environment variable."""
         setting = SETTINGS.get(key)
-        if key == MEMBERS:
+        if key in _ARRAYS:
             try:
                 value: object = tomllib.loads(f"value = {text}")["value"]
             except tomllib.TOMLDecodeError as error:
@@ -351,8 +356,8 @@ class _Reader:
 
     def _set(self, key: str, value: object, origin: str) -> None:
         """Validate one value, and record either the value or the problem."""
-        if key == MEMBERS:
-            self._set_members(value, origin)
+        if key in _ARRAYS:
+            self._set_array(key, value, origin)
             return
         setting = SETTINGS.get(key)
         if setting is None:
@@ -370,13 +375,13 @@ class _Reader:
         is_pair = isinstance(setting.kind, NumberPair)
         self._accept(key, tuple(typing.cast("list[int]", value)) if is_pair else value, origin)
 
-    def _set_members(self, value: object, origin: str) -> None:
-        found = _read_members(value)
+    def _set_array(self, key: str, value: object, origin: str) -> None:
+        found = _read_members(value) if key == MEMBERS else read_caches(value)
         if isinstance(found, list):
-            self._reject(MEMBERS, origin)
+            self._reject(key, origin)
             self.problems += found
         else:
-            self._accept(MEMBERS, found, origin)
+            self._accept(key, found, origin)
 
     def _accept(self, key: str, value: object, origin: str) -> None:
         self.values[key] = value

@@ -13,6 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated
 
+from raftkv.config.cache_rules import CacheRule
 from raftkv.config.limits import Limits
 from raftkv.config.value_types import (
     GIB,
@@ -447,6 +448,7 @@ class Config:
     notifications: NotificationsConfig = field(default_factory=NotificationsConfig)
     backup: BackupConfig = field(default_factory=BackupConfig)
     log: LogConfig = field(default_factory=LogConfig)
+    caches: tuple[CacheRule, ...] = ()
 
     @property
     def own_member(self) -> Member:

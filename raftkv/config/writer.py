@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from raftkv.config.cache_tables import table_of
 from raftkv.config.loader import SECTIONS, SETTINGS
 from raftkv.config.schema import Config
 from raftkv.types import OBSERVER_AND_WITNESS, Member
@@ -27,6 +28,9 @@ def render_config(config: Config) -> str:
         if value != setting.default:
             lines[section].append(f"{name} = {_toml(value)}")
     tables = ["\n".join((f"[{section}]", *found)) for section, found in lines.items() if found]
+    for rule in config.caches:
+        fields = (f"{name} = {_toml(value)}" for name, value in table_of(rule).items())
+        tables.append("\n".join(("[[caches]]", *fields)))
     return "\n\n".join((FILE_HEADER, *tables, render_members(config.members))) + "\n"
 
 
@@ -55,4 +59,6 @@ def _escape_control(char: str) -> str:
 def _toml(value: str | int | tuple[int, int]) -> str:
     if isinstance(value, str):
         return quoted(value)
+    if value is True:
+        return "true"
     return str(list(value) if isinstance(value, tuple) else value)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from raftkv.config.cache_tables import CACHE_KEYS
 from raftkv.config.loader import ENVIRONMENT_PREFIX, MEMBER_KEYS, MISSING, SECTIONS, SETTINGS
 from raftkv.config.run_time import CHANGEABLE, Scope
 from raftkv.config.validation import MEMBERS
@@ -97,6 +98,17 @@ A name stands for the key of `[limits]` with underscores, unless another is give
 
 """
 
+CACHES_HEAD = """
+## [[caches]]
+
+The initial [cache rules](../howto/cache.md), one table for each. The first leader whose file has
+any gives them to a cluster that never had rules, so put the same into every file. From then on,
+only `raftkv cache` changes them, and a node whose tables differ raises the `settings` warning.
+Environment: `RAFTKV_CACHES='[{db = 1, size = "200mb"}]'`.
+
+| key | allowed | meaning |
+|---|---|---|
+"""
 MEMBERS_HEAD = """
 ## [[members]]
 
@@ -164,6 +176,8 @@ def config_page() -> str:
             for name, kind in MEMBER_KEYS.items():
                 parts.append(f"| `{name}` | {cell(kind.allowed)} | {cell(kind.meaning)} |\n")
             parts.append(f"\nEnvironment: `{ENVIRONMENT_PREFIX}{MEMBERS.upper()}`.\n")
+    parts.append(CACHES_HEAD)
+    parts += [f"| `{name}` | {cell(one[0])} | {one[1]} |\n" for name, one in CACHE_KEYS.items()]
     return "".join(parts)
 
 

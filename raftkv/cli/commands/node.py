@@ -394,7 +394,11 @@ def _show_settings(json_output: bool) -> None:
 
 
 def _plain(value: Any) -> Any:
-    """Convert a setting's value for JSON; a member becomes an object."""
+    """Convert a setting's value for JSON; a member or a cache rule becomes an object."""
+    from raftkv.config.cache_tables import table_of
+
+    if hasattr(value, "prefix"):
+        return table_of(value)
     if isinstance(value, tuple):
         return [_plain(item) for item in value]
     if hasattr(value, "peer"):
@@ -405,7 +409,7 @@ def _plain(value: Any) -> Any:
 
 def _shown(value: Any) -> str:
     """Format a setting's value for display."""
-    if isinstance(value, tuple):
+    if type(value) is tuple:
         return ", ".join(_shown(item) for item in value)
     if hasattr(value, "peer"):
         role = f", {value.role}" if value.role != "voter" else ""

@@ -106,7 +106,7 @@ def test_every_field_of_every_section_has_a_kind_and_a_meaning() -> None:
 
 
 def test_every_section_of_the_config_can_be_set() -> None:
-    assert {one.name for one in dataclasses.fields(Config)} == {*SECTIONS, "members"}
+    assert {one.name for one in dataclasses.fields(Config)} == {*SECTIONS, "members", "caches"}
 
 
 @pytest.mark.parametrize(
