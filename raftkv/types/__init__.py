@@ -25,6 +25,7 @@ from raftkv.types.replies import Decimals, Members, NullArray, PairList, Pairs, 
 from raftkv.types.status import (
     CLOCK_ERROR_MS_MAX,
     NEAR_LIMIT_SHARE,
+    CacheStatus,
     PeerStatus,
     SnapshotStats,
     Status,
@@ -37,5 +38,5 @@ __all__ = [
     "MemberRole", "OBSERVER_AND_WITNESS", "ROLE_CODES", "HardState", "Member", "Configuration",
     "ChangeKind", "MembershipChange", "SnapshotMeta", "Pairs", "PairList", "Members", "Decimals",
     "Table", "NullArray", "PeerStatus", "CLOCK_ERROR_MS_MAX", "NEAR_LIMIT_SHARE", "size_text",
-    "duration_text", "SnapshotStats", "Status",
+    "duration_text", "SnapshotStats", "Status", "CacheStatus",
 ]  # fmt: skip

@@ -66,6 +66,29 @@ class SnapshotStats:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CacheStatus:
+    """A cache rule with its figures, which are 0 for a keep rule.
+
+    Attributes:
+        bytes_max: The size of the cache; 0 for a keep rule.
+        used_bytes: Accounted size of its evictable keys, as the leader last reported it.
+        keys: Their number.
+        hits: Reads on this node that found their key.
+        misses: Reads on this node that did not.
+        evicted_keys: Keys evicted since the rule was added; the same on all data nodes.
+    """
+
+    db: int
+    prefix: bytes
+    bytes_max: int
+    used_bytes: int = 0
+    keys: int = 0
+    hits: int = 0
+    misses: int = 0
+    evicted_keys: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
     """Immutable view of a node, for INFO, RAFT STATUS, health checks and the CLI.
 
@@ -85,6 +108,9 @@ class Status:
         history_bytes: Their accounted size; see `raftkv.kv.state.history`.
         dataset_bytes: Accounted size of all keys; see `kv.state.memory_accounting`.
         dataset_bytes_max: The effective `maxmemory`; 0 for no limit.
+        evictable_bytes: The part of `dataset_bytes` that is in caches.
+        headroom_bytes: How far the dataset may exceed `maxmemory` until eviction has caught up.
+        evicted_keys: Keys that the cluster has ever evicted.
         leases: Number of leases, including those being removed.
         level: The cluster version; see `raftkv.kv.catalog.cluster_version`.
         clock_error_ms: This node's wall clock minus log time.
@@ -105,7 +131,7 @@ class Status:
         archive_lag_ms: Time since then; -1 if never.
         backup_warning: Set if `backup.age_seconds_max` is exceeded.
         archive_warning: Set if `backup.archive_lag_seconds_max` is exceeded.
-        settings_warning: Set if CONFIG SET overrides a value that has since changed in the config.
+        settings_warning: Set if the cluster ignores a changed value or the cache rules of the file.
         saving: Snapshot statistics.
         ttl_ms_average: Estimated average TTL of the keys that have one.
         keyspace_hits: Reads on this node that found their key.
@@ -169,6 +195,10 @@ class Status:
     settings_warning: str = ""
     is_behind: bool = False
     apply_lag_ms: int = 0
+    caches: tuple[CacheStatus, ...] = ()
+    evictable_bytes: int = 0
+    headroom_bytes: int = 0
+    evicted_keys: int = 0
 
     @property
     def leader(self) -> Member | None:
@@ -211,16 +241,18 @@ class Status:
     @property
     def dataset_full(self) -> bool:
         """Whether writes that may add data are refused because of `maxmemory`."""
-        return 0 < self.dataset_bytes_max < self.dataset_bytes
+        return 0 < self.dataset_bytes_max < self.dataset_bytes - self.headroom_bytes
 
     @property
     def maxmemory_warning(self) -> str:
         """A warning with advice if the dataset is near `maxmemory` or over it; otherwise empty."""
-        if not 0 < NEAR_LIMIT_SHARE * self.dataset_bytes_max <= self.dataset_bytes:
+        size = self.dataset_bytes - (0 if self.dataset_full else self.evictable_bytes)
+        if not 0 < NEAR_LIMIT_SHARE * self.dataset_bytes_max <= size:
             return ""
         state = "reached: writes that add data are refused" if self.dataset_full else "is near"
+        data = "the dataset" if size == self.dataset_bytes else "the data outside caches"
         return (
-            f"maxmemory {state}; the dataset has {size_text(self.dataset_bytes)} of "
+            f"maxmemory {state}; {data} has {size_text(size)} of "
             f"{size_text(self.dataset_bytes_max)}: delete keys, or raise it (CONFIG SET maxmemory)"
         )
 

@@ -15,6 +15,8 @@ from raftkv.kv.acl.users import User
 # Only those in @admin: clients need the others to find the leader and to set up a connection.
 EQUIVALENTS: Final = {
     "raft|config": ("config|set",),
+    "raft|cache": ("config|set",),
+    "raft|caches": ("config|get",),
     "raft|settings": ("config|get",),
     "raft|snapshot": ("save", "bgsave"),
     "raft|top": ("client|list",),

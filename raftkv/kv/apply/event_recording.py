@@ -74,8 +74,9 @@ def _recording(handler: Handler, rule: Rule) -> Handler:
 def _entries(keyspace: Keyspace, keys: Sequence[bytes]) -> list[Entry | None]:
     """Look up live keys without counting hits and misses."""
     local = keyspace.local
-    counts = local.hits, local.misses
+    counts = local.hits, local.misses, local.cache_reads
+    local.cache_reads = None
     try:
         return list(map(keyspace.find, keys))
     finally:
-        local.hits, local.misses = counts
+        local.hits, local.misses, local.cache_reads = counts

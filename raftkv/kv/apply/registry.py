@@ -14,6 +14,7 @@ from raftkv.kv.commands import (
     acl,
     backup_times,
     bitmaps,
+    caches,
     counters,
     exec_reads,
     expire,
@@ -64,7 +65,7 @@ _DATA: Final = (
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
     entries, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
 )  # fmt: skip
-_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings, backup_times)
+_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings, backup_times, caches)
 
 # Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {

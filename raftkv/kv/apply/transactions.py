@@ -23,6 +23,7 @@ from raftkv.kv.apply.event_recording import recording
 from raftkv.kv.apply.registry import HANDLERS as FAMILIES
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
+    CACHE_OPCODES,
     GROWING_OPCODES,
     OUT_OF_MEMORY,
     SESSION_OPCODES,
@@ -82,7 +83,7 @@ _NEVER_INSIDE: Final = frozenset(
     (
         *(Opcode.EXEC, Opcode.TXN, Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET),
         *(Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
-        Opcode.BACKUP_DONE,
+        *(Opcode.BACKUP_DONE, Opcode.EVICT, *CACHE_OPCODES),
     )
 )
 

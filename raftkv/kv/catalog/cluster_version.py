@@ -28,7 +28,7 @@ VERSION_2: Final = 2
 VERSION_3: Final = 3
 # Release 0.3.0, with snapshot format 4. docs/reference/store-formats.md lists the changes.
 VERSION_4: Final = 4
-# Adds BACKUP_DONE, the sessions of gateways, the baselines of settings, and snapshot format 5.
+# Adds BACKUP_DONE, caches, sessions of gateways, baselines of settings, and snapshot format 5.
 VERSION_5: Final = 5
 
 LAST_RELEASED: Final = VERSION_4
@@ -73,6 +73,7 @@ TRIM_BETWEEN_COMMANDS: Final = VERSION_4  # each command sees the history within
 UNPREFIXED_RESULTS: Final = VERSION_4  # errors and a leader's replies omit database prefixes
 
 BACKUP_TIMES: Final = VERSION_5
+CACHES: Final = VERSION_5
 DRYRUN_IMPLIED_DENIALS: Final = VERSION_5  # of RAFT subcommands, in ACL DRYRUN
 DRYRUN_NEW_COMMANDS: Final = VERSION_5  # ACL DRYRUN knows the commands added since 0.3.0
 EARLY_REPLIES: Final = VERSION_5  # a leader may answer a forward in parts

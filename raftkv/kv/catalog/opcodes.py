@@ -46,6 +46,7 @@ _LEADER_OPCODES: Final = frozenset(
     (
         *(Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET, Opcode.SET_LEVEL),
         *(Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.BACKUP_DONE, Opcode.SESSION_FENCE),
+        *(Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
     )
 )
 # Found only in old logs: no request is parsed into these any more.
@@ -84,9 +85,19 @@ SESSION_OPCODES: Final = frozenset(
 # Commands that change users.
 USER_OPCODES: Final = frozenset((Opcode.ACL_SETUSER, Opcode.ACL_DELUSER))
 
+# Commands that change the cache rules or their headroom.
+CACHE_OPCODES: Final = frozenset(
+    (Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL)
+)
+
 # Writes that `ONCE` may wrap: all client writes to keys.
 ONCE_OPCODES: Final = (
-    WRITE_OPCODES - SESSION_OPCODES - USER_OPCODES - _LEADER_OPCODES - {Opcode.CONFIGURE}
+    WRITE_OPCODES
+    - SESSION_OPCODES
+    - USER_OPCODES
+    - _LEADER_OPCODES
+    - CACHE_OPCODES
+    - {Opcode.CONFIGURE}
 )
 
 # Reads that examine many keys or changes, and so run incrementally over a consistent view.

@@ -301,6 +301,13 @@ class Opcode(enum.IntEnum):
     # Precedes commands that the leader executes on behalf of another node.
     MARK = 360
 
+    # Caches: 370 to 379.
+    CACHE_ADD = 370
+    CACHE_REMOVE = 371
+    CACHE_SEED = 372  # this and the next two: proposed by the leader
+    CACHE_FULL = 373
+    EVICT = 374
+
 
 _COMMANDS: Final = """\
 SET key value [NX | XX | IFEQ value | IFNE value] [GET] \
@@ -1451,6 +1458,12 @@ RAFT|CONFIG SET|RESET name [argument ...]
 RAFT|SETTINGS [pattern ...]
     Return the settings that can change at run time, with the scope and source of each value
     raft 0.3.0 O(N); admin noscript loading stale
+RAFT|CACHE ADD|REMOVE db prefix [size]
+    Let the keys with a prefix be evicted above a size, or never if it is KEEP; or remove that rule
+    raft 0.4.0 O(N); admin noscript loading stale; log CACHE_ADD CACHE_REMOVE; own audited outside
+RAFT|CACHES
+    Return the cache rules, with the size, hits and evictions of each
+    raft 0.4.0 O(N); admin noscript loading stale; own harmless ordered
 RAFT|RESETUSER [username record proof]
     Reset a user's password with proof of the peer secret; used by `raftkv acl reset`
     raft 0.2.0 O(1); no_auth noscript loading stale

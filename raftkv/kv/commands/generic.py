@@ -44,6 +44,9 @@ SWAPPED_MAX: Final = 10_000
 TOO_MANY_TO_SWAP: Final = (
     f"ERR SWAPDB moves at most {SWAPPED_MAX} keys; let your clients select the other database"
 )
+OTHER_CACHE_RULES: Final = (
+    "ERR SWAPDB needs two databases with the same cache rules, or it would expose keys to eviction"
+)
 NO_SUCH_KEY: Final = "ERR no such key"
 # Source: Redis 7, objectCommand().
 NO_FREQUENCY: Final = (
@@ -196,6 +199,9 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     first, second = databases
     if first == second:
         return OK
+    rules = keyspace.system.caches.rules
+    if rules.of_database(first) != rules.of_database(second):
+        raise CommandError(OTHER_CACHE_RULES)
     names = [stored_keys(keyspace, one) for one in databases]
     live = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
     if sum(map(len, live)) > SWAPPED_MAX:

@@ -137,6 +137,7 @@ def attach(keyspace: Keyspace, command: Command) -> object:
     _check_key_limit(keyspace, lease_id, existing, keys_max)
     for key in existing:
         keyspace.bind(key, lease_id)
+    keyspace.local.note_lease_changes(existing)
     return len(existing)
 
 
@@ -150,6 +151,7 @@ def detach(keyspace: Keyspace, command: Command) -> object:
     before = keyspace.leases.bound
     for key in existing:
         keyspace.release(key)
+    keyspace.local.note_lease_changes(existing)
     return before - keyspace.leases.bound
 
 

@@ -293,7 +293,13 @@ class DryRun:
         keyspace, local = self._keyspace, self._keyspace.local
         hits, misses, denied = local.hits, local.misses, len(local.denied)
         report = self._report if holds_scripts else _ignore
-        result = tentative.execute(keyspace, self._handlers, command, report)
+        cache_reads = local.cache_reads
+        if not holds_scripts:
+            local.cache_reads = None
+        try:
+            result = tentative.execute(keyspace, self._handlers, command, report)
+        finally:
+            local.cache_reads = cache_reads
         if not self._scripting.done:
             local.hits, local.misses = hits, misses
             del local.denied[denied:]

@@ -18,6 +18,7 @@ from raftkv.kv.apply.chunked_commands import keep
 from raftkv.kv.apply.registry import COLLECTIONS
 from raftkv.kv.apply.state_hash import STATE_HASH_BYTES
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.snapshot.caches import decode_caches
 from raftkv.kv.snapshot.history import HistoryLoader
 from raftkv.kv.snapshot.writer import (
     CONTINUED,
@@ -27,6 +28,7 @@ from raftkv.kv.snapshot.writer import (
     FORMAT_WITH_OWNERS,
     FORMAT_WITHOUT_HISTORY,
     PIECE_BACKUP_TIMES,
+    PIECE_CACHES,
     PIECE_END,
     PIECE_HEADER,
     PIECE_HISTORY,
@@ -172,38 +174,6 @@ class SnapshotLoader:
                 self._take_meta(_META.decode(body))
             elif kind == PIECE_KEYS and not self._history.started:
                 self._take_keys(body)
-            elif kind == PIECE_HISTORY and self.meta is not None and self.meta.history is not None:
-                self._expect_whole()
-                self._history.take(body, self.meta.history.compacted)
-            elif kind == PIECE_LEASES and self.meta is not None and self.meta.history is not None:
-                self._expect_whole()
-                self._take_leases(body)
-            elif kind == PIECE_SESSIONS and self.meta is not None and self.meta.history is not None:
-                self._expect_whole()
-                self._take_sessions(body, self.meta.format)
-            elif kind == PIECE_SCRIPTS and self.meta is not None and self.meta.history is not None:
-                self._expect_whole()
-                self._take_scripts(_SCRIPTS.decode(body))
-            elif kind == PIECE_USERS and self.meta is not None and self.meta.history is not None:
-                self._expect_whole()
-                self._take_users(*_USERS.decode(body))
-            elif kind == PIECE_PART and self.meta is not None and self.meta.history is not None:
-                self._expect_whole()
-                self._take_command_chunk(*_PART.decode(body))
-            elif (
-                kind == PIECE_SETTINGS
-                and self.meta is not None
-                and self.meta.level >= cluster_version.SHARED_SETTINGS
-            ):
-                self._expect_whole()
-                self._take_settings(body, self.meta.format)
-            elif (
-                kind == PIECE_BACKUP_TIMES
-                and self.meta
-                and self.meta.level >= cluster_version.BACKUP_TIMES
-            ):
-                self._expect_whole()
-                self._take_backup_times(body, self.meta.log_time_ms)
             elif kind == PIECE_END:
                 (entry_count,) = _END.decode(body)
                 self._expect_whole()
@@ -214,9 +184,37 @@ class SnapshotLoader:
                     )
                 self._ended = True
             else:
-                raise ProtocolError(f"corrupt snapshot: unknown or misplaced piece kind {kind}")
+                self._take_other(kind, body)
         except (msgspec.DecodeError, UnicodeDecodeError, TypeError, ValueError) as error:
             raise ProtocolError(f"corrupt snapshot: cannot decode a piece: {error}") from error
+
+    def _take_other(self, kind: int, body: memoryview) -> None:
+        """Load a piece of the state besides the keys, which format 1 lacks."""
+        meta = self.meta
+        unknown = f"corrupt snapshot: unknown or misplaced piece kind {kind}"
+        if meta is None or meta.history is None:
+            raise ProtocolError(unknown)
+        self._expect_whole()
+        if kind == PIECE_HISTORY:
+            self._history.take(body, meta.history.compacted)
+        elif kind == PIECE_LEASES:
+            self._take_leases(body)
+        elif kind == PIECE_SESSIONS:
+            self._take_sessions(body, meta.format)
+        elif kind == PIECE_SCRIPTS:
+            self._take_scripts(_SCRIPTS.decode(body))
+        elif kind == PIECE_USERS:
+            self._take_users(*_USERS.decode(body))
+        elif kind == PIECE_PART:
+            self._take_command_chunk(*_PART.decode(body))
+        elif kind == PIECE_SETTINGS and meta.level >= cluster_version.SHARED_SETTINGS:
+            self._take_settings(body, meta.format)
+        elif kind == PIECE_BACKUP_TIMES and meta.level >= cluster_version.BACKUP_TIMES:
+            self._take_backup_times(body, meta.log_time_ms)
+        elif kind == PIECE_CACHES and meta.level >= cluster_version.CACHES:
+            self._keyspace.set_caches(decode_caches(body))
+        else:
+            raise ProtocolError(unknown)
 
     def _take_meta(self, meta: StateHeader) -> None:
         if not FORMAT_WITHOUT_HISTORY <= meta.format <= FORMAT_VERSION:

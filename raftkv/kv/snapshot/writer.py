@@ -41,6 +41,7 @@ import msgspec
 from raftkv.kv.acl.users import Users, pack_user
 from raftkv.kv.algorithms.long_string import LongString
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.snapshot.caches import piece_of_caches
 from raftkv.kv.snapshot.large_strings import encode_around, holds_long
 from raftkv.kv.snapshot.strings import BLOCK_KEYS, Block, string_sections
 from raftkv.kv.state.buckets import BUCKET_COUNT
@@ -77,6 +78,7 @@ PIECE_USERS: Final = 8
 PIECE_PART: Final = 9
 PIECE_SETTINGS: Final = 10
 PIECE_BACKUP_TIMES: Final = 11
+PIECE_CACHES: Final = 12
 # Marks a library in a scripts piece.
 SCRIPT_LIBRARY: Final = 2
 # Type code of the previous entry in a change that created its key.
@@ -244,6 +246,8 @@ class StateSnapshot:
             yield from self._piece(PIECE_SETTINGS, values)
         if any(self._view.backup_times):
             yield from self._piece(PIECE_BACKUP_TIMES, self._view.backup_times)
+        if self._view.caches.had_rules:
+            yield from self._piece(PIECE_CACHES, piece_of_caches(self._view.caches))
         for ends_ms, parts, _ in self._view.command_chunks.values():
             for part in parts:
                 yield from self._piece(PIECE_PART, (ends_ms, part))

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import enum
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
@@ -140,6 +140,8 @@ class History:
         dropped_bytes: Bytes dropped or flushed since lazy free last caught up; not replicated.
         dropped_keys: Keys that dropped changes created or deleted, for `sorted_keys` to replay.
             None if there is no such index, or after a gap; not replicated.
+        on_dropped: Is called with each dropped chunk, for `changed_keys`.
+        cut_count: Number of calls of `cut`; not replicated.
     """
 
     __slots__ = (
@@ -155,10 +157,12 @@ class History:
         "bytes_kept",
         "change_count",
         "compacted",
+        "cut_count",
         "dropped",
         "dropped_bytes",
         "dropped_keys",
         "dropped_plain",
+        "on_dropped",
         "recent",
         "revision",
         "revisions_kept",
@@ -174,7 +178,8 @@ class History:
         self.recent: Chunk = []
         self.dropped: list[Chunk] = []
         self.dropped_plain: list[Chunk] = []
-        self.dropped_bytes = 0
+        self.dropped_bytes = self.cut_count = 0
+        self.on_dropped: Callable[[Chunk], None] | None = None
         self.dropped_keys: list[bytes] | None = None
         self._is_cut_back = False
         # Sealed chunks, oldest first and never empty; their sizes; whether each is plain.
@@ -444,6 +449,8 @@ class History:
         self.change_count -= len(chunk)
         self.byte_count -= size
         self.dropped_bytes += size
+        if self.on_dropped is not None:
+            self.on_dropped(chunk)
         if self.dropped_keys is not None:
             self.dropped_keys += [
                 key for _, kind, key, before, _ in chunk if before is None or kind != PUT
@@ -454,6 +461,7 @@ class History:
         self.revision = revision
         self._is_cut_back = False
         self.dropped_keys = None
+        self.cut_count += 1
         self.compact(revision)
 
 

@@ -37,19 +37,23 @@ class DatasetSize:
     Attributes:
         used: The sum of `bytes_of`; the keyspace updates it with each write.
         maxmemory: The replicated limit, or 0 for none.
-        bound: The same, but `UNLIMITED` for none.
+        bound: The same plus the headroom of caches, or `UNLIMITED` for none.
     """
 
-    __slots__ = ("bound", "maxmemory", "used")
+    __slots__ = ("_headroom", "bound", "maxmemory", "used")
 
     def __init__(self) -> None:
-        self.used = self.maxmemory = 0
+        self.used = self.maxmemory = self._headroom = 0
         self.bound = UNLIMITED
 
     def set_limit(self, maxmemory: int) -> None:
         """Set the size above which commands that may add data are refused; 0 for none."""
         self.maxmemory = maxmemory
-        self.bound = maxmemory or UNLIMITED
+        self.bound = maxmemory + self._headroom if maxmemory else UNLIMITED
+
+    def set_headroom(self, headroom: int) -> None:
+        self._headroom = headroom
+        self.set_limit(self.maxmemory)
 
     def overshoot_limit(self) -> int:
         """Return the maximum size that a transaction or script starting now may reach."""

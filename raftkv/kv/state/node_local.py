@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.kv.acl.checker import AclRefusal
+from raftkv.kv.state.cache_reads import CacheReads
 from raftkv.kv.state.event_queue import EventQueue
 
 # Limit: ACL denials queued for the server.
@@ -29,6 +30,8 @@ class NodeLocal:
     Attributes:
         hits: Reads that found their key.
         misses: Reads that did not.
+        cache_reads: Is told of the same reads, while there are caches.
+        lease_changes: Receives the keys that got or lost a lease, for `changed_keys`.
         expired_count: Keys removed by expiry.
         awaited: Keys that clients of this node are blocked on; the server updates the container.
         ready: Awaited keys that received or lost a collection since the last `take_ready`.
@@ -45,6 +48,7 @@ class NodeLocal:
     __slots__ = (
         "at_checkpoint",
         "awaited",
+        "cache_reads",
         "denied",
         "estimate_present_ms",
         "events",
@@ -52,6 +56,7 @@ class NodeLocal:
         "flush_count",
         "forward_markers",
         "hits",
+        "lease_changes",
         "misses",
         "present_ms",
         "ready",
@@ -60,6 +65,8 @@ class NodeLocal:
 
     def __init__(self) -> None:
         self.hits = self.misses = self.expired_count = 0
+        self.cache_reads: CacheReads | None = None
+        self.lease_changes: list[bytes] | None = None
         self.awaited: Collection[bytes] = ()
         self.ready: dict[bytes, None] = {}
         self.was_flushed = False
@@ -76,6 +83,10 @@ class NodeLocal:
         missing = values.count(None)
         self.misses += missing
         self.hits += len(values) - missing
+
+    def note_lease_changes(self, keys: list[bytes]) -> None:
+        if self.lease_changes is not None:
+            self.lease_changes += keys
 
     def note_denied(self, user: bytes, refusal: AclRefusal) -> None:
         if len(self.denied) < DENIED_MAX:

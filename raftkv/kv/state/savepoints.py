@@ -26,7 +26,7 @@ class Savepoint:
         self._batch = batch.random_state, batch.usage, batch.expired
         self._local = local.at_checkpoint, local.ready
         self._system = system.chunks, system.scripts, system.settings, system.users
-        self._backup_times = system.backup_times
+        self._backup_times, self._caches = system.backup_times, system.caches
         self._sessions = system.sessions.save()
         self._revision = keyspace.revision
         self._shortened_count = keyspace.undo.shortened_count
@@ -65,6 +65,7 @@ class Savepoint:
         local.at_checkpoint, local.ready = self._local
         system.chunks, system.scripts, system.settings, system.users = self._system
         system.backup_times = self._backup_times
+        keyspace.set_caches(self._caches)
         system.sessions.restore(self._sessions)
 
 

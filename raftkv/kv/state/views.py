@@ -36,8 +36,8 @@ class View:
     """The store as it was when `Keyspace.view` was called, while writes continue.
 
     Read the buckets in order, each once, then close the view. The attributes `log_time_ms`,
-    `leases`, `sessions`, `scripts`, `users`, `settings`, `backup_times` and `command_chunks` are
-    frozen at the same moment.
+    `leases`, `sessions`, `scripts`, `users`, `settings`, `caches`, `backup_times` and
+    `command_chunks` are frozen at the same moment.
 
     Attributes:
         noted: Number of replaced entries retained for this view.
@@ -51,6 +51,7 @@ class View:
         "_on_close",
         "_replaced",
         "backup_times",
+        "caches",
         "command_chunks",
         "leases",
         "log_time_ms",
@@ -84,6 +85,7 @@ class View:
         self.users = system.users
         self.settings = system.settings
         self.backup_times = system.backup_times
+        self.caches = system.caches
         self.command_chunks = system.chunks
 
     def note(self, buckets: list[Bucket], number: int, key: bytes, before: Entry | None) -> None:

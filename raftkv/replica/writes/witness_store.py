@@ -14,14 +14,21 @@ from raftkv.errors import CommandError
 from raftkv.kv.apply import chunked_commands
 from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.catalog import cluster_version
-from raftkv.kv.catalog.opcodes import MACHINE_ERRORS, USER_OPCODES, Command, ErrorReply, Opcode
+from raftkv.kv.catalog.opcodes import (
+    CACHE_OPCODES,
+    MACHINE_ERRORS,
+    USER_OPCODES,
+    Command,
+    ErrorReply,
+    Opcode,
+)
 from raftkv.kv.store import KvStore, ReadProgress
 
 NO_DATA: Final = ErrorReply("ERR this node is a witness, which holds no data")
 
 _KEPT: Final = frozenset(
     map(int, (*USER_OPCODES, Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.LIMIT_DATASET))
-) | {int(Opcode.BACKUP_DONE)}
+) | {*map(int, (Opcode.BACKUP_DONE, *CACHE_OPCODES))}
 _READS: Final = frozenset(
     map(int, (Opcode.ACL_GETUSER, Opcode.ACL_LIST, Opcode.ACL_USERS, Opcode.ACL_DRYRUN))
 )
@@ -46,6 +53,8 @@ class WitnessStore(KvStore):
         keyspace.system.users = source.system.users
         keyspace.system.settings = source.system.settings
         keyspace.system.backup_times = source.system.backup_times
+        # It evicts nothing, so it cannot keep count.
+        keyspace.set_caches(source.system.caches._replace(evicted={}, evicted_total=0))
         for ends_ms, chunks, _ in source.system.chunks.values():
             for chunk in chunks:
                 witness._keep_chunk(chunk, ends_ms)

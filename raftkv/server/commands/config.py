@@ -1,4 +1,4 @@
-"""CONFIG and RAFT SETTINGS: parameters by their Redis names, which `config_parameters` defines.
+"""CONFIG, RAFT SETTINGS and RAFT CACHES. `config_parameters` defines the parameters.
 
 CONFIG SET applies either all values of a request or none. Those of the whole cluster form one log
 entry, and the others are applied once it has succeeded.
@@ -6,6 +6,7 @@ entry, and the others are applied once it has succeeded.
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import cast
 
 from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
@@ -56,6 +57,14 @@ def handle_settings(context: CommandContext, arguments: list[bytes]) -> object:
             b"configured": parameters.configured(name).encode(),
         }
         for name in _matching([*CHANGEABLE], arguments[2:] or [b"*"])
+    ]
+
+
+def handle_caches(context: CommandContext, arguments: list[bytes]) -> object:
+    """RAFT CACHES"""
+    return [
+        {name.encode(): value for name, value in asdict(cache).items()}
+        for cache in context.node.replica.status().caches
     ]
 
 
@@ -126,4 +135,5 @@ HANDLERS = {
     "config|resetstat": handle_resetstat,
     "config|help": handle_help,
     "raft|settings": handle_settings,
+    "raft|caches": handle_caches,
 }

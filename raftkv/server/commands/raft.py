@@ -44,6 +44,12 @@ CONFIG SET <name> <value> [<name> <value> ...]
     Override settings of the whole cluster, as CONFIG SET maxmemory does.
 CONFIG RESET <name> [<name> ...]
     Return to the values in the leader's config file.
+CACHE ADD <db> <prefix> <size>|KEEP
+    Let the least recently used keys with this prefix be evicted above <size>, or never.
+CACHE REMOVE <db> <prefix>
+    Remove a cache rule. Its keys stay.
+CACHES
+    Return the cache rules, with the size, hits and evictions of each.
 SETTINGS [<pattern> ...]
     Return the settings that CONFIG SET can change, with the scope and source of each value.
 MEMBER ADD <id> <client address> <peer address> [LEARNER|OBSERVER|WITNESS]

@@ -9,10 +9,13 @@ from __future__ import annotations
 
 from functools import wraps
 
+from raftkv.config.schema import Limits
 from raftkv.kv.apply import registry
 from raftkv.kv.apply.fast_path import RUN_PARSERS
 from raftkv.kv.catalog.arguments import Parser
+from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands.backup_times import parse_backup_done
+from raftkv.kv.commands.caches import parse_raft_cache
 from raftkv.kv.commands.settings import parse_raft_config
 from raftkv.kv.guard import GUARD, guarded
 from raftkv.server.command_table import CommandTable, Handler
@@ -45,10 +48,17 @@ from raftkv.server.commands import (
 )
 from raftkv.server.commands.context import CommandContext
 
+
+def _parse_raft(arguments: list[bytes], limits: Limits) -> Command:
+    """Parse one of the two subcommands that go through the log."""
+    parse = parse_raft_cache if arguments[1].upper() == b"CACHE" else parse_raft_config
+    return parse(arguments, limits)
+
+
 PARSERS: dict[bytes, Parser] = {
     **registry.PARSERS,
     **multi.PARSERS,
-    b"RAFT": parse_raft_config,
+    b"RAFT": _parse_raft,
 }
 
 HANDLERS: dict[str, Handler] = {

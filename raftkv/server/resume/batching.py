@@ -29,7 +29,7 @@ _ALONE: Final = """
     acl|whoami acl|cat acl|genpass memory|stats memory|doctor memory|malloc-stats
     slowlog|get slowlog|len latency|latest latency|history latency|histogram latency|doctor
     raft|status raft|members raft|routing raft|reads raft|staleness raft|token raft|after
-    raft|settings
+    raft|settings raft|caches
 """
 
 

@@ -62,6 +62,7 @@ REQUESTS = {
     "EVAL": [],
     # Needs preparation.
     "ACL|SETUSER": [],
+    "RAFT|CACHE": ["RAFT CACHE ADD 1 page: 1mb", "RAFT CACHE REMOVE 1 page:"],
     "RAFT|CONFIG": ["RAFT CONFIG SET notify-keyspace-events KEA"],
     "EVALSHA": ["EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1 k token"],
     "KV|ONCE": ["KV ONCE 1 2 1 SET k v", "kv once 1 2 2 kv exec 0 1 2 incr k"],

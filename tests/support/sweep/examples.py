@@ -131,6 +131,7 @@ WRITTEN = {
     "SCRIPT|DEBUG": ["NO"],
     "RAFT|READS": ["", "linearizable", "lease", "bounded 9000", "stale", "default"],
     "RAFT|ROUTING": ["", "proxy", "redirect"],
+    "RAFT|CACHE": ["REMOVE 14 page:"],
     "RAFT|CONFIG": ["SET notify-keyspace-events A", "RESET notify-keyspace-events"],
     "RAFT|BACKUP": ["READ 0 0", "LOG 0", "DONE ARCHIVE 1"],
     "RAFT|AFTER": ["1/1"],

@@ -338,9 +338,34 @@ def gateway_sessions():
     return log
 
 
+def caches():
+    """Rules, their headroom, and victims of which some are stale, on both sides of a snapshot."""
+    log = Log()
+    seed = (int(Opcode.CACHE_SEED), 0, b"", 4096, 3, b"page:", 8192)
+    names = ("page:1", "page:2", "page:3", "page:4", "page:lock", "job")
+
+    def fill_and_evict():
+        for database in (0, 2, 3):
+            log.send(*(f"SET {name} value" for name in names), database=database)
+        entries = sorted(log.store.entries())
+        (lease,) = log.send("KV LEASE GRANT 60000")
+        log.send("APPEND page:1 x", f"KV LEASE ATTACH {lease} page:2", database=3)
+        log.append([(int(Opcode.EVICT), *(x for key, one, _ in entries for x in (key, one[3])))])
+
+    log.append([seed, (int(Opcode.LIMIT_DATASET), 1000)])
+    log.send("RAFT CACHE ADD 3 page:lock KEEP", "SWAPDB 2 3")
+    fill_and_evict()
+    log.append([(int(Opcode.CACHE_FULL), 1)])
+    log.take_snapshot()
+    log.send("SET refused 1", "RAFT CACHE REMOVE 0 ''")
+    log.append([seed, (int(Opcode.CACHE_FULL), 0)])
+    fill_and_evict()
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
-    new_in_version_4, new_in_version_5, gateway_sessions,
+    new_in_version_4, new_in_version_5, gateway_sessions, caches,
 )  # fmt: skip
 
 if __name__ == "__main__":

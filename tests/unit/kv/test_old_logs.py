@@ -95,8 +95,9 @@ def test_a_snapshot_of_a_release_and_the_rest_of_its_log_give_the_same_state(lev
     assert snapshot_hash(store) == image_hash
 
 
-def test_the_sessions_of_gateways_keep_their_format():
-    entries, image_hash, (_, snapshot) = logs("5-gateway")
+@pytest.mark.parametrize("subject", ["gateway", "caches"])
+def test_the_additions_of_version_5_keep_their_format(subject):
+    entries, image_hash, (_, snapshot) = logs(f"5-{subject}")
     for store in (KvStore(), load_snapshot(snapshot)):
         replay(store, entries)
         assert snapshot_hash(store) == image_hash

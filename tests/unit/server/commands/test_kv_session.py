@@ -204,7 +204,7 @@ def test_the_list_has_every_write() -> None:
     listed = {table.resolve([word.encode() for word in words]).name for words in all_writes()}
     ours = {"kv|once", "kv|outcome", "kv|session", "acl|setuser", "acl|deluser"}
     writes = [spec for spec in table.all() if spec.kind == Kind.WRITE and not spec.subcommands]
-    assert listed == {spec.name for spec in writes} - ours - {"raft|config"}
+    assert listed == {spec.name for spec in writes} - ours - {"raft|config", "raft|cache"}
 
 
 def test_session_commands() -> None:

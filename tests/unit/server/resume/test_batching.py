@@ -21,7 +21,7 @@ RELAYED = """
     client|pause client|unpause script|kill script|debug function|kill
     save bgsave memory|purge slowlog|reset latency|reset config|set config|resetstat
     acl|setuser acl|deluser acl|log acl|save acl|load raft|trace raft|snapshot raft|backup
-    raft|config raft|resetuser raft|member raft|transfer raft|top raft|on raft|gateway
+    raft|config raft|resetuser raft|member raft|transfer raft|top raft|on raft|gateway raft|cache
 """
 
 
