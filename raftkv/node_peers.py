@@ -15,7 +15,10 @@ from raftkv.observe.logs import LogObserver
 from raftkv.observe.member_events import member_events
 from raftkv.replica.event_loop import TurnScheduler
 from raftkv.replica.replica import Replica
-from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SAMPLES, PEER_SNAPSHOT, PEER_STATE
+from raftkv.seams import (
+    PEER_SAMPLES,
+    REPLICA_FRAMES,
+)
 from raftkv.server.listener import ClientListener
 from raftkv.transport.credential_reload import CredentialReloader
 from raftkv.transport.frames import Frame
@@ -125,7 +128,7 @@ class PeerRouter:
         size = 0
         for kind, body in frames:
             size += len(body)
-            if kind in (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_BUSY):
+            if kind in REPLICA_FRAMES:
                 try:
                     self._replica.peers.receive(node, kind, body)
                 except ProtocolError as error:

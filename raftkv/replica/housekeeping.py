@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from raftkv.engine.ready import Ready
+from raftkv.replica.cache_manager import CacheManager
+from raftkv.replica.caches.seed import SeedProposal
 from raftkv.replica.cluster_manager import ClusterManager
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.durable_log import DurableLog
@@ -44,6 +46,7 @@ class Housekeeping:
         self._incremental = incremental
         self._upkeep_ms = 0
         self.is_freeing = False
+        self.caches = CacheManager(context, writes)
         self._leader_proposals = (
             self._snapshots.checkpoints,
             self._cluster.version_upgrade,
@@ -51,6 +54,7 @@ class Housekeeping:
             MaxmemoryProposal(limits.maxmemory),
             SettingsProposal(config.notifications.keyspace_events),
             BaselineProposal(config),
+            SeedProposal(config.caches),
         )
 
     def run_soon(self) -> None:
@@ -63,6 +67,8 @@ class Housekeeping:
             self._log.reader.start(ready.wanted)
         if self._context.wal.needs_segment():
             self._log.space.prepare()
+        if ready.committed or ready.install is not None or self.caches.is_active:
+            self.caches.turn(now_ms)
         is_incremental = self._incremental.pending
         if is_incremental:
             self._incremental.run_one()
@@ -102,6 +108,7 @@ class Housekeeping:
                 command = kind.take(store, configuration, now_ms)
                 if command is not None:
                     self._writes.propose((command,), kind)
+        self._writes.headroom.expire(now_ms)
         cluster.check(now_ms)
         if core.is_witness:
             # Its log is also compacted between snapshots.

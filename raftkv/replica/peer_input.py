@@ -15,7 +15,7 @@ from raftkv.replica.runtime.slow_links import SlowLinks
 from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
-from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
+from raftkv.seams import PEER_BUSY, PEER_CACHES, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import NodeId
 
@@ -140,6 +140,8 @@ class PeerInput:
             message = transfer.decode(body)
             if self._context.stopped is None:
                 self._snapshots.receive(node, message)
+        elif kind == PEER_CACHES:
+            self._housekeeping.caches.receive(node, body)
         elif kind == PEER_STATE:
             report = self._cluster.corruption_check.received(node, body)
             if not report.is_answer:

@@ -401,6 +401,7 @@ class Replica:
         """Stop accepting writes. Those already proposed still get their replies."""
         self.context.draining = True
         self.log.durability.draining = True
+        self.writes.headroom.disable()
         self.writes.batches.fail_new(SHUTTING_DOWN)
         self.context.wake()
 
@@ -472,7 +473,8 @@ class Replica:
     @property
     def accepting(self) -> bool:
         """False while the server should stop reading from clients, because input would pile up."""
-        return not self.writes.batches.is_full and self._core.transfer_target is None
+        is_full = self.writes.batches.is_full or self.writes.headroom.is_full
+        return not is_full and self._core.transfer_target is None
 
     @property
     def dataset_is_full(self) -> bool:
@@ -509,5 +511,10 @@ class Replica:
     def status(self) -> Status:
         """Return an immutable summary of this node's state."""
         return build_status(
-            self.context, self.cluster, self.snapshots, self.log.space, self.warnings
+            self.context,
+            self.cluster,
+            self.snapshots,
+            self.log.space,
+            self.warnings,
+            self._housekeeping.caches,
         )

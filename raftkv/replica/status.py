@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from raftkv.replica.cache_manager import CacheManager
+from raftkv.replica.caches.seed import rules_warning
 from raftkv.replica.clock.backup_age import age_ms, archive_warning, backup_warning
 from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster_manager import ClusterManager
@@ -19,6 +21,7 @@ def build_status(
     snapshots: SnapshotManager,
     space: DiskSpaceGuard,
     warnings: Warnings,
+    caches: CacheManager,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
     config, core, store, clock = context.config, context.core, context.store, context.clock
@@ -28,6 +31,7 @@ def build_status(
     waits_to_be_added = cluster.membership.waits_to_be_added
     log, times, version = core.log, store.backup_times, store.cluster_version
     backup_age_ms, archive_lag_ms = (age_ms(time_ms, present_ms) for time_ms in times)
+    ignored = settings_warning(store.settings, config), rules_warning(store, config.caches)
     return Status(
         node_id=config.node.id,
         role=core.role,
@@ -52,6 +56,10 @@ def build_status(
         history_bytes=store.history.byte_count,
         dataset_bytes=store.dataset_bytes,
         dataset_bytes_max=store.dataset_bytes_max,
+        caches=caches.statuses(),
+        evicted_keys=store.caches.evicted_total,
+        evictable_bytes=caches.evictable_bytes(),
+        headroom_bytes=store.caches.headroom_bytes,
         disk_full=space.full,
         disk_missing_bytes=space.missing_bytes,
         data_dir=space.path,
@@ -74,7 +82,7 @@ def build_status(
         archive_lag_ms=archive_lag_ms,
         backup_warning=backup_warning(backup_age_ms, config.backup, version),
         archive_warning=archive_warning(archive_lag_ms, config.backup, version),
-        settings_warning=settings_warning(store.settings, config),
+        settings_warning="; ".join(filter(None, ignored)),
         level=version,
         upgrade_waits_for=cluster.version_upgrade.held_back_by(version, core.configuration),
         clock_error_ms=context.time_keeper.error_ms(clock.now_ms()),

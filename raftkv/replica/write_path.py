@@ -22,6 +22,7 @@ from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.group_commit import BARRIER_RETURN_MS, GroupCommit
 from raftkv.replica.ports import RandomSource, Stopwatch
+from raftkv.replica.writes.headroom import HeadroomQueue
 from raftkv.replica.writes.in_flight import Batch
 from raftkv.replica.writes.proposals import Batches
 from raftkv.replica.writes.script_barrier import ScriptBarrier
@@ -53,6 +54,7 @@ class WritePath:
             make_number=lambda: random.getrandbits(63),
             wake=context.wake,
         )
+        self.headroom = HeadroomQueue(config, core, self.batches, context.wake)
         self.clock = BatchClock(context.clock, core)
         self.group_commit = GroupCommit(group_commit_clients_min)
         self._scripts = ScriptBarrier(config, core, self.batches, context.clock, random)
@@ -77,7 +79,10 @@ class WritePath:
         ):
             self._refuse(commands, refusals, completion)
         else:
-            self.batches.add(list(commands), completion)
+            if self.headroom.is_enabled:
+                self.headroom.add((completion, list(commands)))
+            else:
+                self.batches.add(list(commands), completion)
             if not self.group_commit.active:
                 # While a dry run waits for its barrier, waking the replica would not propose
                 # anything.

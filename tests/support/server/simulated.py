@@ -14,7 +14,7 @@ import hiredis
 
 from raftkv.config.schema import Limits, WritesConfig
 from raftkv.kv.catalog.cluster_version import NEWEST
-from raftkv.seams import PEER_BUSY, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
+from raftkv.seams import REPLICA_FRAMES
 from raftkv.server.listener import TICK_S, ClientListener
 from raftkv.types import NodeId
 from tests.support.fakes import FakeObserver
@@ -81,7 +81,7 @@ class Server:
         self._later(TICK_S, self._tick)
 
     def _receive(self, source: NodeId, kind: int, body: bytes) -> None:
-        if kind in (PEER_RAFT, PEER_SNAPSHOT, PEER_STATE, PEER_BUSY):
+        if kind in REPLICA_FRAMES:
             self.replica.peers.receive(source, kind, body)
         else:
             self.listener.received(source, kind, body)

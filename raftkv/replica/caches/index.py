@@ -1,0 +1,116 @@
+"""Keeps the leader's LRU order of each cache in step with the store.
+
+Writes arrive through the history. What the history cannot tell, after an election, a flush or a
+change of rules, is found by a scan in slices, which keeps the order of the keys that are known.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from raftkv.kv.state.buckets import BUCKET_COUNT
+from raftkv.kv.state.caches import CacheRules
+from raftkv.kv.store import KvStore
+from raftkv.replica.caches.lru import LruOrder
+
+# Limit: keys that a scan examines per turn, besides as many as have changed in that turn.
+SCAN_SLICE_KEYS: Final = 2048
+# A new leader takes the keys of so many revisions as recently used.
+_RECENT_REVISIONS: Final = 8192
+
+
+class CacheIndex:
+    """The evictable keys of one store.
+
+    Attributes:
+        orders: The keys of each cache.
+    """
+
+    def __init__(self, store: KvStore, garbage: list[dict[bytes, int]]) -> None:
+        """Follow a store until `close`; dicts that are no longer needed are added to `garbage`."""
+        self.orders: dict[bytes, LruOrder] = {}
+        self._store = store
+        self._garbage = garbage
+        self._changes = store.follow_changes()
+        self._rules = CacheRules()
+        self._scan: Iterator[None] | None = None
+        self._scanned: object = None
+
+    @property
+    def is_scanning(self) -> bool:
+        """Whether keys may be missing from the orders."""
+        return self._scan is not None
+
+    def catch_up(self) -> int:
+        """Take in the store's changes, and scan a slice; return the number of changes."""
+        store = self._store
+        if store.caches.rules is not self._rules:
+            self._set_rules(store.caches.rules)
+        keys = self._changes.take()
+        if keys:
+            self.count(keys)
+        # A flush does not restart a scan, so that frequent ones cannot keep it from its end.
+        if self._scan is None and self._scanned != store.history.cut_count:
+            self._scanned, self._scan = store.history.cut_count, self._scan_store()
+        if self._scan is not None:
+            steps = SCAN_SLICE_KEYS + len(keys)
+            if len([*islice(self._scan, steps)]) < steps:
+                self._scan = None
+        return len(keys)
+
+    def _set_rules(self, rules: CacheRules) -> None:
+        if rules.scopes != self._rules.scopes:
+            self._scan = self._scanned = None
+        self._rules, before = rules, self.orders
+        self.orders = {cache: before.pop(cache, LruOrder()) for cache in rules.sizes}
+        self._garbage += [shard for order in before.values() for shard in order.shards]
+
+    def count(self, keys: Iterable[bytes]) -> None:
+        """Take the current sizes of any keys, and count them as just used."""
+        cache_of, sizes, orders = self._rules.cache_of, self._rules.sizes, self.orders
+        evictable_bytes = self._store.evictable_bytes
+        for key in keys:
+            if (cache := cache_of(key)) is not None:
+                size = evictable_bytes(key)
+                orders[cache].put(key, size)
+                if size > sizes[cache]:
+                    # It can never stay, so it must not displace the others first.
+                    orders[cache].expedite(key)
+
+    def touch(self, keys: Iterable[bytes]) -> None:
+        """Count any keys as just used."""
+        cache_of, orders = self._rules.cache_of, self.orders
+        for key in keys:
+            if (cache := cache_of(key)) is not None:
+                orders[cache].touch(key)
+
+    def _scan_store(self) -> Iterator[None]:
+        """Correct the orders, one key per step."""
+        store, cache_of, orders = self._store, self._rules.cache_of, dict(self.orders)
+        for name, order in orders.items():
+            for shard in order.shards:
+                for key in [*shard]:
+                    if cache_of(key) != name or not store.evictable_bytes(key):
+                        order.put(key, 0)
+                    yield
+        has_added = False
+        for number in range(BUCKET_COUNT):
+            for key in store.keys_of_bucket(number):
+                if (cache := cache_of(key)) is not None:
+                    size = store.evictable_bytes(key)
+                    if size != orders[cache].size_of(key):
+                        orders[cache].put(key, size)
+                        has_added = True
+                yield
+        if has_added:
+            history = store.history
+            first = max(history.compacted, history.revision - _RECENT_REVISIONS)
+            for key in [one[2] for one in history.changes_after(first, 4 * _RECENT_REVISIONS)]:
+                self.touch((key,))
+                yield
+
+    def close(self) -> None:
+        self._changes.close()
+        self._set_rules(CacheRules())

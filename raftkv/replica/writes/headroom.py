@@ -1,0 +1,139 @@
+"""Makes writes wait for eviction, before they could use up the headroom above `maxmemory`.
+
+The wait always ends: the leader evicts until the dataset is within `maxmemory`, or withdraws the
+headroom. The requests of one client keep their order.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable
+from itertools import chain
+from operator import length_hint
+from typing import Final
+
+from raftkv.config.schema import Config
+from raftkv.engine.core import RaftCore
+from raftkv.kv.apply.exactly_once import ONCE_HEAD
+from raftkv.kv.catalog.opcodes import GROWING_OPCODES, Command, Opcode
+from raftkv.kv.state.caches import HEADROOM_BYTES
+from raftkv.kv.store import KvStore
+from raftkv.replica.writes.chunked_proposals import Run
+from raftkv.replica.writes.proposals import Batches
+from raftkv.replica.writes.write_turns import client_of
+from raftkv.seams import READ_TIMEOUT
+
+# Writes may use half of the headroom. A quarter is for small requests, so that jobs and locks pass
+# a flood, and the rest for those that store more than they send.
+_SHARED_BYTES: Final = HEADROOM_BYTES // 2
+_RESERVED_BYTES: Final = HEADROOM_BYTES // 4
+_SMALL_BYTES: Final = 16 * 1024
+# About the most that the store accounts for an operand, besides its length.
+_OPERAND_BYTES: Final = 150
+_ONCE: Final = int(Opcode.ONCE)
+_MAY_GROW: Final = GROWING_OPCODES | {Opcode.EXEC, Opcode.TXN, Opcode.EVAL}
+
+
+def growth_of(commands: list[Command]) -> int:
+    """Estimate how much commands add to the dataset; 0 if `maxmemory` refuses none of them."""
+    for command in commands:
+        if command[ONCE_HEAD if command[0] == _ONCE else 0] in _MAY_GROW:
+            operands = [*chain.from_iterable(commands)]
+            return sum(map(length_hint, operands)) + _OPERAND_BYTES * len(operands)
+    return 0
+
+
+class HeadroomQueue:
+    """Passes requests to `Batches` while their growth fits.
+
+    Attributes:
+        is_enabled: This node leads, and the dataset has headroom. Otherwise nothing waits here.
+        is_full: So much is waiting that the server should stop reading.
+    """
+
+    def __init__(
+        self, config: Config, core: RaftCore, batches: Batches, wake: Callable[[], None]
+    ) -> None:
+        self.is_enabled = self.is_full = False
+        self._core = core
+        self._batches = batches
+        self._wake = wake
+        self._timeout_ms = config.timing.request_timeout_ms
+        self._bytes_max = config.limits.uncommitted_bytes_max // 2
+        # Each request with its growth and the time at which it fails.
+        self._waiting: deque[tuple[Run, int, int]] = deque()
+        self._clients: Counter[int] = Counter()
+        self._waiting_bytes = self._room = self._now_ms = 0
+        # The growth of what was passed on: not yet in the log, and in it up to each index.
+        self._unlogged_bytes = 0
+        self._unapplied: deque[tuple[int, int]] = deque()
+
+    def add(self, run: Run) -> None:
+        """Pass a request on, or make it wait."""
+        growth = growth_of(run[1])
+        if not growth:
+            fits = True
+        elif growth <= _SMALL_BYTES:
+            fits = self._room > -_RESERVED_BYTES
+        else:
+            fits = self._room > 0 and not self._waiting
+        if fits and not (self._waiting and client_of(run) in self._clients):
+            self._pass_on(run, growth)
+            return
+        self._waiting.append((run, growth, self._now_ms + self._timeout_ms))
+        self._clients[client_of(run)] += 1
+        self._waiting_bytes += growth
+        self.is_full = self._waiting_bytes >= self._bytes_max
+
+    def turn(self, store: KvStore, now_ms: int) -> None:
+        """Pass on what fits now."""
+        batches, unapplied, waiting = self._batches, self._unapplied, self._waiting
+        if not (self._core.serves and store.dataset_bytes_max and store.caches.headroom_bytes):
+            if self.is_enabled:
+                self.disable()
+            return
+        self.is_enabled, self._now_ms = True, now_ms
+        if self._unlogged_bytes and not batches.has_new:
+            unapplied.append((self._core.log.last_index, self._unlogged_bytes))
+            self._unlogged_bytes = 0
+        while unapplied and unapplied[0][0] <= store.applied_index:
+            unapplied.popleft()
+        self._room = store.dataset_bytes_max + _SHARED_BYTES - store.dataset_bytes
+        self._room -= self._unlogged_bytes + sum(growth for _, growth in unapplied)
+        while (
+            waiting
+            and self._room > 0
+            and self._unlogged_bytes < self._bytes_max
+            and not batches.is_full
+        ):
+            self._pass_on(*self._pop())
+
+    def expire(self, now_ms: int) -> None:
+        """Fail all waiting requests once the first has waited for the request timeout."""
+        waiting = self._waiting
+        if waiting and waiting[0][2] <= now_ms:
+            for (completion, _), _ in [self._pop() for _ in range(len(waiting))]:
+                completion.fail(READ_TIMEOUT)
+
+    def disable(self) -> None:
+        """Pass everything on; `Batches` fails it if this node takes no more writes."""
+        while self._waiting:
+            self._pass_on(*self._pop())
+        self.is_enabled, self._unlogged_bytes = False, 0
+        self._unapplied.clear()
+
+    def _pop(self) -> tuple[Run, int]:
+        run, growth, _ = self._waiting.popleft()
+        client = client_of(run)
+        self._clients[client] -= 1
+        if not self._clients[client]:
+            del self._clients[client]
+        self._waiting_bytes -= growth
+        self.is_full = self._waiting_bytes >= self._bytes_max
+        self._wake()
+        return run, growth
+
+    def _pass_on(self, run: Run, growth: int) -> None:
+        self._room -= growth
+        self._unlogged_bytes += growth
+        self._batches.add(run[1], run[0])

@@ -1,0 +1,60 @@
+"""Cache rules on real nodes: permissions, config files, and what clients see of an eviction."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.support.cluster.processes import Cluster
+from tests.support.cluster.wire import Wire
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    overrides = ("limits.maxmemory=8mb", 'caches=[{db = 0, prefix = "c:", size = "1gb"}]')
+    with Cluster(tmp_path, overrides=overrides) as cluster:
+        cluster.start()
+        wait_until(lambda: all(node.call("RAFT", "CACHES") for node in cluster.nodes))
+        yield cluster
+
+
+def proxied(node):
+    wire = Wire(node.client)
+    wire.call("RAFT", "ROUTING", "proxy")
+    return wire
+
+
+def test_more_concurrent_writes_than_the_headroom_holds_all_succeed(cluster):
+    def write(number):
+        with proxied(cluster.nodes[number % 3]) as wire:
+            return wire.call("SET", f"c:{number}", bytes(900_000))
+
+    with proxied(cluster.followers()[0]) as tracking, ThreadPoolExecutor(100) as pool:
+        tracking.call("HELLO", 3)
+        tracking.call("CLIENT", "TRACKING", "ON")
+        tracking.pipeline([("MSET", "job", 1, "c:first", 1), ("GET", "c:first")])
+        assert {*pool.map(write, range(20))} == {b"OK"}
+        assert tracking.read() == [b"invalidate", [b"c:first"]]
+        assert {*pool.map(write, range(20, 120))} == {b"OK"}
+        assert tracking.call("MGET", "job", "c:first") == [b"1", None]
+    cluster.wait_until_converged()
+
+
+def test_only_an_administrator_changes_rules_and_files_never_do(cluster):
+    keep = ("RAFT", "CACHE", "ADD", 0, "c:lock", "KEEP")
+    with proxied(cluster.followers()[0]) as wire:
+        assert wire.call(*keep) == b"OK"
+        assert "EXECABORT" in str(wire.pipeline([("MULTI",), keep, ("EXEC",)])[-1])
+        assert "not allowed" in str(wire.call("EVAL", "return redis.call(unpack(ARGV))", 0, *keep))
+        wire.call("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-@admin")
+        wire.call("AUTH", "app", "secret")
+        assert "NOPERM" in str(wire.call(*keep))
+    for node in cluster.nodes:
+        node.kill()
+    cluster.start()
+    cluster.wait_until_converged()
+    for node in cluster.nodes:
+        assert len(node.call("RAFT", "CACHES")) == 2
+        assert "lack db 0 prefix 'c:lock' (keep)" in node.status()["settings_warning"]
