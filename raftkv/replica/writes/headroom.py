@@ -58,9 +58,10 @@ class HeadroomQueue:
         self._core = core
         self._batches = batches
         self._wake = wake
-        self._timeout_ms = config.timing.request_timeout_ms
+        # The other half is left for replication.
+        self._wait_ms_max = config.timing.request_timeout_ms // 2
         self._bytes_max = config.limits.uncommitted_bytes_max // 2
-        # Each request with its growth and the time at which it fails.
+        # Each request with its growth and its arrival time.
         self._waiting: deque[tuple[Run, int, int]] = deque()
         self._clients: Counter[int] = Counter()
         self._waiting_bytes = self._room = self._now_ms = 0
@@ -80,7 +81,7 @@ class HeadroomQueue:
         if fits and not (self._waiting and client_of(run) in self._clients):
             self._pass_on(run, growth)
             return
-        self._waiting.append((run, growth, self._now_ms + self._timeout_ms))
+        self._waiting.append((run, growth, self._now_ms))
         self._clients[client_of(run)] += 1
         self._waiting_bytes += growth
         self.is_full = self._waiting_bytes >= self._bytes_max
@@ -106,12 +107,14 @@ class HeadroomQueue:
             and self._unlogged_bytes < self._bytes_max
             and not batches.is_full
         ):
+            arrived_ms = waiting[0][2]
             self._pass_on(*self._pop())
+            batches.hold_back(arrived_ms)
 
     def expire(self, now_ms: int) -> None:
-        """Fail all waiting requests once the first has waited for the request timeout."""
+        """Fail all waiting requests once the first has waited too long."""
         waiting = self._waiting
-        if waiting and waiting[0][2] <= now_ms:
+        if waiting and waiting[0][2] + self._wait_ms_max <= now_ms:
             for (completion, _), _ in [self._pop() for _ in range(len(waiting))]:
                 completion.fail(READ_TIMEOUT)
 

@@ -137,7 +137,7 @@ class Batches:
 
     def hold_back(self, now_ms: int) -> None:
         """Start the timeout of the queued requests, which cannot be proposed yet."""
-        if self.queued and self._held_back_ms is None:
+        if self.queued and (self._held_back_ms is None or now_ms < self._held_back_ms):
             self._held_back_ms = now_ms
 
     def take(self, now_ms: int, encode: Encode) -> list[Proposal]:
