@@ -31,14 +31,14 @@ def test_more_concurrent_writes_than_the_headroom_holds_all_succeed(cluster):
         with proxied(cluster.nodes[number % 3]) as wire:
             return wire.call("SET", f"c:{number}", bytes(900_000))
 
-    with proxied(cluster.followers()[0]) as tracking, ThreadPoolExecutor(100) as pool:
-        tracking.call("HELLO", 3)
-        tracking.call("CLIENT", "TRACKING", "ON")
-        tracking.pipeline([("MSET", "job", 1, "c:first", 1), ("GET", "c:first")])
-        assert {*pool.map(write, range(20))} == {b"OK"}
-        assert tracking.read() == [b"invalidate", [b"c:first"]]
-        assert {*pool.map(write, range(20, 120))} == {b"OK"}
-        assert tracking.call("MGET", "job", "c:first") == [b"1", None]
+    follower = cluster.followers()[0]
+    with proxied(follower) as wire, proxied(follower) as events, ThreadPoolExecutor(100) as pool:
+        wire.call("CONFIG", "SET", "notify-keyspace-events", "Ee")
+        events.call("SUBSCRIBE", "__keyevent@0__:evicted")
+        wire.call("MSET", "job", 1, "c:first", 1)
+        assert {*pool.map(write, range(100))} == {b"OK"}
+        assert events.read()[2] == b"c:first"
+        assert wire.call("MGET", "job", "c:first") == [b"1", None]
     cluster.wait_until_converged()
 
 

@@ -63,8 +63,7 @@ KEYSPACE_DERIVED = {
 SYSTEM_IN_IMAGE = {"caches", "backup_times", "chunks", "scripts", "sessions", "settings", "users"}
 BATCH_DERIVED = {"copied_bytes", "expired", "random_state", "run_script", "usage"}
 LOCAL_DERIVED = {
-    "cache_reads",
-    "lease_changes",
+    *("cache_reads", "lease_changes"),  # for the LRU order
     *("expired_count", "hits", "misses"),  # what happened on this node
     *("awaited", "denied", "events", "ready"),  # for the server of this process
     *("estimate_present_ms", "present_ms", "was_flushed", "flush_count"),  # likewise
@@ -87,8 +86,7 @@ HISTORY_IN_IMAGE = {
     *("byte_count", "bytes_kept", "change_count", "compacted", "revision", "revisions_kept"),
 }
 HISTORY_DERIVED = {
-    "cut_count",
-    "on_dropped",
+    *("cut_count", "on_dropped"),  # for the LRU order
     *("_edited", "_released"),  # caches
     "_chunk_bytes",  # from the changes
     "_recent_bytes",  # from the changes
