@@ -74,6 +74,7 @@ UNPREFIXED_RESULTS: Final = VERSION_4  # errors and a leader's replies omit data
 
 BACKUP_TIMES: Final = VERSION_5
 CACHES: Final = VERSION_5
+DATABASE_COSTS: Final = VERSION_5  # SCAN, KEYS and RANDOMKEY count only their database's keys
 DRYRUN_IMPLIED_DENIALS: Final = VERSION_5  # of RAFT subcommands, in ACL DRYRUN
 DRYRUN_NEW_COMMANDS: Final = VERSION_5  # ACL DRYRUN knows the commands added since 0.3.0
 EARLY_REPLIES: Final = VERSION_5  # a leader may answer a forward in parts

@@ -20,6 +20,7 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import scan
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.buckets import BUCKET_COUNT
+from raftkv.kv.state.database_counts import stored_count
 from raftkv.kv.state.keyspace import Keyspace
 
 # The commands that list keys. Their last operand is a user name if that user may not see all keys.
@@ -46,7 +47,7 @@ def time(keyspace: Keyspace, _command: Command) -> object:
 
 def keys(keyspace: Keyspace, command: Command) -> object:
     """Execute KEYS inside a transaction. Operands: pattern, then optionally a user name."""
-    _charge(keyspace, keyspace.entry_count())
+    _charge(keyspace, _listed_count(keyspace, command[1]))
     steps = scan.keys(keyspace, (*command[:2], *_filters(keyspace, b"KEYS", command[2:])))
     while True:
         try:
@@ -59,11 +60,17 @@ def keys(keyspace: Keyspace, command: Command) -> object:
 def scan_page(keyspace: Keyspace, command: Command) -> object:
     """Execute SCAN inside a transaction. Operands: those of SCAN, then optionally a user name."""
     # A page ends in the bucket in which it reaches this many keys.
-    _charge(keyspace, scan.SCAN_HASHED_KEYS_MAX + keyspace.entry_count() // BUCKET_COUNT)
+    bucket_keys = _listed_count(keyspace, command[2]) // BUCKET_COUNT
+    _charge(keyspace, scan.SCAN_HASHED_KEYS_MAX + bucket_keys)
     filters = _filters(keyspace, b"SCAN", command[5:])
     page: Any = scan.scan(keyspace, (*command[:5], *filters), is_logged=True)
     _charge_names(keyspace, page[1])
     return page
+
+
+def _listed_count(keyspace: Keyspace, pattern: bytes | None) -> int:
+    """Return the number of keys that a whole listing with this pattern examines."""
+    return stored_count(keyspace, scan.listed_database(keyspace, pattern))
 
 
 def _charge(keyspace: Keyspace, key_count: int) -> None:

@@ -6,14 +6,14 @@ a frozen view before their first yield, then read it incrementally.
 SCAN visits the buckets in order, and the keys of each bucket in the order of their CRC-32. The
 cursor is a position in that order, which is the same on every node, so a scan can continue on
 another node or after a change of leader. A key's position never changes, so a key that exists
-throughout a scan is returned at least once.
+throughout a scan is returned at least once. Keys of other databases do not count towards a page.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Generator
-from itertools import count
+from itertools import chain, count
 from typing import Final, TypeAlias
 
 from raftkv.config.schema import Limits
@@ -40,7 +40,9 @@ from raftkv.kv.state.database_counts import (
     expiring_hash_count,
     flush_database,
     has_other_databases,
+    key_count,
     key_counts,
+    stored_count,
 )
 from raftkv.kv.state.entries import DEADLINE, VALUE, Bucket
 from raftkv.kv.state.keyspace import Keyspace
@@ -53,6 +55,8 @@ SCAN_KEYS_MAX: Final = 10_000
 # Limit: after hashing this many keys, a SCAN call stops at the end of the bucket. With a million
 # keys in the store, that is one bucket per call.
 SCAN_HASHED_KEYS_MAX: Final = 768
+# Limit: the same for keys that it searches for those of its database, unless it is logged.
+SCAN_SEARCHED_KEYS_MAX: Final = 16_384
 
 # Limit: keys examined per step of an incremental read, rounded up to the end of a bucket.
 SLICE_KEYS: Final = 768
@@ -63,7 +67,7 @@ _HASH_BITS: Final = 32
 _HASH_MASK: Final = (1 << _HASH_BITS) - 1
 _RANDOM_TRIES: Final = 100
 # RANDOMKEY samples this many keys of the database. It settles for fewer once it has examined
-# `_SAMPLE_EXAMINED_MAX` keys of any database since the first hit.
+# `_SAMPLE_EXAMINED_MAX` keys since the first hit; before cluster version 5, those of any database.
 _SAMPLE_KEYS: Final = 32
 _SAMPLE_EXAMINED_MAX: Final = 8192
 _OTHER_DATABASES: Final = tuple(map(prefix_of, range(1, DATABASES)))
@@ -110,40 +114,53 @@ def scan(keyspace: Keyspace, command: Command, *, is_logged: bool = False) -> ob
     _, cursor, pattern, count, wanted_type, *key_filter = command
     matches = None if pattern is None else compile_pattern(pattern)
     hidden = _hidden_prefixes(keyspace, pattern)
-    number, first_hash = cursor >> _HASH_BITS, cursor & _HASH_MASK
+    database = listed_database(keyspace, pattern)
+    start = cursor >> _HASH_BITS
     now_ms = keyspace.log_time_ms
     lease_expired = keyspace.leases.has_expired(keyspace.lease_time_ms)
     found: list[bytes] = []
     room = min(count, SCAN_KEYS_MAX)
-    hashed = 0
-    while number < BUCKET_COUNT and room > 0 and hashed < SCAN_HASHED_KEYS_MAX:
+    hashed = searched = position = 0
+    for number in keyspace.buckets_of(database, range(start, BUCKET_COUNT)):
         bucket = keyspace.bucket(number)
-        if bucket:
-            if is_logged or not keyspace.has_scan_order(number):
-                hashed += len(bucket)
-            hashes, keys = keyspace.scan_order(number)
-            first = bisect_left(hashes, first_hash)
-            end = min(first + room, len(keys))
-            # Return keys with equal hashes together: a cursor cannot point between them.
-            while 0 < end < len(keys) and hashes[end] == hashes[end - 1]:
-                end += 1
-            room -= end - first
-            found += [
-                key
-                for key in keys[first:end]
-                if not 0 < bucket[key][DEADLINE] <= now_ms
-                and not (lease_expired and keyspace.find(key) is None)
-                and (matches is None or matches(key))
-                and not (hidden and key.startswith(hidden))
-                and (wanted_type is None or type_name(bucket[key][VALUE]).encode() == wanted_type)
-                and (not key_filter or key_filter[0](key))
-            ]
-            if end < len(keys):
-                first_hash = hashes[end]
-                break
-        number, first_hash = number + 1, 0
-    position = (number << _HASH_BITS | first_hash) if number < BUCKET_COUNT else 0
+        is_charged = is_logged or not keyspace.has_scan_order(number, database)
+        if is_charged and not is_logged and keyspace.must_search(database, number):
+            searched += len(bucket)
+        hashes, keys = keyspace.scan_order(number, database)
+        if is_charged:
+            hashed += len(keys)
+        first = bisect_left(hashes, cursor & _HASH_MASK) if number == start else 0
+        end = min(first + room, len(keys))
+        # Return keys with equal hashes together: a cursor cannot point between them.
+        while 0 < end < len(keys) and hashes[end] == hashes[end - 1]:
+            end += 1
+        room -= end - first
+        found += [
+            key
+            for key in keys[first:end]
+            if not 0 < bucket[key][DEADLINE] <= now_ms
+            and not (lease_expired and keyspace.find(key) is None)
+            and (matches is None or matches(key))
+            and not (hidden and key.startswith(hidden))
+            and (wanted_type is None or type_name(bucket[key][VALUE]).encode() == wanted_type)
+            and (not key_filter or key_filter[0](key))
+        ]
+        if end < len(keys):
+            position = number << _HASH_BITS | hashes[end]
+            break
+        if room <= 0 or hashed >= SCAN_HASHED_KEYS_MAX or searched >= SCAN_SEARCHED_KEYS_MAX:
+            position = (number + 1) % BUCKET_COUNT << _HASH_BITS
+            break
     return [b"%d" % position, found]
+
+
+def listed_database(keyspace: Keyspace, pattern: bytes | None) -> int | None:
+    """Return the database that SCAN or KEYS with this pattern examines; None for all keys."""
+    if keyspace.cluster_version < cluster_version.DATABASE_COSTS:
+        return None
+    if pattern and pattern.startswith(MARK):
+        return database_of(pattern) if prefix_in(pattern) else None
+    return 0 if has_other_databases(keyspace) else None
 
 
 def _hidden_prefixes(keyspace: Keyspace, pattern: bytes | None) -> tuple[bytes, ...]:
@@ -166,6 +183,11 @@ def parse_pattern(arguments: list[bytes], _limits: Limits) -> Command:
 def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
     """Execute KEYS. Operands: pattern, then optionally a filter function as in `scan`."""
     found: list[bytes] = []
+    database = listed_database(keyspace, command[1])
+    is_empty = database is not None and not stored_count(keyspace, database)
+    if database is not None and 2 * stored_count(keyspace, database) > keyspace.entry_count():
+        # Copying whole buckets is faster than picking its keys.
+        database = None
     view = keyspace.view()
     examined = 0
     try:
@@ -184,11 +206,11 @@ def keys(keyspace: Keyspace, command: Command) -> Generator[None, None, object]:
                 and (not key_filter or key_filter[0](key))
             ]
 
-        for _ in range(BUCKET_COUNT):
-            bucket = view.take_next_held()
+        for _ in range(0 if is_empty else BUCKET_COUNT):
+            bucket, cost = view.take_next_of(database)
             if bucket:
                 found += GUARD.run(matching, bucket, view.log_time_ms)
-            examined += len(bucket)
+            examined += cost
             if examined >= SLICE_KEYS:
                 examined = 0
                 yield
@@ -256,18 +278,17 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
 def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
     """Return a random key of `database`, sampled from a random range of consecutive buckets."""
     state, first = next_random(seed)
-    prefix = prefix_of(database)
+    first %= BUCKET_COUNT
+    numbers = chain(range(first, BUCKET_COUNT), range(first))
+    by_own_size = keyspace.cluster_version >= cluster_version.DATABASE_COSTS
     found: list[bytes] = []
     examined = 0
-    for step in range(BUCKET_COUNT):
-        bucket = keyspace.bucket((first + step) % BUCKET_COUNT)
-        if database:
-            keys = [key for key in bucket if key.startswith(prefix)]
-        else:
-            keys = [key for key in bucket if not key.startswith(MARK)]
-        found += [key for key in keys if keyspace.find(key) is not None]
+    for number in keyspace.buckets_of(database if by_own_size else None, numbers):
+        keys = keyspace.keys_in(database, number)
+        visible = keys if database else [key for key in keys if not key.startswith(MARK)]
+        found += [key for key in visible if keyspace.find(key) is not None]
         if found:
-            examined += len(bucket)
+            examined += len(keys if by_own_size else keyspace.bucket(number))
             if len(found) >= _SAMPLE_KEYS or examined >= _SAMPLE_EXAMINED_MAX:
                 break
     return sorted(found)[next_random(state)[1] % len(found)] if found else None
@@ -277,7 +298,7 @@ def _legacy_random_key(keyspace: Keyspace, seed: int, database: int) -> bytes | 
     """Choose a key as log entries before cluster version 4 do. Nearby seeds give the same key."""
     first = seed % BUCKET_COUNT
     for number in (*range(first, BUCKET_COUNT), *range(first)):
-        keys = [key for key in keyspace.bucket(number) if database_of(key) == database]
+        keys = keyspace.keys_in(database, number)
         live = sorted(key for key in keys if keyspace.find(key) is not None)
         if live:
             chosen: bytes = live[seed // BUCKET_COUNT % len(live)]
@@ -308,7 +329,6 @@ def dbsize(keyspace: Keyspace, command: Command) -> object:
     With nil, which is never logged, returns [database, keys, expiring keys, hashes with expiring
     fields] for every non-empty database.
     """
-    counts = key_counts(keyspace)
     if len(command) > 1 and command[1] is None:
         return [
             [
@@ -317,10 +337,10 @@ def dbsize(keyspace: Keyspace, command: Command) -> object:
                 expiring_count(keyspace, database),
                 expiring_hash_count(keyspace, database),
             ]
-            for database, count in sorted(counts.items())
+            for database, count in sorted(key_counts(keyspace).items())
             if count
         ]
-    return counts.get(command[1] if len(command) > 1 else 0, 0)
+    return key_count(keyspace, command[1] if len(command) > 1 else 0)
 
 
 def parse_flush(arguments: list[bytes], _limits: Limits) -> Command:

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.database_index import NAMED_MAX
 from raftkv.kv.state.deadline_index import DeadlineIndex
+from raftkv.kv.state.entries import DEADLINE
 from raftkv.kv.state.keyspace import Keyspace
 
 # Limit: deadlines sampled for an estimate.
@@ -27,6 +29,26 @@ def key_counts(keyspace: Keyspace) -> dict[int, int]:
     for key in keyspace.lost_keys().union(keyspace.due_keys(keyspace.log_time_ms)):
         counts[database_of(key)] -= 1
     return counts
+
+
+def stored_count(keyspace: Keyspace, database: int | None) -> int:
+    """Return the number of keys in a database, or with None in all, including expired ones."""
+    if database is not None and keyspace.databases is not None:
+        return keyspace.databases.counts.get(database, 0)
+    return 0 if database else keyspace.entry_count()
+
+
+def key_count(keyspace: Keyspace, database: int) -> int:
+    """Return the number of live keys in a database."""
+    now_ms, index = keyspace.log_time_ms, keyspace.databases
+    if index is None or index.counts.get(database, 0) >= keyspace.deadlines.count_until(now_ms):
+        return key_counts(keyspace).get(database, 0)
+    # Its own keys are fewer than the expired keys of all databases.
+    lost, buckets = keyspace.lost_keys(), keyspace.buckets
+    return sum(
+        not 0 < buckets[bucket_of(key)][key][DEADLINE] <= now_ms and key not in lost
+        for key in stored_keys(keyspace, database)
+    )
 
 
 def expiring_count(keyspace: Keyspace, database: int) -> int:
@@ -67,10 +89,12 @@ def flush_database(keyspace: Keyspace, database: int) -> None:
         if not database and keyspace.flush():
             keyspace.revision += 1
         return
-    count = keyspace.expect_databases().counts.get(database, 0)
+    index = keyspace.expect_databases()
+    count = index.counts.get(database, 0)
     if not count:
         return
-    if count > NAMED_MAX:
+    by_own_size = keyspace.cluster_version >= cluster_version.DATABASE_COSTS
+    if count > NAMED_MAX and not (by_own_size and index.is_small_part(count)):
         keyspace.flush_database(database)
     elif count > _REMOVED_SINGLY_MAX:
         keyspace.flush_keys(stored_keys(keyspace, database))

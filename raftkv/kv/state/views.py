@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.kv.state.buckets import BUCKET_COUNT
+from raftkv.kv.state.database_index import DatabaseIndex
 from raftkv.kv.state.entries import VALUE, Bucket, Entry, is_string
 from raftkv.kv.state.history import Chunk
 from raftkv.kv.state.lazyfree import LazyFree
@@ -46,6 +47,7 @@ class View:
 
     __slots__ = (
         "_buckets",
+        "_databases",
         "_lazy_free",
         "_next_bucket",
         "_on_close",
@@ -66,6 +68,7 @@ class View:
     def __init__(
         self,
         buckets: list[Bucket],
+        databases: DatabaseIndex | None,
         log_time_ms: int,
         leases: LeaseView,
         system: SystemState,
@@ -73,6 +76,8 @@ class View:
         on_close: Callable[[View, list[Bucket]], None],
     ) -> None:
         self._buckets = buckets
+        # A flush replaces both, so this index always describes these buckets.
+        self._databases = databases
         self._lazy_free = lazy_free
         self._on_close = on_close
         self._next_bucket = 0
@@ -99,8 +104,11 @@ class View:
 
     def take_next(self) -> Bucket:
         """Return a copy of the next bucket as it was when the view was opened."""
+        return self._rewind(self._buckets[self._next_bucket].copy())
+
+    def _rewind(self, bucket: Bucket) -> Bucket:
+        """Undo the later writes in a copy of the next bucket, and advance."""
         number = self._next_bucket
-        bucket = self._buckets[number].copy()
         replaced = self._replaced.pop(number, {})
         self.noted -= len(replaced)
         for key, before in replaced.items():
@@ -120,6 +128,24 @@ class View:
             for key in self.leases.lost_keys():
                 del bucket[key]
         return bucket
+
+    def take_next_of(self, database: int | None) -> tuple[Bucket, int]:
+        """Like `take_next_held`, but keys outside `database`, if one is given, may be missing.
+
+        Returns:
+            The bucket, and the number of keys that were examined.
+        """
+        index, number = self._databases, self._next_bucket
+        whole = self._buckets[number]
+        if database is None or index is None:
+            return self.take_next_held(), len(whole)
+        is_searched = index.must_search(database, number)
+        keys = index.keys_in(database, number, whole)
+        bucket = self._rewind({key: whole[key] for key in keys} if keys else {})
+        if bucket and self.leases.bindings:
+            for key in self.leases.lost_keys():
+                bucket.pop(key, None)
+        return bucket, len(whole if is_searched else bucket)
 
     @property
     def retains_too_much(self) -> bool:
@@ -143,6 +169,7 @@ class View:
         self._on_close(self, self._buckets)
         self._next_bucket = BUCKET_COUNT
         self._buckets = []
+        self._databases = None
         self._replaced.clear()
         self.noted = self.noted_bytes = 0
         self.leases.close()

@@ -100,8 +100,9 @@ def check_invariants(store: KvStore) -> None:
     _check_databases(keyspace)
     assert not keyspace.undo.records
     assert not keyspace.batch.expired
-    for number, (hashes, keys) in keyspace.orders.items():
-        assert sorted(keys) == sorted(keyspace.buckets[number])
+    for number, (database, hashes, keys) in keyspace.orders.items():
+        bucket = keyspace.buckets[number]
+        assert sorted(keys) == sorted(key for key in bucket if database in (None, database_of(key)))
         assert hashes == sorted(hashes)
     _check_history(keyspace)
 
@@ -117,7 +118,10 @@ def _check_databases(keyspace: Keyspace) -> None:
         assert held.keys() <= {0}
     else:
         assert index.counts == {database: len(keys) for database, keys in held.items()}
-        assert all(names == held[database] for database, names in index._names.items())
+        for database, names in index._names.items():
+            named = {(number, key) for number, keys in names.items() for key in keys or ()}
+            placed = {(bucket_of(key), key) for key in held[database]}
+            assert named == {one for one in placed if names[one[0]] is not None}
 
 
 def _check_times(value: ExpiringHash, deadline_ms: int) -> None:

@@ -1,15 +1,30 @@
-"""Counting or flushing a database does not read the keys of the others."""
+"""Counting, listing or flushing a database does not read the keys of the others."""
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
+from raftkv.config.schema import Limits
 from raftkv.kv.apply.chunked_commands import cut
-from raftkv.kv.catalog.databases import prefix_of
-from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.apply.registry import PARSERS
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import MARK, prefix_of
+from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
+from raftkv.kv.commands import exec_reads
 from raftkv.kv.state import database_counts, database_index
 from raftkv.kv.store import KvStore
-from tests.support.kv.driver import apply, check_invariants, rehearsed, reload, scripting
+from raftkv.server.commands.kv_lease import parse_lease
+from tests.support.kv.commands import counted
+from tests.support.kv.driver import (
+    apply,
+    apply_scripts,
+    check_invariants,
+    rehearsed,
+    reload,
+    scripting,
+)
 
 SET, WHOLE = int(Opcode.SET), int(Opcode.WHOLE)
 KEY = prefix_of(1) + b"k"
@@ -92,7 +107,7 @@ class Unwalkable(dict):
     def __iter__(self):
         raise AssertionError("the store is walked")
 
-    items = keys = __iter__
+    items = keys = copy = __iter__
 
 
 @pytest.mark.usefixtures("low_limits")
@@ -134,3 +149,130 @@ def test_a_database_that_has_been_large_is_flushed_whole():
     apply(store, [(int(Opcode.DEL), prefix_of(1) + b"0", prefix_of(1) + b"1"), (FLUSH, 1)])
     assert store.execute((DBSIZE, None)) == [[0, 1, 0, 0]]
     check_invariants(store)
+
+
+PAIRS = pytest.mark.parametrize(("small", "large"), [(1, 0), (0, 1), (2, 1)])
+
+
+def store_of(counts, version=cluster_version.NEWEST):
+    store = KvStore()
+    apply(store, [(int(Opcode.SET_LEVEL), version)])
+    for database, count in counts.items():
+        fill(store, database, count)
+    return store
+
+
+def forbid_walks(store):
+    store._keyspace.buckets = [Unwalkable(bucket) for bucket in store._keyspace.buckets]
+
+
+def parsed(*args):
+    return PARSERS[args[0]](list(args), Limits())
+
+
+def logged_listings(database):
+    pattern = prefix_of(database) + b"*"
+    scan, keys = (Opcode.EXEC_SCAN, 0, pattern, 10, None), (Opcode.EXEC_KEYS, pattern)
+    return (EXEC, 0, *counted([scan, keys, (Opcode.RANDOMKEY, 7, database)]))
+
+
+@pytest.mark.usefixtures("low_limits")
+@PAIRS
+@pytest.mark.parametrize("count", [0, 5, 2 * NAMED])
+def test_a_small_database_is_listed_as_if_it_were_alone(small, large, count, monkeypatch):
+    monkeypatch.setattr(exec_reads, "EXAMINED_KEYS_MAX", 3000)
+    pattern = prefix_of(small) + b"*"
+    script = b"redis.call('SELECT', %d) return {redis.call('SCAN', 0), #redis.call('KEYS', '*')}"
+    commands = [(Opcode.EVAL, int(ScriptKind.TEXT), script % small, 0), logged_listings(small)]
+
+    def listings(store):
+        return (
+            store.execute((Opcode.SCAN, 0, pattern, 10, None)),
+            sorted(store.execute((Opcode.KEYS, pattern))),
+            apply_scripts(store, scripting(), (1, 1, 1), commands),
+        )
+
+    expected = listings(store_of({small: count}))
+    assert expected[2][0][1] == count
+    store = reload(store_of({large: 500, small: count}))
+    if count > NAMED:
+        # This listing collects the names.
+        assert listings(store) == expected
+    forbid_walks(store)
+    fill(store, large, 1000)
+    assert listings(store) == expected
+
+
+def test_a_logged_page_of_version_4_counts_the_keys_of_all_databases():
+    store = store_of({0: 500, 1: 5}, cluster_version.VERSION_4)
+    (((cursor, page), keys, _),) = apply(store, [logged_listings(1)])
+    assert cursor == store.execute((Opcode.SCAN, 0, MARK + b"*", 10, None))[0] != b"0"
+    apply(store, [(Opcode.SET_LEVEL, cluster_version.DATABASE_COSTS)])
+    cursor, rest = store.execute((Opcode.SCAN, int(cursor), prefix_of(1) + b"*", 10, None))
+    assert (cursor, sorted(page + rest)) == (b"0", keys)
+
+
+@pytest.mark.usefixtures("low_limits")
+@PAIRS
+def test_listings_hold_on_nodes_whose_indexes_differ(small, large):
+    dice, prefix = random.Random(small), prefix_of(small)
+    stores = [store_of({large: 400, small: 2 * NAMED}) for _ in range(2)]
+    kept = {prefix + b"%d" % number for number in range(2 * NAMED)}
+    frozen = stores[0].sliced((Opcode.KEYS, prefix + b"*"))
+    cursor, seen = None, set()
+    while cursor != b"0":
+        scan = (Opcode.SCAN, int(cursor or 0), prefix + b"*", 12, None)
+        cursor, keys = dice.choice(stores).execute(scan)
+        seen.update(keys)
+        names = [prefix_of(one) + b"x%d" % dice.randrange(9) for one in (small, large) * 5]
+        writes = [dice.choice(((SET, name, b"v"), (Opcode.DEL, name))) for name in names]
+        stores[1] = reload(stores[1])
+        for store in stores:
+            apply(store, writes)
+            check_invariants(store)
+            apply(store, [logged_listings(small)])
+        assert stores[0].state_hash == stores[1].state_hash
+    assert kept <= seen <= kept | {prefix + b"x%d" % number for number in range(9)}
+    apply(stores[0], [(Opcode.DEL, prefix + b"0"), (FLUSH, large), (FLUSH, small)])
+    with pytest.raises(StopIteration) as stop:
+        [next(frozen) for _ in range(100)]
+    assert set(stop.value.value) == kept
+
+
+@pytest.mark.usefixtures("low_limits")
+@PAIRS
+@pytest.mark.parametrize("flushes_large", [False, True])
+def test_a_flush_beside_a_database_of_another_size_walks_nothing(small, large, flushes_large):
+    store = store_of({large: 500, small: 2 * NAMED})
+    for prefix in map(prefix_of, (small, large)):
+        fields = (b"%d" % number for number in range(400))
+        commands = [
+            parsed(b"EXPIRE", prefix + b"0", b"9"),
+            parsed(b"HSET", prefix + b"h", *fields),
+            parsed(b"HEXPIRE", prefix + b"h", b"9", b"FIELDS", b"1", b"0"),
+            parse_lease([b"KV", b"LEASE", b"GRANT", b"9000"], Limits()),
+        ]
+        lease = b"%d" % apply(store, commands)[-1]
+        apply(store, [parse_lease([b"KV", b"LEASE", b"ATTACH", lease, prefix + b"1"], Limits())])
+    goes, stays = (large, small) if flushes_large else (small, large)
+    rehearsed(store, scripting(), (1, 1, 1), [(FLUSH, goes)])
+    check_invariants(store)
+    count = len(store.execute((Opcode.KEYS, prefix_of(stays) + b"*")))
+    forbid_walks(store)
+    assert apply(store, [(FLUSH, goes), (DBSIZE, None)]) == ["OK", [[stays, count, 1, 1]]]
+    keyspace = store._keyspace
+    keyspace.buckets = [dict(dict.items(bucket)) for bucket in keyspace.buckets]
+    while keyspace.free_slice():
+        pass
+    check_invariants(store)
+    assert keyspace.leases.bound == 1
+    assert len(store.execute(parsed(b"HKEYS", prefix_of(stays) + b"h"))) == 200
+
+
+def test_a_small_database_is_counted_while_a_large_one_expires():
+    store = store_of({0: 3})
+    names = [prefix_of(1) + b"%d" % number for number in range(600)]
+    apply(store, [parsed(b"SET", name, b"v", b"PX", b"1") for name in names])
+    apply(store, [parsed(b"PEXPIRE", b"0", b"2")])
+    assert apply(store, [(DBSIZE, 0), (DBSIZE, 1), (DBSIZE, 2)], at_ms=5) == [2, 0, 0]
+    assert store.is_expiring
