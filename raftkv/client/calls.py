@@ -36,7 +36,7 @@ _LEASE_REPEATS = frozenset({b"KEEPALIVE"})
 _LEASE_READS = frozenset({b"TTL", b"LIST"})
 # With more arguments, the KV ONCE prefix could push a request over the default limit.
 _ONCE_ARGS_MAX = 65_000
-_KV_READS = frozenset({b"GET", b"RANGE", b"HISTORY", b"REVISIONS", b"LEASED", b"HELP"})
+_KV_READS = frozenset({b"GET", b"RANGE", b"HISTORY", b"REVISIONS", b"TOKENS", b"LEASED", b"HELP"})
 _RAFT_READS = frozenset({b"STATUS", b"MEMBERS", b"STALENESS", b"TOP", b"CACHES"})
 # These change connection state, so the connection must not be reused.
 _STATEFUL = frozenset(row.name.encode() for row in _TOP if "stateful" in row.traits) | {b"MONITOR"}

@@ -49,6 +49,13 @@ set a 1; watch b; 2 rename a b; multi; exec; watch b; 2 copy b c; multi; exec
 watch c; 2 copy b c; multi; exec
 watch a; 2 setnx a 1; multi; exec; watch a; 2 setnx a 1; multi; exec
 watch a; 2 getdel a; multi; exec
+watch w; 2 set w 1; get w; 2 del w; multi; set w 2; exec; watch w; multi; set w 3; exec
+watch w; 2 set w 1; 2 rename w v; watch w; multi; exec; watch w; 2 del v; multi; exec
+watch w; 2 rpush w 1; 2 lpop w; multi; exec; watch w; 2 set w 1; 2 pexpireat w 1; multi; exec
+watch w; 2 set w 1; 2 flushall; multi; exec; watch w; 2 set v 1; 2 flushall; multi; exec
+watch w; 2 multi; 2 set w 1; 2 del w; 2 exec; multi; exec
+select 1; watch w; 2 set w 1; 2 del w; multi; exec; watch w; set w 1; flushdb; multi; exec
+watch w; 2 set w 1; 2 move w 1; multi; exec; watch w; swapdb 0 1; swapdb 0 1; multi; exec
 multi; set a 1; 2 get a; exec; 2 get a; 2 multi; set a 2; 2 get a; set a 3; 2 exec
 """
 

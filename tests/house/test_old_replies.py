@@ -22,6 +22,7 @@ CORRECTED: dict[bytes, bytes] = {
 }
 # The fields that Redis 7.2 added to XINFO, and the headers that count them.
 ADDED_FIELDS = re.compile(rb"\$\d+\r\n(inactive|active-time)\r\n:-?\d+\r\n|[*%]\d+\r\n")
+CURSOR = re.compile(rb"(?<=\*2\r\n)\$\d+\r\n\d+\r\n(?=\*)")
 HISTORY_BYTES = re.compile(rb"\$5\r\nbytes\r\n:(\d+)")
 
 
@@ -33,6 +34,11 @@ def has_only_a_smaller_history(words, before, after):
 
 def has_only_more_fields(words, before, after):
     return words[0] == b"XINFO" and ADDED_FIELDS.sub(b"", before) == ADDED_FIELDS.sub(b"", after)
+
+
+def has_only_another_cursor(words, before, after):
+    """Whether a page of SCAN ends elsewhere, because keys of other databases no longer count."""
+    return b"SCAN" in words and CURSOR.sub(b"", before) == CURSOR.sub(b"", after)
 
 
 @pytest.mark.parametrize("released", RELEASED, ids=lambda path: path.stem)
@@ -47,6 +53,7 @@ def test_every_option_means_what_it_meant(released, monkeypatch):
         for (_, words, before), (_, _, after) in zip(told, again, strict=True)
         if before != after
         and CORRECTED.get(b" ".join(words)) != after
+        and not has_only_another_cursor(words, before, after)
         and not has_only_more_fields(words, before, after)
         and not has_only_a_smaller_history(words, before, after)
     ]

@@ -12,9 +12,11 @@ from typing import Any
 import pytest
 
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
 from raftkv.kv.commands.streams.entries import ID_IS_SMALL, SETID_IS_SMALL
 from raftkv.kv.commands.streams.groups import NO_STREAM
+from raftkv.kv.state.tombstones import Tombstones
 from raftkv.kv.store import KvStore
 from tests.support.cases import first_short
 from tests.support.kv.driver import apply_scripts, scripting
@@ -46,6 +48,7 @@ def play(
     """Let one client ask one thing after another."""
     world = World(seed)
     asker, store, scripts = Asker(world), store or KvStore(), scripting()
+    asker.transactions.has_tokens = store.cluster_version >= cluster_version.TOMBSTONES
     steps, replies, operations = [], [], []
     last = asker.last_reads(family, KEY)
     for index in range(1, count + len(last) + 1):
@@ -87,6 +90,16 @@ def test_a_store_alone_answers_as_the_models_say(family: str, seed: int) -> None
     }
     texts = {text for _, text in errors if not text.startswith(_TELLING)}
     assert not texts - EXPECTED_ERRORS, errors
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("forgets", [False, True])
+def test_a_watch_that_misses_a_removed_key_is_noticed(forgets, monkeypatch) -> None:
+    if forgets:
+        monkeypatch.setattr(Tombstones, "may_have_after", lambda *_: False)
+    store = KvStore()
+    store._keyspace.raise_cluster_version(cluster_version.TOMBSTONES)
+    assert check(play("watched group", 1, 400, store)[0]).is_ok != forgets
 
 
 @pytest.mark.slow

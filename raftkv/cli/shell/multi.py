@@ -42,7 +42,11 @@ class ShellTransaction:
     def _watch(self, keys: list[bytes]) -> object:
         if self.is_open:
             raise CommandError("ERR WATCH inside MULTI is not allowed")
-        revisions = self._client.execute("KV", "REVISIONS", *keys)
+        try:
+            revisions = self._client.execute("KV", "TOKENS", *keys)
+        except CommandError:
+            # An earlier release, or a user whose rules were written for one.
+            revisions = self._client.execute("KV", "REVISIONS", *keys)
         for key, revision in zip(keys, revisions, strict=True):
             self._watched.setdefault(key, revision)
         return b"OK"

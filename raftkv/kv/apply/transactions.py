@@ -56,6 +56,8 @@ _POSITIONS: Final[dict[int, int]] = {
     CompareTarget.MODIFY_REVISION: MODIFY_REVISION,
     CompareTarget.VERSION: VERSION,
 }
+# The watch token of a missing key is this plus the revision at which it was missing.
+MISSING_SINCE: Final = 1 << 62
 ABORTED_PREFIX: Final = "EXECABORT Transaction discarded because of: "
 _ABORTED: Final = ABORTED_PREFIX + OUT_OF_MEMORY
 OVERSHOOT: Final = "OOM it would exceed 'maxmemory' by more than 64 MiB."
@@ -91,16 +93,31 @@ _NEVER_INSIDE: Final = frozenset(
 def execute(keyspace: Keyspace, command: Command) -> object:
     """Execute a MULTI/EXEC transaction, unless a watched key has changed.
 
-    Operands: number of watched keys, key, modify revision or 0, ..., commands.
+    Operands: number of watched keys, key, watch token, ..., commands.
 
     The commands are encoded as their count, followed by each one's length, opcode and arguments.
     """
     watched_end = 2 + 2 * command[1]
     for position in range(2, watched_end, 2):
-        if _modify_revision(keyspace.find(command[position])) != command[position + 1]:
+        if _has_changed(keyspace, command[position], command[position + 1]):
             return NullArray()
     commands, _ = _commands_at(command, watched_end)
     return _run_within_limits(keyspace, commands)
+
+
+def _has_changed(keyspace: Keyspace, key: bytes, token: int) -> bool:
+    """Whether a key may have changed since `watch_tokens` or `revisions` returned `token`."""
+    entry = keyspace.find(key)
+    if keyspace.cluster_version < cluster_version.TOMBSTONES or token < MISSING_SINCE:
+        return _modify_revision(entry) != token
+    since = token - MISSING_SINCE
+    return (
+        entry is not None
+        # No WATCH has read such a revision, and a dry run may number them differently.
+        or since > keyspace.batch.revision_before
+        or _modify_revision(keyspace.held(key)) > since
+        or keyspace.tombstones.may_have_after(key, since)
+    )
 
 
 def execute_branch(keyspace: Keyspace, command: Command) -> object:
@@ -145,8 +162,15 @@ def apply_script_effects(
 
 
 def revisions(keyspace: Keyspace, command: Command) -> object:
-    """Return the modify revision of each key, for WATCH. Operands: key, ..."""
+    """Return the modify revision of each key. Operands: key, ..."""
     return [_modify_revision(keyspace.find(key)) for key in command[1:]]
+
+
+def watch_tokens(keyspace: Keyspace, command: Command) -> object:
+    """Return what EXEC needs to tell whether each key has changed. Operands: key, ..."""
+    has_tombstones = keyspace.cluster_version >= cluster_version.TOMBSTONES
+    missing = MISSING_SINCE + keyspace.revision if has_tombstones else 0
+    return [_modify_revision(keyspace.find(key)) or missing for key in command[1:]]
 
 
 def _modify_revision(entry: Entry | None) -> int:
@@ -371,6 +395,7 @@ HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.TXN: execute_branch,
     Opcode.SCRIPTED: apply_script_effects,
     Opcode.REVISIONS: revisions,
+    Opcode.WATCH_TOKENS: watch_tokens,
     Opcode.ANSWER: _answer,
 }
 

@@ -82,6 +82,7 @@ GATEWAY_SESSIONS: Final = VERSION_5
 GROUPED_FORWARDS: Final = VERSION_5  # the requests of a mixed forward share commits
 LOGGED_KEYSPACE_READS: Final = VERSION_5  # reads such as KEYS may join a run of writes
 SETTING_BASELINES: Final = VERSION_5
+TOMBSTONES: Final = VERSION_5  # WATCH notices a key that is created and removed again
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

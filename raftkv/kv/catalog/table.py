@@ -251,6 +251,7 @@ class Opcode(enum.IntEnum):
     KV_GET_AT = 276
     KV_RANGE = 277
     HISTORY = 278
+    WATCH_TOKENS = 279
 
     # Sessions: 310 to 319.
     ONCE = 310
@@ -1501,6 +1502,9 @@ KV|HISTORY
 KV|REVISIONS key [key ...]
     Return the modify revisions of keys
     kv 0.2.0 O(N); readonly fast; keys RO
+KV|TOKENS key [key ...]
+    Return the watch tokens of keys, for KV EXEC
+    kv 0.4.0 O(N); readonly fast; keys RO
 KV|TXN compares [key target op operand ...] commands [argc arg ...] commands [argc arg ...]
     Evaluate comparisons, then atomically execute one of two command lists
     kv 0.2.0 O(N); write denyoom; log TXN; own outside

@@ -27,7 +27,7 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import Members, Pairs
 
 # The commands that release 0.3.0 lacks.
-_NEW_COMMANDS: Final = frozenset((b"RAFT|GATEWAY", b"RAFT|CACHE", b"RAFT|CACHES"))
+_NEW_COMMANDS: Final = frozenset((b"KV|TOKENS", b"RAFT|GATEWAY", b"RAFT|CACHE", b"RAFT|CACHES"))
 # The arity of each command, in Redis' notation.
 _ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
 

@@ -42,6 +42,7 @@ from raftkv.kv.state.database_counts import (
     has_other_databases,
     key_count,
     key_counts,
+    leave_tombstones,
     stored_count,
 )
 from raftkv.kv.state.entries import DEADLINE, VALUE, Bucket
@@ -357,6 +358,7 @@ def parse_flush(arguments: list[bytes], _limits: Limits) -> Command:
 def flush(keyspace: Keyspace, command: Command) -> object:
     """Execute FLUSHALL or FLUSHDB. Operands: optionally the database (default: all databases)."""
     revision = keyspace.revision
+    leave_tombstones(keyspace, command[1] if len(command) > 1 else None)
     if len(command) > 1:
         flush_database(keyspace, command[1])
     elif keyspace.flush():

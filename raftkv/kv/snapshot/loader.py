@@ -39,6 +39,7 @@ from raftkv.kv.snapshot.writer import (
     PIECE_SCRIPTS,
     PIECE_SESSIONS,
     PIECE_SETTINGS,
+    PIECE_TOMBSTONES,
     PIECE_USERS,
     SCRIPT_LIBRARY,
     SNAPSHOT_HASH_BYTES,
@@ -76,6 +77,9 @@ _USERS: Final = msgspec.msgpack.Decoder(tuple[int, bool, list[bytes]])
 _BACKUP_TIMES: Final = msgspec.msgpack.Decoder(tuple[int, int])
 _SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None, bytes | None]])
 _OLD_SETTINGS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes, bytes | None]])
+_TOMBSTONES: Final = msgspec.msgpack.Decoder(
+    list[tuple[int, int | None, int, list[int], list[int]]]
+)
 _PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]])
 _END: Final = msgspec.msgpack.Decoder(tuple[int])
 
@@ -213,6 +217,9 @@ class SnapshotLoader:
             self._take_backup_times(body, meta.log_time_ms)
         elif kind == PIECE_CACHES and meta.level >= cluster_version.CACHES:
             self._keyspace.set_caches(decode_caches(body))
+        elif kind == PIECE_TOMBSTONES and meta.level >= cluster_version.TOMBSTONES:
+            for row in _TOMBSTONES.decode(body):
+                self._keyspace.tombstones.load(row)
         else:
             raise ProtocolError(unknown)
 

@@ -19,6 +19,7 @@ The pieces are, in order:
 * Settings, if any: `[[name, value in the leader's file, value set at run time or nil, baseline or
   nil], ...]`.
 * Backup times, if one was reported: `[time of the backup, time of the archive]`.
+* Tombstones, if any: `[[database, shard or nil, floor, [hash, ...], [revision, ...]], ...]`.
 * One piece per chunk of an incomplete command: `[log time at which it is discarded, chunk]`.
 * End, once: `[number of keys, including expired ones]`.
 
@@ -52,6 +53,7 @@ from raftkv.kv.state.history import Change, Chunk
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.script_cache import ScriptCache, pack_library
 from raftkv.kv.state.sessions import OnceSession, SessionsView, pack_result
+from raftkv.kv.state.tombstones import Row
 from raftkv.kv.state.views import View
 
 FORMAT_VERSION: Final = 5
@@ -79,6 +81,7 @@ PIECE_PART: Final = 9
 PIECE_SETTINGS: Final = 10
 PIECE_BACKUP_TIMES: Final = 11
 PIECE_CACHES: Final = 12
+PIECE_TOMBSTONES: Final = 13
 # Marks a library in a scripts piece.
 SCRIPT_LIBRARY: Final = 2
 # Type code of the previous entry in a change that created its key.
@@ -100,6 +103,7 @@ HASH_SLICE_BYTES: Final = 1024 * 1024
 _COPY_BYTES: Final = 256 * 1024
 # This many items of a collection weigh as much as one key.
 _ITEMS_LIKE_A_KEY: Final = 2
+_TOMBSTONES_LIKE_A_KEY: Final = 8
 
 _STRINGS: Final = frozenset((bytes, LongString))
 _value_of: Final = itemgetter(VALUE)
@@ -167,13 +171,25 @@ class StateSnapshot:
         image_hash: 16-byte digest of all pieces; None until the last one is produced.
     """
 
-    __slots__ = ("_chunks", "_digest", "_entry_count", "_leased", "_view", "image_hash", "meta")
+    __slots__ = (
+        "_chunks",
+        "_digest",
+        "_entry_count",
+        "_leased",
+        "_tombstones",
+        "_view",
+        "image_hash",
+        "meta",
+    )
 
-    def __init__(self, meta: StateHeader, view: View, chunks: list[Chunk]) -> None:
-        """Take ownership of a frozen view of the keys, and of the history frozen with it."""
+    def __init__(
+        self, meta: StateHeader, view: View, chunks: list[Chunk], tombstones: list[Row]
+    ) -> None:
+        """Take ownership of a frozen view of the keys, and of what was frozen with it."""
         self.meta = meta
         self._view = view
         self._chunks = chunks
+        self._tombstones = tombstones
         self._digest = blake2b(digest_size=SNAPSHOT_HASH_BYTES)
         self._leased: dict[int, list[bytes]] = {}  # keys by lease, filled by `_sections`
         self._entry_count = 0  # counted by `_sections`
@@ -202,7 +218,7 @@ class StateSnapshot:
                 byte_count=history.byte_count,
             ),
         )
-        return cls(meta, keyspace.view(), history.freeze())
+        return cls(meta, keyspace.view(), history.freeze(), keyspace.tombstones.freeze())
 
     @property
     def retains_too_much(self) -> bool:
@@ -248,6 +264,8 @@ class StateSnapshot:
             yield from self._piece(PIECE_BACKUP_TIMES, self._view.backup_times)
         if self._view.caches.had_rules:
             yield from self._piece(PIECE_CACHES, piece_of_caches(self._view.caches))
+        for shards in _grouped(map(_tombstone_part, self._tombstones)):
+            yield from self._piece(PIECE_TOMBSTONES, shards)
         for ends_ms, parts, _ in self._view.command_chunks.values():
             for part in parts:
                 yield from self._piece(PIECE_PART, (ends_ms, part))
@@ -255,7 +273,7 @@ class StateSnapshot:
     def close(self) -> None:
         """Release the frozen keys and changes; idempotent."""
         self._view.discard_history(self._chunks)
-        self._chunks = []
+        self._chunks, self._tombstones = [], []
         self._view.close()
 
     def _sections(self) -> Iterator[Measured]:
@@ -379,6 +397,12 @@ def _script_parts(scripts: ScriptCache) -> Iterator[tuple[tuple[int, bytes], int
     for library in scripts.libraries.values():
         packed = pack_library(library)
         yield (SCRIPT_LIBRARY, packed), 1, len(packed)
+
+
+def _tombstone_part(row: Row) -> tuple[Row, int, int]:
+    """Return a row in encodable form, with its work estimate (in keys); its size is negligible."""
+    hashes, revisions = list(row[3]), list(row[4])
+    return (*row[:3], hashes, revisions), 1 + len(hashes) // _TOMBSTONES_LIKE_A_KEY, 0
 
 
 def _user_parts(users: Users) -> Iterator[tuple[bytes, int, int]]:

@@ -14,16 +14,25 @@ class BatchState:
     Attributes:
         random_state: State of the random generator for writes, seeded by the leader.
         copied_bytes: Bytes copied into results by this batch, or by these pipelined reads.
+        revision_before: The store's revision when the batch began.
         expired: Keys removed by expiry.
         usage: Large values that the batch has written and returned.
         run_script: Takes the keyspace and a script command, and runs it. Set only in a dry run.
     """
 
-    __slots__ = ("copied_bytes", "expired", "random_state", "run_script", "usage")
+    __slots__ = (
+        "copied_bytes",
+        "expired",
+        "random_state",
+        "revision_before",
+        "run_script",
+        "usage",
+    )
 
     def __init__(self) -> None:
         self.random_state = 0
         self.copied_bytes = 0
+        self.revision_before = 0
         self.expired: list[bytes] = []
         self.usage = EntryUsage()
         self.run_script: Callable[[Any, tuple[Any, ...]], object] | None = None

@@ -34,7 +34,7 @@ class Savepoint:
         self._lease_undo: list[Any] = []
         keyspace.log_time_ms = max(log_time_ms, keyspace.log_time_ms)
         keyspace.lease_time_ms = max(lease_time_ms, keyspace.lease_time_ms)
-        batch.expired = []
+        batch.expired, batch.revision_before = [], keyspace.revision
         batch.random_state, batch.copied_bytes, batch.usage = seed, 0, EntryUsage()
         local.ready = {}
 
@@ -45,6 +45,7 @@ class Savepoint:
         if undo:
             self._undo += undo
             undo.clear()
+            keyspace.tombstones.end_command()
             if keyspace.undo.shortened_count != self._shortened_count:
                 self._shortened_count = keyspace.undo.shortened_count
                 keyspace.undo.compact(self._undo)
@@ -57,6 +58,7 @@ class Savepoint:
         self.end_command()
         keyspace.undo.records, keyspace.leases.undo = self._undo, self._lease_undo
         keyspace.roll_back(self._revision)
+        keyspace.tombstones.of_entry.clear()
         batch, local, system = keyspace.batch, keyspace.local, keyspace.system
         keyspace.log_time_ms, keyspace.lease_time_ms = self._times
         keyspace.cluster_version = self._cluster_version
@@ -75,19 +77,23 @@ class NestedUndo:
     A script that fails inside a transaction must not undo the commands before it.
     """
 
-    __slots__ = ("_keyspace", "_outer", "_outer_leases", "_shortened_count")
+    __slots__ = ("_keyspace", "_outer", "_outer_leases", "_outer_removals", "_shortened_count")
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
         self._shortened_count = keyspace.undo.shortened_count
         self._outer, self._outer_leases = keyspace.undo.records, keyspace.leases.undo
+        self._outer_removals = keyspace.tombstones.of_command
         if self._outer or self._outer_leases:
+            keyspace.tombstones.of_command = {}
             keyspace.undo.records, keyspace.leases.undo = [], []
 
     def close(self) -> None:
         """Append the nested undo records to the outer ones."""
         keyspace = self._keyspace
         if keyspace.undo.records is not self._outer:
+            self._outer_removals.update(keyspace.tombstones.of_command)
+            keyspace.tombstones.of_command = self._outer_removals
             self._outer += keyspace.undo.records
             self._outer_leases += keyspace.leases.undo
             keyspace.undo.records, keyspace.leases.undo = self._outer, self._outer_leases

@@ -5,10 +5,11 @@ combines them with the watched keys and their revisions into one `KV EXEC` reque
 like any write: it is proposed as one command, waits for a leader, or is redirected or forwarded.
 Other nodes know nothing of the transaction before then.
 
-WATCH reads each key's modify revision linearizably. Revisions are replicated, so they are valid on
-every node and under every leader; they are compared when EXEC is applied. While keys are watched,
-the connection's reads are linearizable regardless of its read level, because a stale read could be
-older than the WATCH.
+WATCH reads a token for each key linearizably: its modify revision, or the revision at which it was
+missing (`kv.apply.transactions`). Revisions are replicated, so they are valid on every node and
+under every leader; they are compared when EXEC is applied. While keys are watched, the connection's
+reads are linearizable regardless of its read level, because a stale read could be older than the
+WATCH.
 
 PUBLISH may be queued too, because libraries put it after the writes that it announces, and so may
 INFO, CONFIG GET and PUBSUB, whose results differ between nodes. These local commands are not
@@ -63,7 +64,7 @@ class Queued(NamedTuple):
 
     Attributes:
         queue: The arguments of each command.
-        watched: Each watched key's modify revision at WATCH; 0 if it did not exist.
+        watched: Each watched key's token.
         has_failed: A command was rejected while queuing.
         is_plain: No command is local to this node, or audited.
     """
@@ -79,7 +80,7 @@ class MultiState:
 
     Attributes:
         queue: The arguments of each command since MULTI; None outside a transaction.
-        watched: Each watched key's modify revision at WATCH; 0 if it did not exist.
+        watched: Each watched key's token.
         queued_bytes: Memory used by `queue` and `watched`.
         has_failed: A command was rejected while queuing, so EXEC will abort.
         is_plain: Every queued command is in `CommandTable.plain`.

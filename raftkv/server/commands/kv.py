@@ -50,6 +50,7 @@ _RANGE_LIMIT: Final = 1000
 _KEY_READS: Final = {
     b"GET": Opcode.KV_GET,
     b"REVISIONS": Opcode.REVISIONS,
+    b"TOKENS": Opcode.WATCH_TOKENS,
     b"LEASED": Opcode.LEASED,
 }
 _TARGETS: Final = {
@@ -82,6 +83,8 @@ HISTORY
     Return the newest and oldest readable revisions, and the size of the history.
 REVISIONS <key> [<key> ...]
     Return the modify revision of each key, or 0 if it does not exist.
+TOKENS <key> [<key> ...]
+    Like REVISIONS, but with these EXEC also notices a missing key that is created and removed.
 TXN <n> [<key> <target> <op> <operand>]... <n> [<argc> <arg>...]... <n> [<argc> <arg>...]...
     If all compares hold, execute the first list of commands, otherwise the second. Targets are
     VALUE, EXISTS, CREATE, MODIFY and VERSION; ops are =, !=, < and >. Each list starts with its

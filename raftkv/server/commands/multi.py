@@ -36,7 +36,7 @@ def handle_unwatch(context: CommandContext, arguments: list[bytes]) -> object:
     return "OK"
 
 
-PARSERS: dict[bytes, Parser] = {b"WATCH": parse_keys(Opcode.REVISIONS)}
+PARSERS: dict[bytes, Parser] = {b"WATCH": parse_keys(Opcode.WATCH_TOKENS)}
 
 HANDLERS = {
     "multi": handle_multi,

@@ -100,6 +100,7 @@ def check_invariants(store: KvStore) -> None:
     _check_databases(keyspace)
     assert not keyspace.undo.records
     assert not keyspace.batch.expired
+    assert keyspace.tombstones.of_command == keyspace.tombstones.of_entry == {}
     for number, (database, hashes, keys) in keyspace.orders.items():
         bucket = keyspace.buckets[number]
         assert sorted(keys) == sorted(key for key in bucket if database in (None, database_of(key)))

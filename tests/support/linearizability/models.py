@@ -196,6 +196,9 @@ class Model:
         given_up: list[_Ending] = []
         ongoing: list[tuple[dict[str, Cell], tuple[Result, ...]]] = [(cells, ())]
         for kind, key, *arguments in _steps(operation):
+            if kind == "check" and len(arguments) > 1:
+                # A watch of a missing key also fails if the key has existed in between.
+                given_up = [(before, None)]
             further = []
             for now, results in ongoing:
                 for after, result in _apply(now, kind, key, arguments, window):

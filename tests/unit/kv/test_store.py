@@ -213,6 +213,7 @@ def test_a_write_removes_the_dead_key_it_touches_first(command: Command, expecte
         # A new key: its own revisions, version 1, no deadline.
         assert entry[1:] == (0, revision + 2, revision + 2, 1)
     keyspace.batch.expired.clear()
+    keyspace.tombstones.of_entry.clear()
     check_invariants(store)
 
 

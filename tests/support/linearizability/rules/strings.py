@@ -330,7 +330,7 @@ STRING_KINDS: dict[str, Kind] = {
     "pexpiretime": Kind(pexpiretime, idle_results=None),
     "expiretime": Kind(_expiretime, idle_results=None),
     "flush": Kind(_flush),
-    "check": Kind(_check, 1, 1, None),
+    "check": Kind(_check, 1, 2, None),
     "rename": Kind(None, 1, 1, (NO_SUCH_KEY,), _rename),
     "renamenx": Kind(None, 1, 1, (0, NO_SUCH_KEY), _renamenx),
     "copy": Kind(None, 2, 2, (0,), _copy),

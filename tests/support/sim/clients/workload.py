@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftkv.kv.algorithms.hash_slots import key_slot
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import (
     OUT_OF_MEMORY,
     SESSION_OPCODES,
@@ -50,7 +51,7 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.LEASE_GRANT, Opcode.LEASE_SET, Opcode.LEASE_ATTACH, Opcode.LEASED),
     *(Opcode.EXEC_TIME, Opcode.EXEC_KEYS, Opcode.EXEC_SCAN, Opcode.BACKUP_DONE),
     *(Opcode.SCRIPTED, Opcode.SCRIPT_LOAD, Opcode.SCRIPT_EXISTS, Opcode.SCRIPT_FLUSH),
-    *(Opcode.EVAL_RO, Opcode.MOVE, Opcode.SWAPDB),
+    *(Opcode.EVAL_RO, Opcode.MOVE, Opcode.SWAPDB, Opcode.WATCH_TOKENS),
     *(Opcode.FUNCTION_LOAD, Opcode.FUNCTION_DELETE, Opcode.FUNCTION_FLUSH),
     *(Opcode.FUNCTION_LIST, Opcode.FUNCTION_DUMP, Opcode.FUNCTION_STATS),
     *(Opcode.ACL_SETUSER, Opcode.ACL_DELUSER, Opcode.ACL_GETUSER, Opcode.ACL_LIST),
@@ -237,7 +238,9 @@ class Workload:
     def _answer(self, attempt: Attempt, results: list[Any] | None, failure: Failure | None) -> None:
         self._open[attempt.node.name].remove(attempt)
         if failure is None:
-            self._cluster.floors.note(attempt.node.replica.store.applied_index)
+            store = attempt.node.replica.store
+            self._cluster.floors.note(store.applied_index)
+            self.asker.transactions.has_tokens = store.cluster_version >= cluster_version.TOMBSTONES
         self._after_travel(lambda: self._receive(attempt, results, failure))
 
     def _receive(

@@ -2,7 +2,8 @@
 
 A watch is a value and modify revision that some client once read. No value is written twice, so the
 revision is unchanged exactly if the value is, and the checker treats a watch as a comparison of the
-value. Watches may be old, or predate a leader change.
+value. Watches may be old, or predate a leader change. A watch of a missing key may fail although
+the key is missing again, and must fail if some client has since seen the key.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from raftkv.kv.apply.transactions import MISSING_SINCE
 from raftkv.kv.catalog.opcodes import (
     Command,
     CompareTarget,
@@ -52,12 +54,18 @@ class TransactionAsker:
     Args:
         dice: Random generator.
         new_value: Returns a value that was never written before.
+
+    Attributes:
+        has_tokens: Whether the cluster has reached a version with WATCH_TOKENS.
     """
 
     def __init__(self, dice: random.Random, new_value: Callable[[], str]) -> None:
         self._dice = dice
         self._new_value = new_value
         self._seen: dict[str, dict[str, _Seen]] = {}
+        # For each key, the token of a time when it was missing before it was seen to exist.
+        self._outdated: dict[str, int] = {}
+        self.has_tokens = False
 
     def learn(self, command: Command, result: Any) -> None:
         """Remember the values and revisions that a transaction read."""
@@ -69,7 +77,10 @@ class TransactionAsker:
                 key = name.decode()
                 group = key.rpartition(":")[0]
                 told = None if value is None else value.decode()
-                self._seen.setdefault(group, {})[key] = _Seen(told, revision)
+                seen = self._seen.setdefault(group, {})
+                if told and key in seen and 0 <= seen[key].revision - MISSING_SINCE < revision:
+                    self._outdated[key] = seen[key].revision
+                seen[key] = _Seen(told, revision)
 
     def ask(self, group: str) -> Step:
         """Return the next transaction."""
@@ -84,7 +95,7 @@ class TransactionAsker:
         keys = self._dice.sample(members_of(group), self._dice.choice((1, 2, 3)))
         words = [key.encode() for key in keys]
         inside: list[Command] = [(Opcode.GET, word) for word in words]
-        inside.append((Opcode.REVISIONS, *words))
+        inside.append((Opcode.WATCH_TOKENS if self.has_tokens else Opcode.REVISIONS, *words))
         return Step(
             "transaction",
             tuple(keys),
@@ -98,10 +109,21 @@ class TransactionAsker:
         if not seen:
             return self._observe(group)
         watched = self._dice.sample(sorted(seen), self._dice.randint(1, min(2, len(seen))))
-        pairs = [word for key in watched for word in (key.encode(), seen[key].revision)]
+        pairs: list[bytes | int] = []
+        checks: list[tuple[Value, ...]] = []
+        for key in watched:
+            value, token = seen[key]
+            if token < MISSING_SINCE:
+                checks.append(("check", key, value))
+            elif key in self._outdated:
+                token = self._outdated.pop(key)
+                checks.append(("check", key, "never written"))
+            else:
+                checks.append(("check", key, None, "may fail"))
+            pairs += (key.encode(), token)
         return self._made(
             group,
-            [("check", key, seen[key].value) for key in watched],
+            checks,
             lambda inside: (Opcode.EXEC, len(watched), *pairs, *counted(inside)),
             plain,
         )

@@ -18,6 +18,7 @@ from raftkv.cli.shell.command_help import CommandHelp, load_command_help
 from raftkv.cli.shell.evaluator import Shell
 from raftkv.cli.shell.prompt import CommandCompleter, open_history, prompt_loop
 from raftkv.errors import CommandError
+from raftkv.kv.catalog import cluster_version
 from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import Failing, FakeCluster
 from tests.support.repo import ROOT
@@ -74,6 +75,15 @@ def test_a_transaction_is_one_request_wherever_the_leader_is(
     queued = ["QUEUED"] * 3
     assert replies == ["OK", "OK", *queued, ["OK", 2, 3], "OK", [], "3"]
     assert cluster.names() == [b"KV", b"KV", b"KV", b"GET"]
+
+
+@pytest.mark.parametrize(("is_old", "reply"), [(False, "null"), (True, "[]")])
+def test_a_watch_notices_a_key_that_came_and_went(run: Run, cluster: FakeCluster, is_old, reply):
+    cluster.keys._store._keyspace.raise_cluster_version(cluster_version.TOMBSTONES)
+    if is_old:
+        cluster.nodes[0].acts.append("ERR unknown subcommand 'TOKENS'. Try KV HELP.")
+    result = run("cli", "--json", stdin="WATCH a\nSET a 1\nDEL a\nMULTI\nEXEC\n")
+    assert result.stdout.splitlines()[-1] == reply
 
 
 def test_a_transaction_that_is_refused_discarded_or_unknown(run: Run, cluster: FakeCluster) -> None:

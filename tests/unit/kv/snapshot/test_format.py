@@ -48,7 +48,7 @@ STORE_DERIVED = {
 }
 KEYSPACE_IN_IMAGE = {
     *("buckets", "cluster_version", "dataset", "history"),
-    *("lease_time_ms", "leases", "log_time_ms", "revision", "system"),
+    *("lease_time_ms", "leases", "log_time_ms", "revision", "system", "tombstones"),
 }
 KEYSPACE_DERIVED = {
     "batch",  # reset for each batch
@@ -61,7 +61,14 @@ KEYSPACE_DERIVED = {
     "views",  # of this process
 }
 SYSTEM_IN_IMAGE = {"caches", "backup_times", "chunks", "scripts", "sessions", "settings", "users"}
-BATCH_DERIVED = {"copied_bytes", "expired", "random_state", "run_script", "usage"}
+BATCH_DERIVED = {
+    "copied_bytes",
+    "expired",
+    "random_state",
+    "revision_before",
+    "run_script",
+    "usage",
+}
 LOCAL_DERIVED = {
     *("cache_reads", "lease_changes"),  # for the LRU order
     *("expired_count", "hits", "misses"),  # what happened on this node
@@ -140,7 +147,7 @@ def test_every_attribute_is_in_the_image_or_derived() -> None:
         assert getattr(store, name) == getattr(restored, name)
     for name in store._keyspace.dataset.__slots__:
         assert getattr(store._keyspace.dataset, name) == getattr(restored._keyspace.dataset, name)
-    for name in KEYSPACE_IN_IMAGE - {"dataset", "history", "leases", "system"}:
+    for name in KEYSPACE_IN_IMAGE - {"dataset", "history", "leases", "system", "tombstones"}:
         assert getattr(store._keyspace, name) == getattr(restored._keyspace, name)
     assert list(store._keyspace.deadlines) == list(restored._keyspace.deadlines)
     assert set(BatchState.__slots__) == BATCH_DERIVED

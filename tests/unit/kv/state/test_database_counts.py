@@ -95,6 +95,7 @@ def low_limits(monkeypatch):
     monkeypatch.setattr(database_index, "NAMED_MAX", NAMED)
     monkeypatch.setattr(database_counts, "NAMED_MAX", NAMED)
     monkeypatch.setattr(database_counts, "_REMOVED_SINGLY_MAX", SINGLY)
+    monkeypatch.setattr(database_counts, "_TOMBSTONED_MAX", SINGLY)
 
 
 def fill(store, database, count):

@@ -617,7 +617,9 @@ def test_damaged_edits_are_refused(damage):
 
 
 def test_a_snapshot_of_version_3_may_hold_no_edits():
-    image = moved_and_edited()
+    store = large()
+    apply(store, [command("EXPIRE", "k", 9)])
+    image = snapshot_bytes(store)
     for name in (b"\xa6format", b"\xa5level"):
         image = image.replace(name + bytes([cluster_version.NEWEST]), name + b"\x03")
     with pytest.raises(ProtocolError, match="edits at cluster version 3"):

@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.config.schema import Limits
 from raftkv.kv.algorithms.prefixes import prefix_end
+from raftkv.kv.apply.transactions import MISSING_SINCE
 from raftkv.seams import DISCARDED, NOT_LEADER, TIMEOUT
 from raftkv.server.clients.multi import ABORTED
 from raftkv.server.command_table import Kind
@@ -349,9 +350,9 @@ class TestFollower:
         client.send(pipeline(hello, "SET a 1", "WATCH a b", "GET a"))
         settle(cluster)
         assert client.replies()[1:] == [b"OK", b"OK", b"1"]
-        assert client.connection.transaction.watched == {b"a": 1, b"b": 0}
+        assert client.connection.transaction.watched == {b"a": 1, b"b": MISSING_SINCE + 1}
         if changes:
-            other.send("SET b 1")
+            other.send(pipeline("SET b 1", "DEL b"))
             settle(cluster)
         client.send(pipeline("MULTI", "INCR a", "EXEC"))
         settle(cluster)

@@ -213,6 +213,15 @@ class TestState:
         assert (fields, level) == ({b"a": b"1"}, b"lease")
         assert {b"user=app", b"name=w1", b"lib-name=lib", b"addr=10.0.0.9:7"} <= set(line.split())
 
+    @pytest.mark.parametrize(("other", "result"), [("k", None), ("j", [1])])
+    def test_a_watch_of_a_missing_key_moves_too(self, cluster, client, direct, other, result):
+        client.ask("WATCH k", "MULTI", "INCR n")
+        client.lose()
+        direct(f"SET {other} 1")
+        direct(f"DEL {other}")
+        kill_leader(cluster)
+        assert client.ask("EXEC") == [result]
+
     @pytest.mark.parametrize(("other", "result"), [("SET k 2", None), ("SET j 2", [1, 2])])
     def test_a_watch_sees_what_changed_in_the_gap(self, client, direct, other, result):
         client.ask("SET k 1", "WATCH k", "MULTI", "INCR n")
