@@ -36,6 +36,15 @@ def require_redis_7_4() -> str:
     return path
 
 
+def require_valkey() -> str:
+    """Return the path in `VALKEY_OF_TESTS`, a valkey-server 9 or later, or skip the test."""
+    path = os.environ.get("VALKEY_OF_TESTS")
+    if not path:
+        pytest.skip("VALKEY_OF_TESTS does not name a valkey-server 9 or later")
+    assert shutil.which(path), f"VALKEY_OF_TESTS must name a program, not {path!r}"
+    return path
+
+
 def require_commit(commit: str) -> None:
     """Skip the test unless git has the commit; shallow clones and the sdist do not."""
     command = [require_tool("git"), "cat-file", "-e", f"{commit}^{{commit}}"]

@@ -33,6 +33,7 @@ def expected_skips() -> set[str]:
     }
     if shutil.which("micromamba") is None:
         reasons.add("REDIS_7_4_OF_TESTS does not name a redis-server 7.4 or later")
+        reasons.add("VALKEY_OF_TESTS does not name a valkey-server 9 or later")
     if platform.machine() != "x86_64" or sys.version_info >= (3, 14):
         reasons.add("atheris is not installed")
     return reasons
