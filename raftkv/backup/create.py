@@ -66,6 +66,18 @@ def create_stream(
     return header
 
 
+def create_in(nodes: Nodes, file: BinaryIO, keys: DataKeys) -> BackupHeader:
+    """Write a backup into an open file, trying each node once. Raises like `create_stream`."""
+
+    def attempt() -> BackupHeader:
+        file.seek(0)
+        file.truncate()
+        offer = nodes.begin()
+        return write_backup(file, offer.origin, nodes.blocks_of(offer), keys)
+
+    return _on_any_node(nodes, attempt, 0)
+
+
 def _write(nodes: Nodes, path: Path, keys: DataKeys, *, replace: bool) -> BackupHeader:
     with new_file(path, replace=replace) as file:
         offer = nodes.begin()

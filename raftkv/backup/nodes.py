@@ -11,7 +11,7 @@ import msgspec
 
 from raftkv.backup.archive import Block
 from raftkv.backup.backup_file import Origin
-from raftkv.backup.records import BackupError, NodeFailedError
+from raftkv.backup.records import BackupError, NodeFailedError, NotPermittedError
 from raftkv.client._sync.connection import Connection, open_connection
 from raftkv.client.cluster_check import ASK_CLUSTER_ID, cluster_in, several_clusters
 from raftkv.client.protocol import Login, encode_arguments, encode_request, unreachable
@@ -331,7 +331,7 @@ class Nodes:
             return reply
         if isinstance(reply, CommandError) and reply.code in _DENIALS:
             self.close()
-            raise BackupError(f"{self.addresses[0]}: {reply}")
+            raise NotPermittedError(f"{self.addresses[0]}: {reply}")
         if "unknown subcommand" in str(reply):
             raise self._failed("this node is too old to serve backups; upgrade it to 0.3.0")
         raise self._failed(str(reply))

@@ -42,6 +42,10 @@ class BackupError(RaftKvError):
     """A backup cannot be made or opened, for a reason other than damage."""
 
 
+class NotPermittedError(BackupError):
+    """The login failed, or the user may not take backups."""
+
+
 class NodeFailedError(BackupError):
     """A node cannot serve a backup now; another one may."""
 

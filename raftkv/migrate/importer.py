@@ -33,6 +33,7 @@ from raftkv.migrate.databases import Clients, located_command, located_key
 from raftkv.migrate.deadlines import ExpiryWatch
 from raftkv.migrate.jsonl import (
     LINE_BYTES_MAX,
+    SINGLE_LINE,
     Command,
     Part,
     import_commands,
@@ -83,6 +84,7 @@ class Counts:
         kept: Keys skipped because they already exist.
         expired: Keys skipped because they had expired.
         empty: Keys skipped because they had no elements.
+        libraries: Function libraries loaded from JSON lines.
         failed: Commands that the cluster rejected.
         failures: The first few of their errors.
     """
@@ -91,6 +93,7 @@ class Counts:
     kept: int = 0
     expired: int = 0
     empty: int = 0
+    libraries: int = 0
     failed: int = 0
     failures: list[str] = field(default_factory=list)
 
@@ -248,7 +251,9 @@ class Importer:
         # The last line for a key wins, whether it sets or removes the key.
         gone: dict[bytes, None] = {}
         for part, commands in batch:
-            if _count_part(part, commands, [next(results) for _ in commands], counts):
+            if part.kind == "library":
+                _count_library(part, next(results), counts)
+            elif _count_part(part, commands, [next(results) for _ in commands], counts):
                 gone[part.key] = None
             elif not part.more:
                 gone.pop(part.key, None)
@@ -369,9 +374,9 @@ def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]
                     f"{line.begin}: the parts of a key that spans several lines are missing or "
                     "out of order"
                 )
-        if part.more and part.kind == "string":
+        if part.more and part.kind in SINGLE_LINE:
             raise RaftKvError(
-                f"{line.begin}: a string value is split over several lines; only collections can be"
+                f"{line.begin}: a {part.kind} is split over several lines; only collections can be"
             )
         expected = (location, part.kind, part.number + 1) if part.more else None
         yield part, line
@@ -435,6 +440,18 @@ def _count_part(part: Part, commands: list[Command], replies: list[object], coun
         else:
             counts.keys += 1
     return False
+
+
+def _count_library(part: Part, reply: object, counts: Counts) -> None:
+    """Count the result of loading a library; raises unless it was executed or refused."""
+    if not isinstance(reply, RaftKvError):
+        counts.libraries += 1
+    elif not isinstance(reply, CommandError):
+        raise reply
+    elif not (str(reply).startswith("ERR Library") and str(reply).endswith("already exists")):
+        counts.failed += 1
+        failure = f"cannot import library {part.key!r:.200}: {reply}"
+        counts.failures = [*counts.failures, failure][:FAILURES_SHOWN]
 
 
 def is_denied(reply: object) -> bool:

@@ -10,6 +10,7 @@ A key is one `Part`, or several if it is a large collection. Each JSON line hold
 * `fields_expire_at_ms` lists (field, time) pairs for hash fields with their own TTL.
 * In a multi-part key, all parts but the first have `part`, numbered from 1, and all but the last
   have `"more": true`.
+* The type `library` is no key: it has the name and the source code of a function library.
 
 This module also builds the commands that recreate a key.
 """
@@ -31,7 +32,7 @@ from raftkv.errors import RaftKvError
 from raftkv.kv.algorithms.numbers import parse_double
 from raftkv.kv.catalog.databases import DATABASES
 
-Kind = Literal["string", "hash", "list", "set", "zset", "stream"]
+Kind = Literal["string", "hash", "list", "set", "zset", "stream", "library"]
 _KINDS: tuple[str, ...] = get_args(Kind)
 Command = tuple[bytes, ...]
 
@@ -46,7 +47,9 @@ _ANNOTATION_BYTES_MAX = 1024
 # The command that adds elements to each collection type.
 _ADD: dict[str, bytes] = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
 # Commands allowed in a stream's value; a file must not be able to run any others.
-_STREAM_COMMANDS = frozenset((b"XADD", b"XSETID", b"XGROUP", b"XCLAIM"))
+_STREAM_COMMANDS = frozenset((b"XADD", b"XSETID", b"XGROUP", b"XCLAIM", b"XDEL", b"XTRIM"))
+# The types whose value is one string.
+SINGLE_LINE = frozenset({"string", "library"})
 _PAIRED = frozenset({"hash", "zset"})
 # Prefix of the key in which a value is assembled before it is renamed. Deterministic, so the next
 # import replaces the leftovers of an interrupted one.
@@ -111,7 +114,7 @@ def line_of(part: Part) -> bytes:
     """Encode a key, or one chunk of a large key, as a JSON line."""
     items = part.items
     value: Any
-    if part.kind == "string":
+    if part.kind in SINGLE_LINE:
         value = as_json(items[0])
     elif part.kind == "hash":
         value = [
@@ -185,7 +188,7 @@ def _bytes_of(text: object) -> bytes:
 
 def _items_of(line: _Line) -> list[bytes]:
     value = line.value
-    if line.type == "string":
+    if line.type in SINGLE_LINE:
         return [_bytes_of(value)]
     if not isinstance(value, list):
         raise ValueError(f"the value of a {line.type} must be a list")
@@ -261,13 +264,15 @@ def staging_key(key: bytes, *, beside: bool = False) -> bytes:
 
 def is_staged(part: Part) -> bool:
     """Whether importing this needs a temporary key."""
-    return part.kind != "string" or bool(part.expires_at_ms)
+    return bool(part.expires_at_ms) if part.kind == "string" else part.kind != "library"
 
 
 def replay_commands(part: Part) -> list[Command]:
     """Return plain Redis commands that recreate a key, or one chunk of a large key."""
     if part.kind == "string":
         return [_set_command(part)]
+    if part.kind == "library":
+        return import_commands(part, keep_existing=False)
     commands: list[Command] = [] if part.number else [(b"DEL", part.key)]
     return commands + _fill(part.key, part)
 
@@ -284,6 +289,8 @@ def import_commands(part: Part, *, keep_existing: bool, beside: bool = False) ->
         keep_existing: Do not replace a key that already exists.
         beside: See `staging_key`.
     """
+    if part.kind == "library":
+        return [(b"FUNCTION", b"LOAD", *[b"REPLACE"] * (not keep_existing), part.items[0])]
     if not is_staged(part):
         command = _set_command(part)
         return [(*command, b"NX") if keep_existing else command]

@@ -1,64 +1,119 @@
-"""Exports a stream as the commands that recreate it, with its groups and pending entries."""
+"""Streams in an export: built from a cluster's replies, and written as commands."""
 
 from __future__ import annotations
 
+import heapq
+import time
 from collections.abc import Iterator
+from itertools import chain
 from typing import Any
 
 from raftkv import Client
-
-Args = tuple[bytes, ...]
-
-# Entries or pending entries per request.
-_PAGE = 500
-
-
-def commands_of(client: Client[bytes], key: bytes) -> Iterator[list[Args]]:
-    """Yield batches of commands that recreate a stream, with the key argument omitted.
-
-    Entries that are added during the export may or may not be included.
-    """
-    info = _fields(client.execute("XINFO", "STREAM", key))
-    # The stream may be empty, and only XGROUP CREATE with MKSTREAM creates an empty one.
-    yield [(b"XGROUP", b"CREATE", b"raftkv:import", b"0", b"MKSTREAM"),
-           (b"XGROUP", b"DESTROY", b"raftkv:import")]  # fmt: skip
-    start = b"-"
-    while entries := client.execute("XRANGE", key, start, "+", "COUNT", _PAGE):
-        yield [(b"XADD", id_, *fields) for id_, fields in entries]
-        start = b"(" + entries[-1][0]
-    last = max(info[b"last-generated-id"], start[1:] or b"0-0", key=_as_id)
-    added = max(info[b"entries-added"], client.execute("XLEN", key))
-    removed = info[b"max-deleted-entry-id"]
-    yield [(b"XSETID", last, b"ENTRIESADDED", b"%d" % added, b"MAXDELETEDID", removed)]
-    for group in map(_fields, client.execute("XINFO", "GROUPS", key)):
-        yield from _group(client, key, group)
+from raftkv.kv.algorithms.persistent_list import leaves
+from raftkv.kv.commands.streams.group_value import Delivery, Group
+from raftkv.kv.commands.streams.packing import Id, StreamEntry, unpack_all
+from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
+from raftkv.migrate.jsonl import Command
 
 
-def _group(client: Client[bytes], key: bytes, group: dict[bytes, Any]) -> Iterator[list[Args]]:
-    name = group[b"name"]
-    read = group[b"entries-read"]
-    made = (b"XGROUP", b"CREATE", name, group[b"last-delivered-id"])
-    consumers = map(_fields, client.execute("XINFO", "CONSUMERS", key, name))
-    yield [
-        (*made, b"ENTRIESREAD", b"%d" % (-1 if read is None else read)),
-        *((b"XGROUP", b"CREATECONSUMER", name, one[b"name"]) for one in consumers),
+def stream_of(info: dict[bytes, Any]) -> Stream:
+    """Build a stream from the reply to XINFO STREAM FULL."""
+    groups = [
+        StoredGroup(
+            group[b"name"],
+            _as_id(group[b"last-delivered-id"]),
+            group[b"entries-read"],
+            {one[b"name"]: one[b"seen-time"] for one in group[b"consumers"]},
+            [Delivery(*_as_id(id_), *rest) for id_, *rest in group[b"pending"]],
+        )
+        for group in info[b"groups"]
     ]
+    entries = [(*_as_id(id_), tuple(fields)) for id_, fields in info[b"entries"]]
+    last, removed = _as_id(info[b"last-generated-id"]), _as_id(info[b"max-deleted-entry-id"])
+    return build_stream(StoredStream(last, info[b"entries-added"], removed, entries, groups))
+
+
+def stream_pages(client: Client[bytes], key: bytes, count: int) -> Iterator[list[Any]]:
+    """Assemble the argument of `stream_of`. It is alone on the last page; the others are empty."""
+    info = client.execute("XINFO", "STREAM", key)
+    info[b"entries"], info[b"groups"] = [], client.execute("XINFO", "GROUPS", key)
     start = b"-"
-    while held := client.execute("XPENDING", key, name, start, "+", _PAGE):
-        yield [
-            (b"XCLAIM", name, consumer, b"0", id_, b"IDLE", b"%d" % idle_ms,
-             b"RETRYCOUNT", b"%d" % times, b"FORCE", b"JUSTID")
-            for id_, consumer, idle_ms, times in held
-        ]  # fmt: skip
-        start = b"(" + held[-1][0]
+    while len(info[b"entries"]) < info[b"length"] and (
+        page := client.execute("XRANGE", key, start, "+", "COUNT", count)
+    ):
+        info[b"entries"] += page
+        start = b"(" + page[-1][0]
+        yield []
+    for group in info[b"groups"]:
+        name, size, start = group[b"name"], group[b"pending"], b"-"
+        group[b"consumers"] = [
+            one | {b"seen-time": _ago(one[b"idle"])}
+            for one in client.execute("XINFO", "CONSUMERS", key, name)
+        ]
+        group[b"pending"] = []
+        while len(group[b"pending"]) < size and (
+            page := client.execute("XPENDING", key, name, start, "+", count)
+        ):
+            group[b"pending"] += [(id_, owner, _ago(ms), times) for id_, owner, ms, times in page]
+            start = b"(" + page[-1][0]
+            yield []
+    yield [info]
 
 
-def _fields(reply: Any) -> dict[bytes, Any]:
-    """Convert a RESP3 map or a flat RESP2 array to a dict."""
-    pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
-    return dict(pairs)
+def _ago(idle_ms: int) -> int:
+    return max(0, time.time_ns() // 1_000_000 - idle_ms)
 
 
-def _as_id(text: bytes) -> tuple[int, int]:
+def _as_id(text: bytes) -> Id:
     ms, _, number = text.partition(b"-")
     return int(ms), int(number or 0)
+
+
+def has_pending_after_end(stream: Stream) -> bool:
+    """Whether XSETID has moved the last id below a pending one, which `commands_of` omits."""
+    return any(one[:2] > stream.last for group in stream.groups.values() for one in _pending(group))
+
+
+def commands_of(stream: Stream) -> Iterator[Command]:
+    """Yield the commands that recreate a stream, with the key argument omitted."""
+    # XCLAIM ignores an id without an entry, so a deleted entry that is pending gets a placeholder.
+    pending = {one[:2] for group in stream.groups.values() for one in _pending(group)}
+    if pending:
+        pending.difference_update(entry[:2] for entry in _entries(stream))
+    deleted = sorted(id_ for id_ in pending if id_ <= stream.last)
+    # The stream may be empty, and only XGROUP CREATE with MKSTREAM creates an empty one.
+    yield (b"XGROUP", b"CREATE", b"raftkv:import", b"0", b"MKSTREAM")
+    yield (b"XGROUP", b"DESTROY", b"raftkv:import")
+    placeholders: Iterator[StreamEntry] = ((*id_, (b"deleted", b"")) for id_ in deleted)
+    for ms, number, fields in heapq.merge(_entries(stream), placeholders):
+        yield (b"XADD", b"%d-%d" % (ms, number), *fields)
+    yield _set_id(stream, max(stream.added, stream.length + len(deleted)))
+    for name, group in sorted(stream.groups.items()):
+        read = -1 if group.read is None else group.read
+        yield (b"XGROUP", b"CREATE", name, b"%d-%d" % group.last, b"ENTRIESREAD", b"%d" % read)
+        yield from ((b"XGROUP", b"CREATECONSUMER", name, one) for one in sorted(group.consumers))
+        for ms, number, consumer, since_ms, times in _pending(group):
+            yield (
+                b"XCLAIM", name, consumer, b"0", b"%d-%d" % (ms, number), b"TIME", b"%d" % since_ms,
+                b"RETRYCOUNT", b"%d" % times, b"FORCE", b"JUSTID",
+            )  # fmt: skip
+    if deleted:
+        # Unlike XDEL, trimming leaves a greatest deleted id of 0-0, which XSETID cannot restore.
+        inner = (id_ for id_ in deleted if stream.length and id_ > stream.first)
+        yield from ((b"XDEL", b"%d-%d" % id_) for id_ in inner)
+        yield (b"XTRIM", b"MAXLEN", b"%d" % stream.length)
+        yield _set_id(stream, stream.added)
+
+
+def _set_id(stream: Stream, added: int) -> Command:
+    last, removed = b"%d-%d" % stream.last, b"%d-%d" % min(stream.removed, stream.last)
+    return (b"XSETID", last, b"ENTRIESADDED", b"%d" % added, b"MAXDELETEDID", removed)
+
+
+def _entries(stream: Stream) -> Iterator[StreamEntry]:
+    return chain.from_iterable(map(unpack_all, leaves(stream.root)))
+
+
+def _pending(group: Group) -> Iterator[Delivery]:
+    return chain.from_iterable(leaves(group.pending))

@@ -2,8 +2,8 @@
 
 The formats and the copying itself are in `raftkv.migrate`.
 
-An export writes to `FILE.partial` and saves its position after each page, so the same command
-resumes after an interruption. The file is renamed to FILE when it is complete.
+An export writes to `FILE.partial`, which is renamed to FILE at the end. A scan saves its position
+after each page, so the same command resumes after an interruption, unless the format is RDB.
 """
 
 from __future__ import annotations
@@ -12,29 +12,46 @@ import contextlib
 import json
 import os
 import sys
-from collections.abc import Iterator
-from functools import cache, partial
+import tempfile
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, cast
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
+import msgspec
 
 from raftkv.cli import terminal
+from raftkv.cli.commands.backup_reading import KEY_FILE, key_file_option
 from raftkv.cli.options import Target, offline_if
 from raftkv.cli.progress import shown_progress
-from raftkv.cli.target import open_clients
 from raftkv.cli.transfers import STDIO, counted, file_errors, on_interrupt, summarise
 from raftkv.encoding.text import printable
-from raftkv.errors import CommandError, ConfigError, RaftKvError
+from raftkv.errors import RaftKvError
 from raftkv.file_writing import PRIVATE, create_file, full_sync, link_target
 
 if TYPE_CHECKING:
-    from raftkv import Client
-    from raftkv.migrate.databases import Clients
-    from raftkv.migrate.jsonl import Part
-    from raftkv.migrate.leased_keys import LeasedKeys
+    from raftkv.migrate.exporter import Report, Scan, State
+    from raftkv.seams import DataKeys
 
 _PAGE_KEYS = 500
+
+
+class _Position(msgspec.Struct):
+    """How far a scan has come, and its report so far.
+
+    Attributes:
+        size: Number of valid bytes in the file.
+        left_out: By reason, the number of keys and an example. Releases that could tear values
+            did not write it, so their exports are not resumed.
+    """
+
+    request: dict[str, Any]
+    cursor: int
+    keys: int
+    size: int = msgspec.field(name="bytes")
+    leased: int = 0
+    warnings: list[str] = []
+    left_out: dict[str, tuple[int, bytes]] | None = None
 
 
 class _Output:
@@ -42,49 +59,50 @@ class _Output:
 
     Attributes:
         cursor: Scan cursor to resume from.
-        keys: Number of keys written so far.
+        report: What has been written so far.
     """
 
     def __init__(self, name: str, request: dict[str, Any], *, restart: bool) -> None:
+        from raftkv.migrate.exporter import Report
+
         self.cursor = 0
-        self.keys = 0
+        self.report = Report()
         self._request = request
-        self._path: Path | None = None
+        self._path = _regular_file(name)
         self._stream: BinaryIO = sys.stdout.buffer
-        if name == STDIO:
+        if self._path is None:
+            if name != STDIO:
+                self._stream = Path(name).open("wb")  # noqa: SIM115
             return
-        if os.path.exists(name) and not os.path.isfile(name):
-            # A pipe or a device must not be renamed over.
-            self._stream = Path(name).open("wb")  # noqa: SIM115
-            return
-        self._path = link_target(name)
         self._partial = self._path.with_name(self._path.name + ".partial")
         self._state = self._path.with_name(self._path.name + ".partial.state")
         if not restart and self._state.exists() and self._partial.exists():
-            size = self._read_state()
-            self._stream = self._partial.open("r+b")
-            os.fchmod(self._stream.fileno(), PRIVATE)
-            self._stream.truncate(size)
-            self._stream.seek(size)
-        else:
+            self._resume()
+        if not self.cursor:
             self._state.unlink(missing_ok=True)
             self._partial.unlink(missing_ok=True)
             self._stream = create_file(self._partial)
 
-    def _read_state(self) -> int:
-        """Load the position of an interrupted export; return the number of valid bytes."""
+    def _resume(self) -> None:
+        """Go to the position of an interrupted export, if it can be continued."""
         try:
-            state = json.loads(self._state.read_text(encoding="utf-8"))
-            size = int(state["bytes"])
-            self.cursor, self.keys = int(state["cursor"]), int(state["keys"])
-            request = state["request"]
-        except (ValueError, KeyError, TypeError):
+            saved = msgspec.convert(json.loads(self._state.read_bytes()), _Position)
+        except (ValueError, msgspec.ValidationError):
             raise RaftKvError(f"cannot read {self._state}; use --restart to start over") from None
-        if request != self._request or size > self._partial.stat().st_size:
+        if saved.request != self._request or saved.size > self._partial.stat().st_size:
             raise RaftKvError(
                 f"{self._partial} was written with other options; use --restart to start over"
             )
-        return size
+        if saved.left_out is None or not saved.cursor:
+            return
+        self.cursor, report = saved.cursor, self.report
+        report.keys, report.leased, report.warnings = saved.keys, saved.leased, saved.warnings
+        for reason, (count, example) in saved.left_out.items():
+            report.left_out.keys[reason], report.left_out.examples[reason] = count, example
+        self._stream = self._partial.open("r+b")
+        os.fchmod(self._stream.fileno(), PRIVATE)
+        self._stream.truncate(saved.size)
+        self._stream.seek(saved.size)
 
     def write(self, data: bytes) -> None:
         """Append bytes; on a terminal, escape control characters."""
@@ -101,143 +119,196 @@ class _Output:
         if self._path is None:
             return
         full_sync(self._stream.fileno())
-        state = {
-            "cursor": cursor, "keys": self.keys, "bytes": self._stream.tell(),
-            "request": self._request,
-        }  # fmt: skip
+        report, lost = self.report, self.report.left_out
+        position = _Position(
+            self._request, cursor, report.keys, self._stream.tell(), report.leased, report.warnings,
+            {reason: (count, lost.examples[reason]) for reason, count in lost.keys.items()},
+        )  # fmt: skip
         fresh = self._state.with_name(self._state.name + ".new")
         fresh.unlink(missing_ok=True)
         with create_file(fresh) as file:
-            file.write(json.dumps(state).encode())
+            file.write(json.dumps(msgspec.to_builtins(position)).encode())
         fresh.replace(self._state)
 
     def finish(self) -> None:
         """Rename the partial file to its final name."""
+        self._stream.flush()
         if self._path is not None:
+            full_sync(self._stream.fileno())
             self._stream.close()
             self._partial.replace(self._path)
             self._state.unlink(missing_ok=True)
 
     def close(self) -> None:
+        """Close the output, and delete a partial file that cannot be resumed."""
+        if self._path is not None and not self._state.exists():
+            self._partial.unlink(missing_ok=True)
         if self._stream is not sys.stdout.buffer:
             self._stream.close()
 
 
+def _regular_file(name: str) -> Path | None:
+    """Return the file to replace; None for a pipe or a device, which must not be renamed over."""
+    if name == STDIO or (os.path.exists(name) and not os.path.isfile(name)):
+        return None
+    return link_target(name)
+
+
+def _temporary_file(name: str) -> BinaryIO:
+    """Open a file without a name, beside the output if possible: /tmp may be small."""
+    path = _regular_file(name)
+    return tempfile.TemporaryFile(dir=path.parent if path else None)
+
+
 @click.command("export")
 @click.argument("file", default=STDIO, type=click.Path(dir_okay=False, allow_dash=True))
-@click.option("--format", "format_", type=click.Choice(["jsonl", "resp"]),
-              help="Write JSON lines or Redis commands; default: by FILE's extension.")  # fmt: skip
+@click.option("--format", "format_", type=click.Choice(["jsonl", "resp", "rdb"]),
+              help="JSON lines, Redis commands or RDB; default: by FILE's extension.")  # fmt: skip
+@click.option("--rdb-for", type=click.Choice(["redis", "valkey", "any"]),
+              help="If hash fields have deadlines: write them for Redis 7.4 (default) or Valkey 9, "
+                   "or drop them.")  # fmt: skip
 @click.option(
     "--match", metavar="PATTERN", help="Export only keys that match a pattern, such as user:*."
 )
 @click.option("--type", "kind", metavar="KIND", help="Export only keys of this type, such as hash.")
+@click.option("--consistency", type=click.Choice(["store", "key"]),
+              help="What is read at one moment; default: the store if possible.")  # fmt: skip
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option("--restart", is_flag=True, help="Start again instead of resuming.")
+@click.option("--backup", type=click.Path(exists=True, allow_dash=True), metavar="SOURCE",
+              help="Read a backup or a log archive instead of the cluster.")  # fmt: skip
+@click.option("--at", metavar="TIME|REVISION",
+              help="With --backup: a revision, or an ISO 8601 time.")  # fmt: skip
+@click.option("--history", type=click.IntRange(1), metavar="N",
+              help="With --backup: which history, if the archive has several.")  # fmt: skip
+@key_file_option("With --backup: key file, if SOURCE is encrypted.")
 @click.option("--data-dir", type=click.Path(file_okay=False, exists=True), metavar="DIR",
               help="Read the data directory of a stopped node instead of the cluster.")  # fmt: skip
 @click.option("--data-key-file", default="", metavar="KEYS",
               help="Encryption key file, if the data directory is encrypted.")  # fmt: skip
-@offline_if("data_dir")
+@offline_if("data_dir", "backup")
 def export(
-    file: str, format_: str | None, match: str | None, kind: str | None, force: bool,
-    restart: bool, data_dir: str | None, data_key_file: str, target: Target,
+    file: str, format_: str | None, rdb_for: str | None, match: str | None, kind: str | None,
+    consistency: str | None, force: bool, restart: bool, backup: str | None, at: str | None,
+    history: int | None, keys: DataKeys, data_dir: str | None, data_key_file: str, target: Target,
 ) -> None:  # fmt: skip
-    """Write all keys to FILE, or to standard output.
+    """Write all keys and function libraries to FILE, or to standard output.
 
-    The export is not a point-in-time snapshot: each key is read at some moment during the run. To
-    resume after an interruption, run the same command again.
+    For a user who may take backups, the export is the whole store at one moment. For others, each
+    key is as it was at some moment during the run. After an interruption, run the same command
+    again. The exit code is 1 if data was left out.
 
     With --data-dir, the export contains everything in that node's log, including writes that the
     node did not know to be committed. The directory is not changed.
     """
-    if file != STDIO and os.path.exists(file) and not force:
-        raise click.UsageError(f"{file} exists; --force replaces it.")
-    format_ = format_ or ("resp" if file.endswith(".resp") else "jsonl")
-    request = {"format": format_, "match": match, "type": kind}
-    if data_dir is not None:
-        request["data_dir"] = os.path.abspath(data_dir)
-    advice = "the output is incomplete"
-    if file != STDIO:
-        advice = f"run the same command{' without --restart' if restart else ''} to resume"
-    with on_interrupt(advice):
-        keys, leased = _export(file, request, target, restart=restart, key_file=data_key_file)
-    count = len(leased.left_out)
-    text = f"exported {counted(keys, 'key')}"
-    if count:
-        text += f"; left out {counted(count, 'leased key')}, which would never expire in a copy"
-    if leased.unknown:
-        warning = f"{leased.unknown}: the export may contain leased keys that will never expire"
-        click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
-    summarise({"keys": keys, "leased": count}, target, text, err=file == STDIO)
+    format_ = format_ or next((one for one in ("resp", "rdb") if file.endswith(f".{one}")), "jsonl")
+    if file != STDIO and os.path.exists(file):
+        if backup and backup != STDIO and os.path.samefile(file, backup):
+            raise click.UsageError(f"{file} is the backup itself.")
+        if not force:
+            raise click.UsageError(f"{file} exists; --force replaces it.")
+    if rdb_for and format_ != "rdb":
+        raise click.UsageError("--rdb-for needs --format rdb.")
+    if format_ == "rdb" and file == STDIO and terminal.is_terminal():
+        raise click.UsageError("RDB is binary: name a file, or redirect standard output.")
+    if backup and data_dir:
+        raise click.UsageError("Give only one of --backup and --data-dir.")
+    if not backup and (at is not None or history or click.get_current_context().meta[KEY_FILE]):
+        raise click.UsageError("--at, --history and --key-file need --backup.")
+    advice = "nothing was exported" if _regular_file(file) else "the output is incomplete"
+    with on_interrupt(advice), file_errors(file), contextlib.ExitStack() as stack:
+        from raftkv.cli.export_sources import open_backup, open_cluster, open_data_dir
+
+        source: State | Scan
+        if backup:
+            source = open_backup(backup, at, history, keys, stack)
+        elif data_dir:
+            source = open_data_dir(data_dir, data_key_file)
+        else:
+            source = open_cluster(target, consistency, partial(_temporary_file, file), stack)
+        request = {"format": format_, "match": match, "type": kind}
+        report = _write(source, file, request, rdb_for, target, restart=restart)
+    _show(report, source, target, err=file == STDIO)
 
 
-def _export(
-    file: str, request: dict[str, Any], target: Target, *, restart: bool, key_file: str
-) -> tuple[int, LeasedKeys]:
-    """Write the keys; return their number and the leased keys that were skipped."""
-    from raftkv.migrate.exporter import pages_of
-    from raftkv.migrate.jsonl import encode_command, line_of, replay_commands
-    from raftkv.migrate.leased_keys import LeasedKeys
+def _write(
+    source: State | Scan, file: str, request: dict[str, Any], rdb_for: str | None, target: Target,
+    *, restart: bool,
+) -> Report:  # fmt: skip
+    from raftkv.migrate.export_formats import RdbWriter, TextWriter
+    from raftkv.migrate.exporter import Filter, Scan
 
-    # Databases come in ascending order, so a resumed export at worst repeats a SELECT.
-    selected = 0
-
-    def encode(part: Part) -> bytes:
-        nonlocal selected
-        if request["format"] == "jsonl":
-            return line_of(part)
-        commands = replay_commands(part)
-        if part.database != selected:
-            selected = part.database
-            commands.insert(0, (b"SELECT", b"%d" % selected))
-        return b"".join(map(encode_command, commands))
-
-    match, kind = request["match"], request["type"]
-    with file_errors(file), _source(request.get("data_dir"), key_file, target) as clients:
-        output = _Output(file, request, restart=restart)
+    wanted = Filter(request["match"], request["type"])
+    is_scan, is_rdb = isinstance(source, Scan), request["format"] == "rdb"
+    can_resume = is_scan and not is_rdb
+    with contextlib.ExitStack() as stack:
+        if can_resume and _regular_file(file):
+            advice = f"run the same command{' without --restart' if restart else ''} to resume"
+            stack.enter_context(on_interrupt(advice))
+        output = _Output(file, request, restart=restart or not can_resume)
+        stack.callback(output.close)
+        report = output.report
         if output.cursor and not target.json:
-            click.echo(f"resuming after {counted(output.keys, 'key')}", err=True)
-        total = None if match or kind else _key_count(clients(0))
-        with contextlib.closing(output), shown_progress("export", total, as_bytes=False) as show:
-            leased = LeasedKeys()
-            pages = pages_of(
-                clients, cursor=output.cursor, match=match, kind=kind, count=_PAGE_KEYS,
-                leased=leased,
-            )  # fmt: skip
-            for cursor, parts in pages:
-                for part in parts:
-                    output.write(encode(part))
-                    output.keys += not part.more
+            click.echo(f"resuming after {counted(report.keys, 'key')}", err=True)
+        writer: RdbWriter | TextWriter
+        if is_rdb:
+            temporary = stack.enter_context(_temporary_file(file))
+            writer = RdbWriter(
+                output.write, report, temporary, server=rdb_for or "redis", keys_repeat=is_scan
+            )
+        else:
+            writer = TextWriter(output.write, report, request["format"])
+        total = source.key_count() if wanted == Filter() else None
+        show = stack.enter_context(shown_progress("export", total, as_bytes=False))
+        if isinstance(source, Scan):
+            pages = source.pages(wanted, report, cursor=output.cursor, count=_PAGE_KEYS)
+        else:
+            pages = iter([(0, source.keys(wanted, report))])
+        for cursor, page in pages:
+            for one in page:
+                writer.add(one)
+                if report.keys % _PAGE_KEYS == 0:
+                    show(report.keys)
+            if can_resume:
                 output.page_done(cursor)
-                show(output.keys)
-            output.finish()
-    return output.keys, leased
+        show(report.keys)
+        libraries = source.libraries(report) if wanted == Filter() else {}
+        report.libraries = len(libraries)
+        writer.finish(libraries)
+        output.finish()
+    return report
 
 
-def _key_count(client: Client[bytes]) -> int | None:
-    """Return the key count for the progress bar, or None if DBSIZE is not permitted."""
-    try:
-        return client.dbsize() or None
-    except CommandError:
-        return None
+def _show(report: Report, source: State | Scan, target: Target, *, err: bool) -> None:
+    """Print the summary, and exit with 1 if the export is incomplete."""
+    from raftkv.backup.moments import format_time
+    from raftkv.migrate.export_formats import RDB_READERS
+    from raftkv.migrate.exporter import State
 
-
-@contextlib.contextmanager
-def _source(data_dir: str | None, key_file: str, target: Target) -> Iterator[Clients]:
-    """Yield the clients to read from: the cluster, or a stopped node's data directory."""
-    if data_dir is None:
-        with contextlib.ExitStack() as stack:
-            yield open_clients(target, stack, exactly_once=False)
-        return
-    from raftkv.migrate.offline_client import StoreClient
-    from raftkv.replica.offline.data_dir_reader import read_data_dir
-    from raftkv.storage.encryption_keys import load_data_keys, option_problem
-
-    try:
-        found = read_data_dir(data_dir, load_data_keys(key_file))
-    except ConfigError as error:
-        raise click.UsageError(option_problem(error)) from error
-    if found.damage:
-        warning = f"the directory is damaged, so the newest writes may be missing: {found.damage}"
-        click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
-    yield cast("Clients", cache(partial(StoreClient, found.store)))
+    facts: dict[str, Any] = {
+        "keys": report.keys, "leased": report.leased, "libraries": report.libraries,
+        "consistency": "key", "revision": None, "time": None, "rdb_version": report.rdb_version,
+        "left_out": dict(report.left_out.keys), "warnings": report.warnings,
+    }  # fmt: skip
+    phrases = [f"exported {counted(report.keys, 'key')}"]
+    if report.leased:
+        leased = counted(report.leased, "leased key")
+        phrases.append(f"left out {leased}, which would never expire in a copy")
+    if report.libraries:
+        phrases.append(f"function libraries: {report.libraries}")
+    if isinstance(source, State):
+        time = format_time(source.time_ms)
+        facts |= {"consistency": "store", "revision": source.revision, "time": time}
+        phrases.append(f"all as of revision {source.revision} ({time})")
+    else:
+        phrases.append("each key as of its own moment")
+    if report.rdb_version:
+        phrases.append(f"RDB {report.rdb_version}, for {RDB_READERS[report.rdb_version]}")
+    for warning in report.warnings:
+        terminal.echo_warning(warning)
+    for line in report.left_out.lines():
+        shown = terminal.printable_text(line)
+        click.echo(f"{click.style('left out:', fg='yellow')} {shown}", err=True)
+    summarise(facts, target, "; ".join(phrases), err=err)
+    if report.left_out.is_incomplete:
+        raise SystemExit(terminal.EXIT_FAILED)

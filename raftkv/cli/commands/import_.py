@@ -136,6 +136,9 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
         "empty": counts.empty, "failed": counts.failed,
     }  # fmt: skip
     text = ", ".join(phrases)
+    if counts.libraries:
+        text += f", function libraries: {counts.libraries}"
+        shown["libraries"] = counts.libraries
     if isinstance(importer, RedisImporter):
         if counts.keys:
             kinds = ", ".join(f"{kind} {count:,}" for kind, count in importer.kinds.most_common())

@@ -107,7 +107,7 @@ def restore(
     _check_options()
     if patterns and not dry_run:
         target.announce_writes()
-    load = _loader(source, at, keys, history)
+    load = state_loader(source, at, keys, history)
     if patterns:
         selection = _selection(patterns, database, into, prefix)
         _copy_keys(load, selection, target, keeps_ttls=keep_ttl, replaces=replace, dry_run=dry_run)
@@ -173,7 +173,7 @@ def _password_of(argument: str) -> tuple[bytes, bytes]:
     return os.fsencode(user), password
 
 
-def _loader(
+def state_loader(
     source: str, at: str | None, keys: DataKeys, history: int | None
 ) -> Callable[[], PastState]:
     """Check the moment now, and return a function that reads the state, which may take long."""
@@ -182,7 +182,6 @@ def _loader(
     from raftkv.backup.restore import state_at
     from raftkv.backup.source import open_backups
     from raftkv.replica.offline.replay import NEWEST
-    from raftkv.storage.encryption_keys import NO_KEYS, PLAIN
 
     try:
         moment = NEWEST if at is None else parse_moment(at)
@@ -196,15 +195,21 @@ def _loader(
         except BackupError as error:
             raise BackupError(f"{error}\n{hint}".rstrip()) from error
         warnings = [*filter(None, [hint]), *state.warnings]
-        if state.header.key_id == PLAIN and keys is not NO_KEYS:
-            warnings.append(
-                f"{source} is not encrypted, so --key-file does not show that it is authentic"
-            )
+        warnings += key_file_warnings(source, state.header.key_id, keys)
         for warning in warnings:
             terminal.echo_warning(warning)
         return state._replace(warnings=tuple(warnings))
 
     return load
+
+
+def key_file_warnings(source: str, key_id: str, keys: DataKeys) -> list[str]:
+    """Return a warning if a key file was given for a backup that is not encrypted."""
+    from raftkv.storage.encryption_keys import NO_KEYS, PLAIN
+
+    if key_id == PLAIN and keys is not NO_KEYS:
+        return [f"{source} is not encrypted, so --key-file does not show that it is authentic"]
+    return []
 
 
 @contextlib.contextmanager

@@ -18,6 +18,7 @@ from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASH, TIME_BYTES
 from raftkv.kv.rdb.listpack import pack_items
 from raftkv.kv.rdb.reader import HASH, LIST, LONG, SET, STREAM_2, STRING, VERY_LONG, ZSET
+from raftkv.kv.rdb.skip import VALKEY_HASH
 from raftkv.kv.state.entries import Value, is_string
 
 # The RDB type code, by type name.
@@ -73,10 +74,26 @@ def _expiring_hash(value: ExpiringHash) -> Iterator[bytes]:
     """Encode a hash with each deadline as its offset from the earliest, plus one, as Redis does."""
     yield value.due_ms.to_bytes(TIME_BYTES, "little")
     yield _length(value.size)
+    for pair, deadline_ms in _fields(value):
+        yield _length(deadline_ms - value.due_ms + 1 if deadline_ms else 0)
+        yield pair
+
+
+def write_valkey_hash(value: ExpiringHash) -> bytes:
+    """Like `write_value`, for Valkey 9: a deadline, or -1, follows each field and its value."""
+    fields = (pair + _TIME.pack(deadline_ms or -1) for pair, deadline_ms in _fields(value))
+    return b"".join((bytes((VALKEY_HASH,)), _length(value.size), *fields))
+
+
+def write_plain_hash(value: ExpiringHash) -> bytes:
+    """Like `write_value`, without the deadlines of the fields."""
+    return b"".join((bytes((HASH,)), _length(value.size), *(pair for pair, _ in _fields(value))))
+
+
+def _fields(value: ExpiringHash) -> Iterator[tuple[bytes, int]]:
     for items in value.elements():
         for field, text, deadline_ms in zip(items[::3], items[1::3], items[2::3], strict=True):
-            yield _length(deadline_ms - value.due_ms + 1 if deadline_ms else 0)
-            yield write_string(field) + write_string(text)
+            yield write_string(field) + write_string(text), deadline_ms
 
 
 # ---------------------------------------------------------------- streams

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import threading
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -29,10 +30,13 @@ def keys_of(text: str) -> list[object]:
 def test_an_export_goes_to_standard_output_or_to_a_file(run: Run, tmp_path: Path) -> None:
     result = run("export")
     assert keys_of(result.stdout) == ["a", "b", "c"]
-    assert result.stderr == "exported 3 keys\n"
+    summary = "exported 3 keys; each key as of its own moment\n"
+    assert result.stderr.startswith("warning: reading key by key: no node can serve a backup")
+    assert result.stderr.endswith(summary)
+    assert run("export", "--consistency", "store").exit_code == 1
     file = tmp_path / "keys.jsonl"
-    result = run("export", str(file))
-    assert (result.stdout, result.stderr, result.exit_code) == ("exported 3 keys\n", "", 0)
+    result = run("export", str(file), "--consistency", "key")
+    assert (result.stdout, result.stderr, result.exit_code) == (summary, "", 0)
     assert file.read_text() == run("export").stdout
     assert list(tmp_path.iterdir()) == [file]
 
@@ -44,7 +48,9 @@ def test_an_export_replaces_nothing_unasked(run: Run, tmp_path: Path) -> None:
     assert result.exit_code == 2
     assert "--force" in result.stderr
     assert file.read_text() == "precious"
-    assert run("export", str(file), "--force", "--json").stdout == '{"keys": 3, "leased": 0}\n'
+    assert run("export", str(file), "--force", "--json").stdout.startswith(
+        '{"keys": 3, "leased": 0,'
+    )
 
 
 def test_an_import_sets_the_keys(run: Run, cluster: FakeCluster, tmp_path: Path) -> None:
@@ -285,6 +291,7 @@ def test_an_import_interrupted_before_it_began_has_done_nothing(
 def test_an_interrupted_export_says_how_to_go_on(
     run: Run, cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    scan = partial(run, "export", "--consistency", "key")
     monkeypatch.setattr(export, "_PAGE_KEYS", 1)
     real_page_done = export._Output.page_done
 
@@ -294,16 +301,16 @@ def test_an_interrupted_export_says_how_to_go_on(
 
     monkeypatch.setattr(export._Output, "page_done", interrupt_behind_page_1)
     file = str(tmp_path / "keys.jsonl")
-    result = run("export", file)
+    result = scan(file)
     assert result.exit_code == 1
     assert result.stderr == "error: interrupted\nrun the same command to resume\n"
-    result = run("export", file, "--restart")
+    result = scan(file, "--restart")
     assert "the same command without --restart to resume" in result.stderr
-    result = run("export")
+    result = scan()
     assert (result.exit_code, keys_of(result.stdout)) == (1, ["a"])
     assert result.stderr == "error: interrupted\nthe output is incomplete\n"
     monkeypatch.setattr(export._Output, "page_done", real_page_done)
-    result = run("export", file)
+    result = scan(file)
     assert (result.exit_code, result.stderr) == (0, "resuming after 1 key\n")
 
 

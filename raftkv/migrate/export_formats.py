@@ -1,0 +1,201 @@
+"""Encodes the keys and function libraries of an export as JSON lines, Redis commands or RDB."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from hashlib import blake2b
+from itertools import chain, pairwise
+from typing import Any, BinaryIO, Final
+
+from raftkv.backup.records import FileKind, RecordReader, RecordWriter
+from raftkv.kv.algorithms.crc64 import crc64
+from raftkv.kv.commands.hash_value import ExpiringHash
+from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.rdb.writer import write_plain_hash, write_string, write_valkey_hash, write_value
+from raftkv.kv.state.entries import Value, is_string
+from raftkv.migrate.exporter import Report
+from raftkv.migrate.jsonl import (
+    PART_BYTES,
+    PART_ELEMENTS,
+    Part,
+    encode_command,
+    flat_commands,
+    line_of,
+    replay_commands,
+)
+from raftkv.migrate.streams import commands_of, has_pending_after_end
+from raftkv.migrate.whole_values import WholeKey
+from raftkv.seams import DataKeys
+from raftkv.storage.encryption_keys import KeyRing, make_key
+
+_PLAIN, _WITH_STREAMS, _OF_REDIS, _OF_VALKEY = 9, 10, 12, 80
+# The servers that load each RDB version that is written.
+RDB_READERS: Final = {
+    _PLAIN: "Redis 5.0 or later, and Valkey",
+    _WITH_STREAMS: "Redis 7.0 or later, and Valkey",
+    _OF_REDIS: "Redis 7.4 or later only, as hash fields have deadlines (see --rdb-for)",
+    _OF_VALKEY: "Valkey 9.0 or later only, as hash fields have deadlines",
+}
+# RDB opcodes.
+_FUNCTION, _DEADLINE_MS, _DATABASE, _END = b"\xf5", b"\xfc", b"\xfe", b"\xff"
+_BLOCK_BYTES: Final = 256 * 1024
+
+
+def temporary_keys() -> DataKeys:
+    """Return an encryption key for a temporary file, which may be on any disk."""
+    return KeyRing([make_key(os.urandom(32))])
+
+
+class TextWriter:
+    """Writes JSON lines or Redis commands."""
+
+    def __init__(self, write: Callable[[bytes], object], report: Report, format_: str) -> None:
+        self._write = write
+        self._report = report
+        self._is_json = format_ == "jsonl"
+        # Databases come in ascending order, so a resumed export at worst repeats a SELECT.
+        self._selected = 0
+
+    def add(self, one: WholeKey) -> None:
+        if _has_consumers(one.value):
+            self._report.warn("this format does not keep the idle times of stream consumers")
+            if has_pending_after_end(one.value):
+                reason = "pending entries after the stream's last id; --format rdb keeps them"
+                self._report.left_out.add(one.key, reason)
+        if one.database != self._selected and not self._is_json:
+            self._selected = one.database
+            self._write(encode_command((b"SELECT", b"%d" % one.database)))
+        for part in _parts_of(one):
+            self._put(part)
+        self._report.keys += 1
+
+    def finish(self, libraries: dict[bytes, bytes]) -> None:
+        for name, code in sorted(libraries.items()):
+            self._put(Part(name, "library", [code]))
+
+    def _put(self, part: Part) -> None:
+        if self._is_json:
+            self._write(line_of(part))
+        else:
+            self._write(b"".join(map(encode_command, replay_commands(part))))
+
+
+def _has_consumers(value: Value) -> bool:
+    return type(value) is Stream and any(group.consumers for group in value.groups.values())
+
+
+def _parts_of(one: WholeKey) -> Iterator[Part]:
+    key, value, expires_at_ms, database = one
+    if is_string(value):
+        yield Part(key, "string", [bytes(value)], expires_at_ms, database=database)
+        return
+    kind = value.type_name
+    elements = commands_of(value) if kind == "stream" else _elements_of(value)
+    for number, (chunk, following) in enumerate(pairwise(chain(_chunks(elements), [[]]))):
+        deadlines: tuple[tuple[bytes, int], ...] = ()
+        if kind == "stream":
+            items = flat_commands(chunk)
+        elif kind == "zset":
+            items = [item for member, score in chunk for item in (member, b"%r" % score)]
+        else:
+            items = [item for element in chunk for item in element[:2]]
+            if type(value) is ExpiringHash:
+                deadlines = tuple((field, ms) for field, _, ms in chunk if ms)
+        deadline = 0 if following else expires_at_ms
+        yield Part(key, kind, items, deadline, number, bool(following), deadlines, database)
+
+
+def _elements_of(value: Value) -> Iterator[tuple[Any, ...]]:
+    return zip(*[chain.from_iterable(value.elements())] * value.width, strict=True)
+
+
+def _chunks(elements: Iterable[Sequence[Any]]) -> Iterator[list[Any]]:
+    chunk: list[Any] = []
+    size = 0
+    for element in elements:
+        element_size = sum([len(item) for item in element if type(item) is bytes])
+        if chunk and (len(chunk) == PART_ELEMENTS or size + element_size > PART_BYTES):
+            yield chunk
+            chunk, size = [], 0
+        chunk.append(element)
+        size += element_size
+    yield chunk
+
+
+class RdbWriter:
+    """Writes an RDB file. It begins with its version, so the keys wait in a temporary file."""
+
+    def __init__(
+        self, write: Callable[[bytes], object], report: Report, temporary: BinaryIO,
+        *, server: str, keys_repeat: bool,
+    ) -> None:  # fmt: skip
+        """Prepare to write.
+
+        Args:
+            write: Takes the bytes of the file, all during `finish`.
+            report: Learns the version, and what it cannot hold.
+            temporary: An empty file, open for writing and reading.
+            server: Whose encoding field deadlines get: `redis` or `valkey`; `any` drops them.
+            keys_repeat: A key may be added twice. Redis would refuse such a file.
+        """
+        self._write = write
+        self._report = report
+        self._server = server
+        self._temporary, self._keys = temporary, temporary_keys()
+        self._blocks = RecordWriter(temporary, FileKind.BACKUP, self._keys)
+        self._buffer = bytearray()
+        self._version = _PLAIN
+        self._selected: int | None = None
+        self._keys_repeat = keys_repeat
+        self._seen: set[bytes] = set()
+
+    def add(self, one: WholeKey) -> None:
+        if one.database != self._selected:
+            self._selected = one.database
+            self._seen.clear()
+            self._buffer += _DATABASE + bytes((one.database,))
+        if self._keys_repeat:
+            digest = blake2b(one.key, digest_size=15).digest()
+            if digest in self._seen:
+                return
+            self._seen.add(digest)
+        if one.expires_at_ms:
+            self._buffer += _DEADLINE_MS + one.expires_at_ms.to_bytes(8, "little")
+        version, value = self._encoded(one)
+        self._version = max(self._version, version)
+        self._buffer += value[:1] + write_string(one.key)
+        self._buffer += memoryview(value)[1:]
+        while len(self._buffer) >= _BLOCK_BYTES:
+            self._blocks.write(bytes(self._buffer[:_BLOCK_BYTES]))
+            del self._buffer[:_BLOCK_BYTES]
+        self._report.keys += 1
+
+    def _encoded(self, one: WholeKey) -> tuple[int, bytes]:
+        """Return the version that a value needs, and its type code and bytes."""
+        value = one.value
+        if _has_consumers(value):
+            # Keeping it would take version 11, which Redis 7.0 refuses.
+            self._report.warn("the inactive time of each stream consumer becomes its idle time")
+        if type(value) is not ExpiringHash:
+            return _WITH_STREAMS if type(value) is Stream else _PLAIN, write_value(value)
+        if self._server == "redis":
+            return _OF_REDIS, write_value(value)
+        if self._server == "valkey":
+            return _OF_VALKEY, write_valkey_hash(value)
+        self._report.left_out.add(one.key, "the deadlines of hash fields, which will never expire")
+        return _PLAIN, write_plain_hash(value)
+
+    def finish(self, libraries: dict[bytes, bytes]) -> None:
+        version = max(self._version, _WITH_STREAMS if libraries else _PLAIN)
+        self._report.rdb_version = version
+        head = [(b"VALKEY%03d" if version == _OF_VALKEY else b"REDIS%04d") % version]
+        head += (_FUNCTION + write_string(code) for _, code in sorted(libraries.items()))
+        self._blocks.write(b"")
+        self._temporary.seek(0)
+        blocks = RecordReader(self._temporary, "a temporary file", FileKind.BACKUP, self._keys)
+        checksum = 0
+        for data in chain(head, iter(blocks.read, b""), [bytes(self._buffer) + _END]):
+            checksum = crc64(data, checksum)
+            self._write(data)
+        self._write(checksum.to_bytes(8, "little"))

@@ -1,0 +1,119 @@
+"""The files that `raftkv export` writes, and its sources besides a running cluster."""
+
+from __future__ import annotations
+
+import io
+import json
+
+import pytest
+
+from raftkv.kv.store import KvStore
+from raftkv.migrate.export_formats import RdbWriter, TextWriter
+from raftkv.migrate.exporter import Filter, Report, State
+from raftkv.migrate.rdb_file import RdbFile
+from raftkv.migrate.whole_values import WholeKey
+from tests.support.cli.rdb import LIBRARY
+from tests.support.cli.runner import run_command
+from tests.support.client.store_driver import TABLE
+from tests.support.kv.commands import LIMITS
+from tests.support.kv.driver import apply
+from tests.support.repo import ROOT
+
+GOLDEN = ROOT / "tests" / "golden"
+BACKUP = str(GOLDEN / "backup-v1" / "plain.backup")
+HASH = ("HSET h a 1 b 2", "HPEXPIREAT h 5000 FIELDS 1 a")
+STREAM = ("XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >")
+
+
+def keys_after(*lines, time_ms=1000):
+    store = KvStore()
+    for line in lines:
+        words = line.encode().split()
+        apply(store, [TABLE.resolve(words).parse(words, LIMITS)], at_ms=1000)
+    state = State.of_snapshot(lambda: store.start_snapshot().slices(), time_ms)
+    return sorted(state.keys(Filter(), Report()))
+
+
+def written(keys, format_, libraries=None):
+    output, report = io.BytesIO(), Report()
+    if format_ == "jsonl":
+        writer = TextWriter(output.write, report, format_)
+    else:
+        writer = RdbWriter(output.write, report, io.BytesIO(), server=format_, keys_repeat=True)
+    for one in keys:
+        writer.add(one)
+    writer.finish(libraries or {})
+    return output.getvalue(), report
+
+
+@pytest.mark.parametrize("name", ["jsonl", "redis", "valkey"])
+def test_the_files_stay_as_they_are(name):
+    others = ("SET k v PXAT 9000", "RPUSH l a b", "SADD e a", "ZADD z inf a 0.1 b")
+    *keys, last = keys_after(*others, *HASH, *STREAM, "XDEL s 2")
+    data, _ = written([*keys, last._replace(database=3)], name, {b"lib": LIBRARY})
+    file = GOLDEN / "export" / ("keys.jsonl" if name == "jsonl" else f"{name}.rdb")
+    assert data == file.read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("lines", "server", "head"),
+    [
+        ((), "valkey", b"REDIS0009"),
+        (STREAM, "valkey", b"REDIS0010"),
+        (HASH, "redis", b"REDIS0012"),
+        (HASH, "valkey", b"VALKEY080"),
+        ((*HASH, "HPERSIST h FIELDS 1 a"), "redis", b"REDIS0009"),
+    ],
+)
+def test_the_version_is_the_oldest_that_holds_the_data(lines, server, head):
+    assert written(keys_after(*lines), server)[0][:9] == head
+
+
+def test_what_had_expired_at_the_moment_is_not_exported():
+    keys = keys_after("SET k v PXAT 5000", *HASH, time_ms=5000)
+    assert written(keys, "redis") == written(keys_after("HSET h b 2"), "redis")
+
+
+def test_a_key_that_a_scan_repeats_is_in_an_rdb_file_once():
+    data, _ = written([WholeKey(b"k", b"v", 0, database) for database in (0, 0, 1)], "redis")
+    assert [one.database for one in RdbFile(io.BytesIO(data)).records()] == [0, 1]
+
+
+def test_a_pending_entry_that_commands_cannot_recreate_is_reported():
+    keys = keys_after(*STREAM, "XTRIM s MAXLEN 0", "XSETID s 1")
+    assert written(keys, "jsonl")[1].left_out.is_incomplete
+    assert not written(keys, "redis")[1].left_out.is_incomplete
+
+
+def test_a_file_and_an_archive_give_the_same_moment():
+    one = run_command(["export", "--backup", BACKUP, "--json"])
+    revision = json.loads(one.stderr)["revision"]
+    other = run_command(["export", "--backup", BACKUP.removesuffix(".backup"), f"--at={revision}"])
+    assert sorted(one.stdout.splitlines()) == sorted(other.stdout.splitlines()) != []
+
+
+def test_a_truncated_backup_leaves_no_file(tmp_path):
+    short = tmp_path / "short"
+    short.write_bytes((GOLDEN / BACKUP).read_bytes()[:-9])
+    assert run_command(["export", str(tmp_path / "dump.rdb"), "--backup", str(short)]).exit_code
+    assert run_command(["export", str(short), "--backup", str(short), "--force"]).exit_code == 2
+    assert list(tmp_path.iterdir()) == [short]
+
+
+@pytest.mark.parametrize(
+    "words", [["--at", "5"], ["--rdb-for", "any"], ["--backup", BACKUP, "--data-dir", "."]]
+)
+def test_options_that_would_be_ignored_are_refused(address, words):
+    assert run_command(["export", "-n", address, *words]).exit_code == 2
+
+
+def test_a_library_is_imported_from_its_line(address, client):
+    def run(*words, **options):
+        return run_command([*words, "-n", address], **options)
+
+    line, _ = written([], "jsonl", {b"lib": LIBRARY})
+    assert run("import", input=line).stdout == "imported 0 keys, function libraries: 1\n"
+    assert run("import", "--keep-existing", input=line).output == "imported 0 keys\n"
+    assert run("import", input=line.replace(b"end", b"")).exit_code == 1
+    assert (run("export").stdout_bytes, client.dbsize()) == (line, 0)
+    assert run("export", "--match", "*").stdout == ""
