@@ -17,7 +17,11 @@ from raftkv.kv.catalog.table import ROWS
 
 Flags = tuple[str, ...]
 
-_OF_FIRST_KEY: Final = {row.name.encode(): row.key_flags for row in ROWS}
+_OF_FIRST_KEY: Final[dict[bytes, Flags]] = {
+    **{row.name.encode(): row.key_flags for row in ROWS},
+    # COMMAND INFO keeps the released flags, which are those of Redis 7.0.
+    b"SINTERSTORE": ("OW", "update"),
+}
 _BY_USE: Final[dict[int, Flags]] = {
     0: ("RO",),
     Use.READ: ("RO", "access"),

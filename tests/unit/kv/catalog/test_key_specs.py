@@ -98,8 +98,8 @@ def test_getkeysandflags_answers_as_redis_does():
     for spec in PARSED:
         if spec.first_key and not is_newer(spec.name) and spec.name != "pfmerge":
             requests += request_for(spec)
-    # Redis 7.4 lacks IFEQ, and the command table has the flags of Redis 7.0 for SINTERSTORE.
-    requests = [one for one in requests if {b"IFEQ", b"SINTERSTORE"}.isdisjoint(one)]
+    # Redis 7.4 lacks IFEQ.
+    requests = [one for one in requests if b"IFEQ" not in one]
     client, differences = Node().client(), []
     with running_redis(require_redis_7_4()) as redis:
         for request in requests:
