@@ -478,8 +478,8 @@ class Replica:
 
     @property
     def dataset_is_full(self) -> bool:
-        """Whether commands that may grow the dataset would be rejected now."""
-        return self.store.dataset_is_full
+        """Whether commands that may grow the dataset would be rejected, not wait for eviction."""
+        return self.store.dataset_is_full and not self.store.caches.headroom_bytes
 
     @property
     def busy(self) -> bool:

@@ -31,6 +31,7 @@ _SMALL_BYTES: Final = 16 * 1024
 # About the most that the store accounts for an operand, besides its length.
 _OPERAND_BYTES: Final = 150
 _ONCE: Final = int(Opcode.ONCE)
+_WHOLE: Final = int(Opcode.WHOLE)
 _MAY_GROW: Final = GROWING_OPCODES | {Opcode.EXEC, Opcode.TXN, Opcode.EVAL}
 
 
@@ -94,9 +95,8 @@ class HeadroomQueue:
                 self.disable()
             return
         self.is_enabled, self._now_ms = True, now_ms
-        if self._unlogged_bytes and not batches.has_new:
-            unapplied.append((self._core.log.last_index, self._unlogged_bytes))
-            self._unlogged_bytes = 0
+        if self._unlogged_bytes and not batches.chunked and (waiting or not batches.queued):
+            self._note_logged()
         while unapplied and unapplied[0][0] <= store.applied_index:
             unapplied.popleft()
         self._room = store.dataset_bytes_max + _SHARED_BYTES - store.dataset_bytes
@@ -104,12 +104,22 @@ class HeadroomQueue:
         while (
             waiting
             and self._room > 0
-            and self._unlogged_bytes < self._bytes_max
-            and not batches.is_full
+            and self._unlogged_bytes + batches.in_flight.uncommitted_bytes < self._bytes_max
         ):
             arrived_ms = waiting[0][2]
             self._pass_on(*self._pop())
             batches.hold_back(arrived_ms)
+
+    def _note_logged(self) -> None:
+        """Assign the growth of the requests that have left `Batches` to the end of the log."""
+        queued = [commands for _, commands in self._batches.queued]
+        # A chunked command's arguments are no longer in the queue.
+        if any(command[0] == _WHOLE for command in chain.from_iterable(queued)):
+            return
+        logged_bytes = self._unlogged_bytes - sum(map(growth_of, queued))
+        if logged_bytes > 0:
+            self._unapplied.append((self._core.log.last_index, logged_bytes))
+            self._unlogged_bytes -= logged_bytes
 
     def expire(self, now_ms: int) -> None:
         """Fail all waiting requests once the first has waited too long."""

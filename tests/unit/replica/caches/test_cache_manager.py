@@ -45,6 +45,15 @@ def test_a_flood_waits_for_eviction_and_small_writes_pass_it(cluster):
         assert (status.caches[0].keys, status.evicted_keys, status.warnings) == (9, 51, ())
 
 
+def test_a_value_larger_than_the_headroom_gets_no_other_write_refused(cluster):
+    replica = leader_of(cluster).replica
+    refusing = []
+    cluster.turn_listeners.append(lambda node: refusing.append(node.replica.dataset_is_full))
+    submit(replica.writes.propose, [(SET, b"c", bytes(500_000))])
+    assert call(cluster, replica.writes.propose, [(SET, b"job", b"")]) == ["OK"]
+    assert {*refusing} == {False}
+
+
 def test_a_flood_of_other_data_is_refused(cluster):
     answers = flood(cluster, prefix=b"job")
     cluster.run(1000)
