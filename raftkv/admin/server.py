@@ -32,6 +32,7 @@ from raftkv.admin.console_socket import Channels
 from raftkv.admin.login import AdminAuthenticator, check_request
 from raftkv.admin.origin_check import is_from_browser
 from raftkv.admin.pages import LivePages
+from raftkv.encoding.text import as_json
 from raftkv.observe.prometheus_metrics import CONTENT_TYPE
 from raftkv.seams import Observer
 from raftkv.transport.fd_limit import Port
@@ -113,6 +114,7 @@ def status_document(status: Status) -> dict[str, object]:
     document["quorum"] = status.quorum
     document["apply_lag_entries"] = status.lag_entries
     document["dataset_full"] = status.dataset_full
+    document["caches"] = as_json(document["caches"])
     document["warnings"] = list(status.warnings)
     return document
 

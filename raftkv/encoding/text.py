@@ -6,9 +6,19 @@ In JSON, keys and values are strings if they are valid UTF-8, and `{"base64": ..
 from __future__ import annotations
 
 import base64
+import zlib
 from typing import Any
+from urllib.parse import quote_from_bytes
 
 from raftkv.errors import IndefiniteError, RaftKvError
+
+_LABEL_BYTES_MAX = 100
+
+
+def prefix_label(prefix: bytes, kept: str = ":/{}@") -> str:
+    """Percent-encode a key prefix for monitoring; a long one is cut and ends with its checksum."""
+    label = quote_from_bytes(prefix[:_LABEL_BYTES_MAX], kept)
+    return label if len(prefix) <= _LABEL_BYTES_MAX else f"{label}...{zlib.crc32(prefix):08x}"
 
 
 def printable(value: bytes, kept: str = "\t") -> str:

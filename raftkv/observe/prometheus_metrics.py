@@ -26,6 +26,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
+from raftkv.encoding.text import prefix_label
 from raftkv.observe.latencies import BOUNDS_MS, Timings
 from raftkv.observe.logs import EVENT_LEVELS
 from raftkv.types import MemberRole, Role, Status
@@ -88,6 +89,10 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
         "Dataset size above which writes that may add data are rejected; 0 for no limit",
         lambda status: status.dataset_bytes_max,
     ),
+    "raftkv_dataset_evictable_bytes": (
+        "The part of raftkv_dataset_bytes that eviction can free",
+        lambda status: status.evictable_bytes,
+    ),
     "raftkv_dataset_full": (
         "1 while writes that may add data are rejected because of maxmemory",
         lambda status: status.dataset_full,
@@ -146,8 +151,23 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
     ),
 }
 
-# Name -> (help text, labels). One sample per peer, role, event or node.
+# Name -> (help text, field of `CacheStatus`).
+_CACHE_METRICS: Final[Mapping[str, tuple[str, str]]] = {
+    "raftkv_cache_bytes": ("Accounted size of the cache, as the leader counts it", "used_bytes"),
+    "raftkv_cache_bytes_max": ("Size above which the cache's keys are evicted", "bytes_max"),
+    "raftkv_cache_evicted_keys_total": (
+        "Keys evicted from the cache; the same on every data node, so do not add them up",
+        "evicted_keys",
+    ),
+    "raftkv_cache_hits_total": ("Reads of the cache on this node that found their key", "hits"),
+    "raftkv_cache_keys": ("Number of keys in the cache, as the leader counts them", "keys"),
+    "raftkv_cache_misses_total": ("Reads of the cache on this node that found no key", "misses"),
+}
+_CACHE_LABELS: Final = ("db", "prefix")
+
+# Name -> (help text, labels). One sample per cache, peer, role, event or node.
 LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
+    **{name: (meaning, _CACHE_LABELS) for name, (meaning, _) in _CACHE_METRICS.items()},
     "raftkv_disk_missing_bytes": (
         "Disk space that must be freed before the log can start a new segment; "
         "0 when there is enough",
@@ -287,6 +307,7 @@ class _NodeCollector(Collector):
         for subject, text in status.warnings_by_kind.items():
             warning.add_metric([subject], float(bool(text)))
         yield warning
+        yield from _cache_families(status)
         yield from _peer_families(status)
         yield self._event_family()
         for group in self._groups:
@@ -327,6 +348,16 @@ class _TimeCollector(Collector):
 def _labelled(name: str) -> GaugeMetricFamily:
     meaning, labels = LABELLED_METRICS[name]
     return GaugeMetricFamily(name, meaning, labels=labels)
+
+
+def _cache_families(status: Status) -> Iterator[Metric]:
+    for name, (meaning, field) in _CACHE_METRICS.items():
+        kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+        family = kind(name, meaning, labels=_CACHE_LABELS)
+        for rule in status.caches:
+            if rule.bytes_max:
+                family.add_metric([str(rule.db), prefix_label(rule.prefix)], getattr(rule, field))
+        yield family
 
 
 def _peer_families(status: Status) -> Iterator[Metric]:

@@ -291,7 +291,9 @@ def _unfinished_upgrade(survey: Survey) -> list[Note]:
 
 
 def maxmemory_reached(node: Report) -> Note | None:
-    """Return a note if a node's dataset is over `maxmemory`."""
+    """Return a note if a node's dataset is over `maxmemory`, and eviction cannot help."""
+    if "used_memory_evictable" in node.info and node.status.fields.get("dataset_full") == 0:
+        return None
     used, limit = (node.info.get(name, "") for name in ("used_memory_dataset", "maxmemory"))
     if used.isdecimal() and limit.isdecimal() and 0 < int(limit) < int(used):
         sizes = f"the data takes {int(used):,} of {int(limit):,} bytes"

@@ -399,7 +399,7 @@ SETTINGS: Final[dict[str, ConfigParameter]] = {
     "maxmemory-clients": _client_limit("maxmemory-clients", "clients_memory_max"),
     "maxmemory-policy": _derived(
         lambda _: "noeviction",
-        "eviction is not supported: writes are rejected above limits.maxmemory",
+        "only keys in a cache are evicted: add one with `raftkv cache add` or RAFT CACHE ADD",
     ),
     "maxmemory-samples": _ignored_number(5, 1, 2**31 - 1),
     "min-replicas-to-write": _derived(

@@ -13,6 +13,7 @@ import resource
 import sys
 from collections.abc import Callable
 
+from raftkv.encoding.text import prefix_label
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.cluster.topology import cluster_node_id, shard_nodes, split_host_port
@@ -81,6 +82,7 @@ def _memory(context: CommandContext) -> Fields:
         "used_memory_peak_human": _human(peak),
         "used_memory_dataset": status.dataset_bytes,
         "used_memory_dataset_human": _human(status.dataset_bytes),
+        "used_memory_evictable": status.evictable_bytes,
         "maxmemory": status.dataset_bytes_max,
         "maxmemory_human": _human(status.dataset_bytes_max),
         "maxmemory_policy": "noeviction",
@@ -115,7 +117,7 @@ def _stats(context: CommandContext) -> Fields:
     node = context.node
     statistics = node.info.statistics
     status = node.replica.status()
-    hits, misses, expired = node.info.key_counts(status)
+    hits, misses, expired, evicted = node.info.key_counts(status)
     return {
         "total_connections_received": statistics.connections_accepted,
         "total_commands_processed": node.table.total_calls,
@@ -127,7 +129,7 @@ def _stats(context: CommandContext) -> Fields:
         "rejected_connections": statistics.connections_refused + statistics.connections_limited,
         "total_error_replies": statistics.error_replies,
         "expired_keys": expired,
-        "evicted_keys": 0,
+        "evicted_keys": evicted,
         "evicted_clients": statistics.connections_evicted,
         "keyspace_hits": hits,
         "keyspace_misses": misses,
@@ -227,6 +229,16 @@ def _keyspace(context: CommandContext) -> Fields:
     return fields
 
 
+def _caches(context: CommandContext) -> Fields:
+    # Clients split these lines at colons, commas and equals signs.
+    return {
+        f"cache{position}": f"db={rule.db},prefix={prefix_label(rule.prefix, kept='')},"
+        f"bytes_max={rule.bytes_max},used_bytes={rule.used_bytes},keys={rule.keys},"
+        f"hits={rule.hits},misses={rule.misses},evicted_keys={rule.evicted_keys}"
+        for position, rule in enumerate(context.node.replica.status().caches)
+    }
+
+
 def _raft(context: CommandContext) -> Fields:
     return dict(status_of(context))
 
@@ -243,6 +255,7 @@ _SECTIONS: dict[str, Callable[[CommandContext], Fields]] = {
     "errorstats": _errorstats,
     "cluster": _cluster,
     "keyspace": _keyspace,
+    "caches": _caches,
     "raft": _raft,
 }
 _DEFAULT = tuple(name for name in _SECTIONS if name != "commandstats")
@@ -267,6 +280,8 @@ def handle_info(context: CommandContext, arguments: list[bytes]) -> object:
     sections = []
     for name in _requested_sections(arguments[1:] or [b"default"]):
         fields = _SECTIONS[name](context)
+        if name == "caches" and not fields:
+            continue
         lines = "".join(f"{field}:{value}\r\n" for field, value in fields.items())
         title = "CPU" if name == "cpu" else name.capitalize()
         sections.append(f"# {title}\r\n{lines}")

@@ -83,9 +83,11 @@ def _findings(node: NodeContext) -> list[str]:
     resident, peak = resident_bytes(), peak_bytes()
     clients, limit = node.info.client_gauges().buffer_bytes, status.dataset_bytes_max
     found = []
-    if limit and 100 * status.dataset_bytes >= _FULL_PERCENT * limit:
+    kept = status.dataset_bytes - status.evictable_bytes
+    if limit and 100 * kept >= _FULL_PERCENT * limit:
+        data = "Data that cannot be evicted" if status.caches else "The dataset"
         found.append(
-            f"The dataset uses {100 * status.dataset_bytes // limit}% of limits.maxmemory; above "
+            f"{data} uses {100 * kept // limit}% of limits.maxmemory; above "
             "it, commands that need more memory are rejected. Delete keys or raise the limit."
         )
     if resident < _SMALL_BYTES:

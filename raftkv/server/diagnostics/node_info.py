@@ -51,20 +51,21 @@ class NodeInfo:
     port: int = 0
     rates: Rates = field(default_factory=Rates)
     # The replica's counters cannot be reset, so `reset` records them as a baseline.
-    _key_counts_before: tuple[int, int, int] = (0, 0, 0)
+    _key_counts_before: tuple[int, int, int, int] = (0, 0, 0, 0)
 
-    def key_counts(self, status: Status) -> tuple[int, int, int]:
-        """Return the hits, misses and expired keys since the last reset."""
-        hits, misses, expired = self._key_counts_before
+    def key_counts(self, status: Status) -> tuple[int, int, int, int]:
+        """Return the hits, misses, expired keys and evicted keys since the last reset."""
+        hits, misses, expired, evicted = self._key_counts_before
         return (
             status.keyspace_hits - hits,
             status.keyspace_misses - misses,
             status.expired_keys - expired,
+            status.evicted_keys - evicted,
         )
 
     def reset(self, status: Status) -> None:
         """Restart all counters from zero (CONFIG RESETSTAT)."""
         counts = (status.keyspace_hits, status.keyspace_misses, status.expired_keys)
-        self._key_counts_before = counts
+        self._key_counts_before = (*counts, status.evicted_keys)
         self.statistics.reset()
         self.rates = Rates()

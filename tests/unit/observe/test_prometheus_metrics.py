@@ -14,6 +14,7 @@ from raftkv.observe.prometheus_metrics import (
 )
 from raftkv.transport.statistics import PEER_METRICS
 from raftkv.types import Role
+from raftkv.types.status import CacheStatus
 from tests.support.observe.statuses import LEADER, beside_witness, status
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
@@ -57,6 +58,7 @@ def test_numbers_of_a_status() -> None:
         "raftkv_first_index": 11,
         "raftkv_dataset_bytes": 700,
         "raftkv_dataset_bytes_max": 900,
+        "raftkv_dataset_evictable_bytes": 0,
         "raftkv_dataset_full": 0,
         "raftkv_has_leader": 1,
         "raftkv_history_bytes": 4321,
@@ -102,7 +104,23 @@ def test_labelled_numbers() -> None:
     assert ("raftkv_peer_applied_index", n3) not in samples
     assert samples["raftkv_peer_lag_entries", n2] == 2
     shown = {name for name, _ in samples}
-    assert LABELLED_METRICS.keys() <= shown
+    assert {name for name in LABELLED_METRICS if "_cache_" not in name} <= shown
+
+
+def test_each_cache_has_its_own_short_labels() -> None:
+    prefixes = (b":1:\xff", b"x" * 900 + b"a", b"x" * 900 + b"b")
+    numbers = {"used_bytes": 800, "keys": 2, "hits": 3, "misses": 4, "evicted_keys": 5}
+    rules = [CacheStatus(db=1, prefix=prefix, bytes_max=900, **numbers) for prefix in prefixes]
+    kept = CacheStatus(db=2, prefix=b"", bytes_max=0, **numbers)
+    samples = scrape(node_metrics(status(caches=(*rules, kept))))
+    first = (("db", "1"), ("prefix", ":1:%FF"))
+    assert {name: value for (name, labels), value in samples.items() if labels == first} == {
+        "raftkv_cache_bytes": 800, "raftkv_cache_bytes_max": 900, "raftkv_cache_keys": 2,
+        "raftkv_cache_hits_total": 3, "raftkv_cache_misses_total": 4,
+        "raftkv_cache_evicted_keys_total": 5,
+    }  # fmt: skip
+    labels = [dict(labels)["prefix"] for name, labels in samples if name == "raftkv_cache_keys"]
+    assert list(map(len, labels)) == [6, 111, 111]
 
 
 def test_a_follower_does_not_guess_what_its_peers_have() -> None:

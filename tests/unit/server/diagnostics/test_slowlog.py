@@ -130,7 +130,7 @@ def test_the_histogram_is_that_of_all_writes() -> None:
     [
         ("appendfsync no", "set durability.sync in each node's config file"),
         ("save 60", "every write is logged before its reply"),
-        ("maxmemory-policy allkeys-lru", "eviction is not supported"),
+        ("maxmemory-policy allkeys-lru", "raftkv cache add"),
         ("min-replicas-to-write 2", "a majority"),
     ],
 )
