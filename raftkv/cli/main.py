@@ -46,6 +46,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
     "health": ("commands.health:health", "Cluster", "Check that the cluster takes writes."),
     "top": ("top.command:top", "Cluster", "Show the busiest clients and the hottest keys."),
     "member": ("commands.member:member", "Cluster", "List and change the members."),
+    "cache": ("commands.cache:cache", "Cluster", "Choose the keys that may be evicted."),
     "transfer": ("commands.cluster:transfer", "Cluster", "Transfer leadership to another node."),
     "gateway": (
         "commands.gateway:gateway",

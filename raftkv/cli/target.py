@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache
@@ -100,6 +101,26 @@ class Target:
         """Before many writes, name a cluster that the user may not have meant."""
         if self.is_from_default_profile:
             terminal.echo_warning(f"writing to the cluster of the profile {self.source}")
+
+    def confirm(self, action: str, refusal: str, *, yes: bool) -> None:
+        """Exit unless the user agrees to something that can destroy data.
+
+        Args:
+            action: The question, up to the words "the cluster".
+            refusal: What to say if there is no terminal to ask on.
+            yes: The value of --yes.
+        """
+        if not yes:
+            if not sys.stdin.isatty():
+                raise click.UsageError(f"{refusal} In a script, add --yes.")
+            where = ", ".join(self.addresses) + (f" ({self.source})" if self.source else "")
+            click.confirm(f"{action} the cluster at {where}?", abort=True, err=True)
+        elif self.is_from_default_profile:
+            # A script that names no nodes was probably written for a cluster on this machine.
+            raise click.UsageError(
+                f"With --yes, name the cluster: --profile {self.source} for the one at "
+                f"{self.addresses[0]}, or --nodes."
+            )
 
     def show(self, value: Any) -> None:
         """Print a result."""

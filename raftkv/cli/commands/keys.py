@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from itertools import islice
 from typing import Any
 
@@ -183,17 +182,7 @@ def dbsize(target: Target) -> None:
 @target_options
 def flushall(yes: bool, target: Target) -> None:
     """Delete all keys, after confirmation."""
-    if not yes:
-        if not sys.stdin.isatty():
-            raise click.UsageError("This deletes all keys of the cluster. In a script, add --yes.")
-        where = ", ".join(target.addresses) + (f" ({target.source})" if target.source else "")
-        click.confirm(f"Delete all keys of the cluster at {where}?", abort=True, err=True)
-    elif target.is_from_default_profile:
-        # A script that names no nodes was probably written for a cluster on this machine.
-        raise click.UsageError(
-            f"With --yes, name the cluster: --profile {target.source} for the one at "
-            f"{target.addresses[0]}, or --nodes."
-        )
+    target.confirm("Delete all keys of", "This deletes all keys of the cluster.", yes=yes)
     with target.open() as client:
         client.flushall()
     target.show("OK")

@@ -10,7 +10,7 @@ import click
 import pytest
 
 from raftkv.cli import profile
-from raftkv.cli.commands import keys, up_down
+from raftkv.cli.commands import up_down
 from raftkv.cli.commands.local_cluster import ClusterDirectory, LocalNode
 from raftkv.cli.options import NODES_DEFAULT, Access, Target, target_options
 from raftkv.deploy.processes import ProcessRecord, identity_of, save_record
@@ -174,7 +174,9 @@ def test_flushall_names_the_cluster_when_it_asks(
     cluster: FakeCluster, saved: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     point_at(cluster, saved)
-    monkeypatch.setattr(keys, "sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    monkeypatch.setattr(
+        "raftkv.cli.target.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True))
+    )
     asked = run_command(["flushall"], input="n\n")
     assert f"at {', '.join(cluster.addresses)} ({saved})?" in asked.stderr
     assert (asked.exit_code, cluster.executed) == (1, [])
