@@ -7,9 +7,11 @@ change their meaning, because nodes of different versions exchange reports durin
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 
 import msgspec
 
+from raftkv.encoding.text import prefix_label
 from raftkv.observe.latencies import BOUNDS_MS
 from raftkv.replica.log.tail import LogTail
 from raftkv.types import NodeId, Status
@@ -42,6 +44,19 @@ class MemberReport(msgspec.Struct, frozen=True):
     client: str = ""
     voter: bool = True
     role: str = ""
+
+
+class CacheReport(msgspec.Struct, frozen=True):
+    """One cache rule, as in `CacheStatus`, with its prefix as in /metrics."""
+
+    db: int
+    prefix: str = ""
+    bytes_max: int = 0
+    used_bytes: int = 0
+    keys: int = 0
+    hits: int = 0
+    misses: int = 0
+    evicted_keys: int = 0
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,6 +100,9 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     keys: int = 0
     dataset_bytes: int = 0
     dataset_bytes_max: int = 0
+    dataset_full: bool = False
+    evictable_bytes: int = 0
+    caches: list[CacheReport] = []
     disk_full: bool = False
     disk_used_bytes: int = 0
     disk_free_bytes: int = 0
@@ -161,6 +179,12 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         keys=status.keys,
         dataset_bytes=status.dataset_bytes,
         dataset_bytes_max=status.dataset_bytes_max,
+        dataset_full=status.dataset_full,
+        evictable_bytes=status.evictable_bytes,
+        caches=[
+            CacheReport(**asdict(rule) | {"prefix": prefix_label(rule.prefix)})
+            for rule in status.caches
+        ],
         disk_full=status.disk_full,
         disk_used_bytes=extras.disk_used_bytes,
         disk_free_bytes=extras.disk_free_bytes,

@@ -15,6 +15,7 @@ from tests.support.cluster.browser import check_every_view, headline
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.stalls import STEADY
+from tests.support.cluster.wire import Wire
 from tests.support.cluster.writers import fill, repeating
 
 if TYPE_CHECKING:
@@ -81,6 +82,24 @@ def test_the_timeline_tells_why_and_can_be_read_by_keyboard(cluster: Cluster, pa
     successor = cluster.wait_for_leader(other_than=leader)
     reason = rf"{successor.id} became leader of term \d+: {leader.id} {SILENT}"
     story.get_by_text(re.compile(reason)).first.wait_for()
+
+
+def test_caches_are_shown_with_the_reads_of_all_nodes(cluster: Cluster, page: Page) -> None:
+    cluster.wait_until_upgraded()
+    leader = cluster.wait_for_leader()
+    follower = cluster.others(leader)[0]
+    leader.call("RAFT", "CACHE", "ADD", 0, "page:", 1_000_000)
+    leader.call("RAFT", "CACHE", "ADD", 0, b"page:\xff" + b"long" * 20, "KEEP")
+    leader.call("SET", "page:1", "text")
+    leader.call("GET", "page:1")
+    cluster.wait_until_converged()
+    with Wire(follower.client) as wire:
+        wire.pipeline([("READONLY",), ("GET", "page:2")])
+    page.goto(f"http://{follower.admin}/")
+    table = page.get_by_role("table", name="Caches")
+    for text in ("of 1.0 MB", "50.0%", "prefix page:%FFlong", "never evicted"):
+        table.get_by_text(text).wait_for()
+    check_every_view(page, ["Cluster"])
 
 
 def test_load_is_shown_as_it_comes(cluster: Cluster, page: Page) -> None:

@@ -24,6 +24,20 @@ export interface MemberReport {
   role?: string;
 }
 
+export interface CacheReport {
+  db: number;
+  /** Percent-encoded. */
+  prefix: string;
+  /** 0 for a keep rule. */
+  bytes_max: number;
+  used_bytes: number;
+  keys: number;
+  /** Reads on the reporting node since it started. The other figures are the cluster's. */
+  hits: number;
+  misses: number;
+  evicted_keys: number;
+}
+
 export interface Node {
   id: string;
   /** Whether it has reported since the page was opened; if not, the report fields are missing. */
@@ -48,6 +62,10 @@ export interface Node {
   keys: number;
   dataset_bytes: number;
   dataset_bytes_max: number;
+  /** These three are missing if an older version serves the page. */
+  dataset_full?: boolean;
+  evictable_bytes?: number;
+  caches?: CacheReport[];
   disk_full: boolean;
   disk_used_bytes: number;
   disk_free_bytes: number;
@@ -278,6 +296,16 @@ export function dataReporterOf(cluster: Cluster): Node | undefined {
   return cluster.nodes
     .filter((node) => isAlive(node) && memberRoleOf(cluster, node.id) !== "witness")
     .sort((a, b) => Number(b === leader) - Number(a === leader) || b.applied_index - a.applied_index)[0];
+}
+
+/** Return the cache rules, with the reads of all responding nodes added up. */
+export function cachesOf(cluster: Cluster): CacheReport[] {
+  const reports = cluster.nodes.filter(isAlive).flatMap((node) => node.caches ?? []);
+  return (dataReporterOf(cluster)?.caches ?? []).map((rule) => {
+    const same = reports.filter((one) => one.db === rule.db && one.prefix === rule.prefix);
+    const total = (field: "hits" | "misses") => same.reduce((sum, one) => sum + one[field], 0);
+    return { ...rule, hits: total("hits"), misses: total("misses") };
+  });
 }
 
 /** Return the responding node that reports itself as leader in the highest term. */

@@ -93,6 +93,15 @@ describe("alarms", () => {
     expect(assessHealth(cluster({ n1: { ...limit, dataset_bytes: 1000 } })).level).toBe("bad");
   });
 
+  it("ignore what eviction can free", () => {
+    const rule = { db: 1, prefix: "", bytes_max: 1000, used_bytes: 900, keys: 3, hits: 0, misses: 0, evicted_keys: 0 };
+    const n2 = { dataset_bytes_max: 1000, dataset_bytes: 1100, caches: [rule] };
+    const level = (more: object) => assessHealth(cluster({ n1: { ...n2, ...more }, n2 })).level;
+    expect(level({ evictable_bytes: 900 })).toBe(assessHealth(cluster({})).level);
+    expect(level({ evictable_bytes: 150, warnings: { maxmemory: "is near" } })).toBe("warning");
+    expect(level({ dataset_full: true })).toBe("bad");
+  });
+
   it("show what nodes report, also of unknown kinds, and nothing twice", () => {
     const warnings = { certificate: "the CA ends in 2 days", peer: "cannot reach n3" };
     const { alarms } = assessHealth(cluster({ n1: { warnings }, n2: { warnings: { ...warnings, fan: "too hot" } } }));

@@ -3,6 +3,7 @@
 import {
   type Cluster,
   type Node,
+  dataReporterOf,
   differingNodes,
   isAlive,
   hasNeverReported,
@@ -255,11 +256,15 @@ function linkAlarms(cluster: Cluster): Alarm[] {
 function dataAlarms(cluster: Cluster): Alarm[] {
   const alarms: Alarm[] = [];
   const limited = cluster.nodes.filter((node) => isAlive(node) && node.dataset_bytes_max > 0);
-  const most = limited.sort((a, b) => b.dataset_bytes - a.dataset_bytes)[0];
+  // The leader counts the evictable bytes, so the other nodes' figures are late.
+  const reporter = dataReporterOf(cluster);
+  const hasCaches = Boolean(reporter?.caches?.length);
+  const most = hasCaches ? reporter : limited.sort((a, b) => b.dataset_bytes - a.dataset_bytes)[0];
   if (most !== undefined) {
-    const share = most.dataset_bytes / most.dataset_bytes_max;
-    const sizes = `${bytes(most.dataset_bytes)} of ${bytes(most.dataset_bytes_max)}`;
-    if (share >= 1) {
+    const kept = most.dataset_bytes - (most.evictable_bytes ?? 0);
+    const share = kept / most.dataset_bytes_max;
+    const sizes = `${bytes(kept)} of ${bytes(most.dataset_bytes_max)}${hasCaches ? ", not counting caches" : ""}`;
+    if (hasCaches ? most.dataset_full : share >= 1) {
       alarms.push({
         key: "dataset",
         level: "bad",
@@ -268,7 +273,7 @@ function dataAlarms(cluster: Cluster): Alarm[] {
           "Writes that would add data are refused. Delete keys, or raise the limit with CONFIG SET " +
           "maxmemory if every node has enough memory.",
       });
-    } else if (share >= DATASET_SHARE) {
+    } else if (hasCaches ? most.warnings?.maxmemory : share >= DATASET_SHARE) {
       alarms.push({
         key: "dataset",
         level: "warning",

@@ -1,8 +1,10 @@
-// The Cluster view: a summary and a table of the nodes.
+// The Cluster view: a summary, and tables of the nodes and the caches.
 
 import {
+  type CacheReport,
   type Cluster,
   type Node,
+  cachesOf,
   isAlive,
   dataMatchOf,
   dataReporterOf,
@@ -24,6 +26,7 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
     <>
       <Facts cluster={cluster} />
       <Nodes cluster={cluster} />
+      <Caches rules={cachesOf(cluster)} />
     </>
   );
 }
@@ -109,20 +112,26 @@ const COLUMNS: [string, string][] = [
   ["Version", ""],
 ];
 
+function Head({ columns }: { columns: [string, string][] }) {
+  return (
+    <thead>
+      <tr>
+        {columns.map(([name, meaning]) => (
+          <th key={name} scope="col" title={meaning || undefined}>
+            {name}
+          </th>
+        ))}
+      </tr>
+    </thead>
+  );
+}
+
 function Nodes({ cluster }: { cluster: Cluster }) {
   return (
     <div className="scroll">
       <table className="nodes">
         <caption>Nodes</caption>
-        <thead>
-          <tr>
-            {COLUMNS.map(([name, meaning]) => (
-              <th key={name} scope="col" title={meaning || undefined}>
-                {name}
-              </th>
-            ))}
-          </tr>
-        </thead>
+        <Head columns={COLUMNS} />
         <tbody>
           {cluster.nodes.map((node) => (
             <NodeRow key={node.id} cluster={cluster} node={node} />
@@ -199,5 +208,58 @@ function Badge({ kind, text, more }: { kind: string; text: string; more: string 
       </span>
       {more && <small>{more}</small>}
     </>
+  );
+}
+
+const CACHE_COLUMNS: [string, string][] = [
+  ["Rule", "The rule with the longest prefix applies to a key"],
+  ["Kind", ""],
+  ["Size", "A full cache is normal: it evicts its least recently used keys"],
+  ["Keys", ""],
+  ["Hit rate", "Reads that found their key, on all responding nodes since they started"],
+  ["Evicted", "Keys evicted so far"],
+];
+
+function Caches({ rules }: { rules: CacheReport[] }) {
+  if (rules.length === 0) return null;
+  return (
+    <div className="scroll caches">
+      <table className="nodes">
+        <caption>Caches</caption>
+        <Head columns={CACHE_COLUMNS} />
+        <tbody>
+          {rules.map((rule) => (
+            <CacheRow key={`${rule.db} ${rule.prefix}`} rule={rule} />
+          ))}
+        </tbody>
+      </table>
+    </div>
+  );
+}
+
+function CacheRow({ rule }: { rule: CacheReport }) {
+  const isCache = rule.bytes_max > 0;
+  const reads = rule.hits + rule.misses;
+  const cells = [
+    `${bytes(rule.used_bytes)} of ${bytes(rule.bytes_max)}`,
+    count(rule.keys),
+    reads > 0 ? `${((100 * rule.hits) / reads).toFixed(1)}%` : "no reads",
+    count(rule.evicted_keys),
+  ];
+  return (
+    <tr>
+      <th scope="row">
+        Database {rule.db}
+        <small>{rule.prefix ? `prefix ${rule.prefix}` : "all keys"}</small>
+      </th>
+      <td data-name="Kind">
+        <Badge kind="follower" text={isCache ? "cache" : "keep"} more={isCache ? "" : "never evicted"} />
+      </td>
+      {cells.map((cell, position) => (
+        <td key={position} data-name={CACHE_COLUMNS[position + 2]?.[0]} className="number" data-unknown={!isCache}>
+          {isCache ? cell : "–"}
+        </td>
+      ))}
+    </tr>
   );
 }
