@@ -79,10 +79,12 @@ groups:
   - name: raftkv-capacity
     rules:
       # Only the leader counts: a witness has no data, and a follower's may be old.
+      # Caches shrink to make room. Nodes of 0.3.0 have none, and lack their metric.
       - alert: RaftkvMaxmemoryNear
         expr: |
           max by (raftkv_cluster) (
-            raftkv_dataset_bytes / (raftkv_dataset_bytes_max > 0) >= 0.9
+            (raftkv_dataset_bytes - raftkv_dataset_evictable_bytes or raftkv_dataset_bytes)
+            / (raftkv_dataset_bytes_max > 0) >= 0.9
             and ignoring (role) raftkv_role{role="leader"} == 1
           )
         for: 5m
@@ -90,7 +92,7 @@ groups:
         annotations:
           summary: >-
             Cluster {{ $labels.raftkv_cluster }} uses {{ $value | humanizePercentage }} of
-            maxmemory.
+            maxmemory for data that cannot be evicted.
           runbook: docs/howto/monitor.md#raftkvmaxmemorynear
 
       # The range keeps the alert steady while deletions and writes alternate at the limit.

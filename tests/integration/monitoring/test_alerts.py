@@ -22,7 +22,7 @@ import pytest
 from raftkv.deploy.ca import write_certificates
 from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE, FaultFlags
-from tests.support.chaos.retries import ask_leader
+from tests.support.chaos.retries import ask_leader, fill
 from tests.support.cluster.processes import PATIENT, SMALL_SEGMENTS, Cluster
 from tests.support.cluster.tls import encrypt, make_certificates
 from tests.support.cluster.wire import Wire
@@ -77,6 +77,7 @@ class Site:
             cluster.start()
             cluster.wait_until_converged()
         self.shop.wait_until_upgraded()
+        ask_leader(self.shop, [("RAFT", "CACHE", "ADD", 0, "page", MAXMEMORY)])
         ago_ms = self.shop.wait_until_converged()["log_time_ms"] - 120_000
         for kind in ("BACKUP", "ARCHIVE"):
             ask_leader(self.shop, [("RAFT", "BACKUP", "DONE", kind, ago_ms)])
@@ -102,7 +103,7 @@ class Site:
         """Write and read a little in both clusters."""
         for cluster in self.clusters.values():
             ask_leader(cluster, [("SET", "visits", "1")])
-            ask_leader(cluster, [("GET", "visits")])
+            ask_leader(cluster, [("GET", "visits"), ("GET", "page")])
 
     def wait(self, condition, what, meanwhile=lambda: None):
         def holds():
@@ -170,21 +171,25 @@ def flood(wires, count=16):
 
 
 def check_health(site):
-    """No alert is even pending for a while, although both clusters work."""
+    """No alert is even pending for a while, although both clusters work and a cache is full."""
+    fill(site.shop, prefix="page", count=120, value_bytes=10_000)
+    full = "raftkv_dataset_evictable_bytes offset 4s > 0.9 * raftkv_dataset_bytes_max"
+    site.wait(lambda: site.prometheus.query(full), "the cache has been full", site.work)
     quiet = "count(count_over_time(up[4s]) >= 4) == 6 unless on () count_over_time(ALERTS[4s])"
     try:
         site.wait(lambda: site.prometheus.query(quiet), "no alert is pending", site.work)
     except AssertionError as error:
         error.add_note(f"alerts: {site.prometheus.query('count by (alertname) (ALERTS)')}")
         raise
+    ask_leader(site.shop, [("FLUSHALL",)])
 
 
 def check_panels(site):
     for cluster, panel in itertools.product(site.clusters, dashboard_panels()):
         for query in (target["expr"] for target in panel.get("targets", ())):
-            # `jobs` has no TLS, maxmemory or backups.
+            # `jobs` has no TLS, maxmemory, caches or backups.
             if cluster == "shop" or not re.search(
-                "raftkv_tls_|dataset_bytes_max|backup|archive", query
+                "raftkv_tls_|dataset_bytes_max|cache|backup|archive", query
             ):
                 site.wait(lambda: site.values(query, cluster), query, site.work)  # noqa: B023
     for cluster in site.clusters:
