@@ -40,6 +40,7 @@ def manual(tmp_path):
 
 def test_applications_keep_working_and_lose_no_job(python_of_apps, manual):
     python, names = python_of_apps
+    manual.add_cache()
     manual.start_gateway()
     manual.environment |= {
         "REDIS_URL": manual.url,
@@ -75,6 +76,7 @@ def test_applications_keep_working_and_lose_no_job(python_of_apps, manual):
     for name in names:
         assert running.pop(name).wait(2 * WAIT_S) == 0, manual.log(name)
     assert [name for name, worker in running.items() if worker.poll() is not None] == []
+    assert any("hits=0" not in node.info("caches")["cache0"] for node in manual.cluster.nodes)
 
 
 def check_that_writes_survive(manual, url):

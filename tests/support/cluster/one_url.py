@@ -9,13 +9,20 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.cluster.processes import Cluster, node_environment
+from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
 from tests.support.cluster.tls import address_of, encrypt, make_certificates
 from tests.support.cluster.wire import Wire
 from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
 
 PAGE = ROOT / "docs" / "howto" / "one-url.md"
+
+
+def code_block(start: str, page: Path = PAGE) -> str:
+    """Return the one code block of a page that begins with `start`."""
+    blocks = re.findall(r"^```\w*\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE)
+    (text,) = (one for one in blocks if one.startswith(start))
+    return text
 
 
 class Manual:
@@ -60,8 +67,7 @@ class Manual:
 
     def block(self, start):
         """Return the code block that begins with `start`, with this cluster's paths and ports."""
-        blocks = re.findall(r"^```\w*\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
-        (text,) = (one for one in blocks if one.startswith(start))
+        text = code_block(start)
         for host, node in zip("abc", self.cluster.nodes, strict=True):
             text = text.replace(f"{host}.example:7301", address_of(node))
         text = text.replace(":6379", f":{self.port}")
@@ -86,6 +92,12 @@ class Manual:
 
     def start_gateway(self):
         self._serve("gateway", f"{sys.executable} -m {self.block('raftkv gateway')}")
+
+    def add_cache(self):
+        command = f"{self.block('raftkv cache add').strip()} --yes"
+        nodes = ",".join(self.cluster.addresses)
+        process = self.run("cache", f"{sys.executable} -m {command} --nodes {nodes}")
+        assert process.wait(WAIT_S) == 0, self.log("cache")
 
     def start_haproxy(self, program):
         (self.directory / "haproxy.cfg").write_text(self.block("listen raftkv"))

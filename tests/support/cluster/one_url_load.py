@@ -38,8 +38,12 @@ def wait_for(unfinished, recover):
 
 def use_django():
     os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+    from django.contrib.sessions.backends.cache import SessionStore
     from django.core.cache import cache
 
+    session = SessionStore()
+    session["user"] = 7
+    session.save()
     written = {}
     for number in numbers():
         cache.set(f"k{number}", [number])
@@ -48,6 +52,7 @@ def use_django():
     assert cache.get_many(written) == written
     cache.clear()
     assert cache.get("k0") is None
+    assert SessionStore(session.session_key)["user"] == 7
 
 
 def use_fastapi():
