@@ -70,7 +70,7 @@ class Application(contextlib.ExitStack):
     def __init__(self, cluster: Cluster, patience_s: float) -> None:
         super().__init__()
         self._directory = cluster.directory
-        self._environment = os.environ | node_path() | {"REDIS_URL": cluster.urls[0]}
+        self.environment = os.environ | node_path() | {"REDIS_URL": cluster.urls[0]}
         self._patience_s = patience_s
         self._runs = cluster.directory / "runs"
         self._runs.touch()
@@ -78,7 +78,7 @@ class Application(contextlib.ExitStack):
     def start(self, *command: object) -> subprocess.Popen[bytes]:
         with (self._directory / "application.log").open("ab") as log:
             process = subprocess.Popen(
-                list(map(str, command)), cwd=self._directory, env=self._environment,
+                list(map(str, command)), cwd=self._directory, env=self.environment,
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
             )  # fmt: skip
         self.callback(end_group, process)

@@ -11,6 +11,7 @@ import pytest
 
 from tests.chaos import (
     bit_rot,
+    cache_flood,
     exactly_once,
     job_queues,
     kill_storm,
@@ -89,6 +90,23 @@ def test_job_queues(library: str, tmp_path: Path, capsys: pytest.CaptureFixture[
     require[library](library)
     code = job_queues.main(f"--dir {tmp_path} --only {library} --seed 4500000".split())
     assert_ok(code, capsys.readouterr().out)
+
+
+@pytest.mark.long
+def test_cache_flood(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    require_application("django_redis")
+    code = cache_flood.main(f"--dir {tmp_path} --seed 1".split())
+    assert_ok(code, capsys.readouterr().out)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("rules", "harm"), [("none", "OutOfMemory"), ("no-keep", "in-cache:0")])
+def test_cache_flood_does_harm_without_the_rules(
+    rules: str, harm: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    require_application("django_redis")
+    assert cache_flood.main(f"--dir {tmp_path} --rules {rules} --maxmemory-mb 8".split()) == 1
+    assert harm in capsys.readouterr().out
 
 
 def test_snapshot_catchup(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
