@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import heapq
-import time
 from collections.abc import Iterator
 from itertools import chain
 from typing import Any
@@ -36,33 +35,25 @@ def stream_of(info: dict[bytes, Any]) -> Stream:
 
 def stream_pages(client: Client[bytes], key: bytes, count: int) -> Iterator[list[Any]]:
     """Assemble the argument of `stream_of`. It is alone on the last page; the others are empty."""
-    info = client.execute("XINFO", "STREAM", key)
-    info[b"entries"], info[b"groups"] = [], client.execute("XINFO", "GROUPS", key)
-    start = b"-"
-    while len(info[b"entries"]) < info[b"length"] and (
-        page := client.execute("XRANGE", key, start, "+", "COUNT", count)
+    info = client.execute("XINFO", "STREAM", key, "FULL", "COUNT", 1)
+    entries = info[b"entries"]
+    while len(entries) < info[b"length"] and (
+        page := client.execute("XRANGE", key, b"(" + entries[-1][0], "+", "COUNT", count)
     ):
-        info[b"entries"] += page
-        start = b"(" + page[-1][0]
+        entries += page
         yield []
     for group in info[b"groups"]:
-        name, size, start = group[b"name"], group[b"pending"], b"-"
-        group[b"consumers"] = [
-            one | {b"seen-time": _ago(one[b"idle"])}
-            for one in client.execute("XINFO", "CONSUMERS", key, name)
-        ]
-        group[b"pending"] = []
-        while len(group[b"pending"]) < size and (
-            page := client.execute("XPENDING", key, name, start, "+", count)
-        ):
-            group[b"pending"] += [(id_, owner, _ago(ms), times) for id_, owner, ms, times in page]
-            start = b"(" + page[-1][0]
+        pending = group[b"pending"]
+        while len(pending) < group[b"pel-count"]:
+            # XPENDING has only idle times. Pages overlap by one entry, which gives the node's time.
+            start, _, since_ms, _ = pending[-1]
+            page = client.execute("XPENDING", key, group[b"name"], start, "+", count + 1)
+            if len(page) < 2:
+                break
+            now_ms = since_ms + page[0][2]
+            pending += [(id_, owner, now_ms - ms, times) for id_, owner, ms, times in page[1:]]
             yield []
     yield [info]
-
-
-def _ago(idle_ms: int) -> int:
-    return max(0, time.time_ns() // 1_000_000 - idle_ms)
 
 
 def _as_id(text: bytes) -> Id:

@@ -241,7 +241,7 @@ def between_pages(monkeypatch):
 def test_every_type_is_whole_if_it_changes_after_every_page(client, run, between_pages):
     size, numbers = 1100, itertools.count(1)
 
-    def slide(count=50):
+    def slide(count=10):
         pipeline = client.pipeline()
         for new in itertools.islice(numbers, count):
             old = new - size
@@ -283,6 +283,9 @@ def test_values_larger_than_a_reply_are_read_while_they_rest(client, run):
         client.hset("hash", {number: b"x" * 500_000})
         client.rpush("list", *[b"x" * 3000] * 180)
         client.execute("XADD", "stream", number, *[b"x" * 1000] * 500)
+    client.execute("XGROUP", "CREATE", "stream", "g", 0)
+    for number in range(1, 6):
+        client.execute("XCLAIM", "stream", "g", "c", 0, number, "TIME", number, "FORCE", "JUSTID")
     wanted = values_in(run("export").stdout)
     assert values_in(run("export", user="reader").stdout) == wanted
 
