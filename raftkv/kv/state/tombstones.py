@@ -17,6 +17,7 @@ from __future__ import annotations
 import sys
 from array import array
 from collections.abc import Iterable
+from itertools import compress
 from typing import Final, TypeAlias
 from zlib import crc32
 
@@ -48,17 +49,17 @@ class _Shard:
         self.revisions = array("Q", revisions)
 
     def trim(self) -> None:
-        """Keep the newest tombstone of each hash, and of those the newest `KEPT`."""
-        ordered = sorted(zip(self.revisions, self.hashes, strict=True), reverse=True)
-        newest: dict[int, int] = {}
-        for revision, crc in ordered:
-            if crc not in newest:
-                if len(newest) == KEPT:
-                    self.floor = max(self.floor, revision)
-                    break
-                newest[crc] = revision
-        self.hashes = array("I", reversed(newest))
-        self.revisions = array("Q", reversed(newest.values()))
+        """Keep the newest tombstone of each hash, and of those at most the newest `KEPT`."""
+        hashes, revisions = self.hashes.tolist(), self.revisions.tolist()
+        if len(set(hashes)) < len(hashes):
+            newest = dict(sorted(zip(hashes, revisions, strict=True)))
+            hashes, revisions = [*newest], [*newest.values()]
+        if len(revisions) > KEPT:
+            self.floor = max(self.floor, sorted(revisions)[-KEPT - 1])
+        floor = self.floor
+        stays = [revision > floor for revision in revisions]
+        self.hashes = array("I", [*compress(hashes, stays)])
+        self.revisions = array("Q", [*compress(revisions, stays)])
 
     def has_after(self, crc: int, since: int) -> bool:
         # A search of the bytes rules out most keys quickly.
