@@ -42,6 +42,9 @@ class JsonlSource:
         yield end.offset, self._take()
 
     def _add(self, part: Part) -> None:
+        if part.kind == "library":
+            self._replay.add_library(part.items[0])
+            return
         self._has_elements = bool(part.items or (part.number and self._has_elements))
         if not (part.more or self._has_elements):
             part = part._replace(kind="string", items=[b""], expires_at_ms=_LONG_AGO_MS)

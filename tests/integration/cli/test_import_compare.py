@@ -127,6 +127,9 @@ def test_random_values_equal_their_copies(pair: Pair, tmp_path: Path) -> None:
     pair.redis.call(b"FUNCTION", b"LOAD", rdb.LIBRARY)
     pair.run("import", pair.url)
     assert pair.is_equal(pair.url)
+    for name in ("a.jsonl", "a.resp", "a.rdb"):
+        pair.run("export", str(tmp_path / name), "--consistency", "key")
+        assert pair.compare(str(tmp_path / name))[0] == {}, name
 
 
 def test_the_text_names_keys_and_libraries(pair: Pair) -> None:
