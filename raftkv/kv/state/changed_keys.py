@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.kv.state.entries import DEADLINE, VALUE
 from raftkv.kv.state.history import Chunk
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.kv.state.memory_accounting import UNLIMITED
+from raftkv.kv.state.memory_accounting import UNLIMITED, bytes_of
 
 _KEY: Final = 2
 
@@ -19,7 +20,7 @@ class ChangedKeys:
     """
 
     def __init__(self, keyspace: Keyspace) -> None:
-        self._history, self._local = keyspace.history, keyspace.local
+        self._history, self._local, self._leases = keyspace.history, keyspace.local, keyspace.leases
         self._revision = keyspace.revision
         self._keys: list[bytes] = []
         self._history.on_dropped = self._save_unread
@@ -30,15 +31,21 @@ class ChangedKeys:
         if chunk[-1][0] > revision:
             self._keys += [change[_KEY] for change in chunk if change[0] > revision]
 
-    def take(self) -> list[bytes]:
-        """Return the keys since the last call, oldest change first."""
-        history, keys = self._history, self._keys.copy()
+    def take(self) -> dict[bytes, int | None]:
+        """Return the keys since the last call, each with its `evictable_bytes` if that is known."""
+        history, sizes = self._history, dict.fromkeys(self._keys)
         self._keys.clear()
         if history.revision > self._revision:
             changes = history.changes_after(max(self._revision, history.compacted), UNLIMITED)
-            keys += [change[_KEY] for change in changes]
-            self._revision = history.revision
-        return keys
+            self._revision, has_leases = history.revision, self._leases.bound
+            for _, _, key, _, after in changes:
+                if after is None:
+                    sizes[key] = 0
+                elif has_leases or after[VALUE].__class__ is not bytes:
+                    sizes[key] = None
+                else:
+                    sizes[key] = bytes_of(key, after[VALUE], after[DEADLINE])
+        return sizes
 
     def close(self) -> None:
         self._history.on_dropped = self._local.lease_changes = None

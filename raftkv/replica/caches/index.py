@@ -6,7 +6,7 @@ change of rules, is found by a scan in slices, which keeps the order of the keys
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
@@ -67,13 +67,13 @@ class CacheIndex:
         self.orders = {cache: before.pop(cache, LruOrder()) for cache in rules.sizes}
         self._garbage += [shard for order in before.values() for shard in order.shards]
 
-    def count(self, keys: Iterable[bytes]) -> None:
-        """Take the current sizes of any keys, and count them as just used."""
+    def count(self, keys: Mapping[bytes, int | None]) -> None:
+        """Count any keys as just used, with these sizes; None is looked up."""
         cache_of, sizes, orders = self._rules.cache_of, self._rules.sizes, self.orders
         evictable_bytes = self._store.evictable_bytes
-        for key in keys:
+        for key, known in keys.items():
             if (cache := cache_of(key)) is not None:
-                size = evictable_bytes(key)
+                size = evictable_bytes(key) if known is None else known
                 orders[cache].put(key, size)
                 if size > sizes[cache]:
                     # It can never stay, so it must not displace the others first.
