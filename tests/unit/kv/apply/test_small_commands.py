@@ -41,7 +41,8 @@ def listed_for(state):
         if len(one) < 100 and cost_of([one]) != UNKNOWN:
             yield one
     yield from (
-        (int(opcode), b"k:1") for opcode in (Opcode.KV_GET, Opcode.REVISIONS, Opcode.LEASED)
+        (int(opcode), b"k:1")
+        for opcode in (Opcode.KV_GET, Opcode.REVISIONS, Opcode.WATCH_TOKENS, Opcode.LEASED)
     )
 
 
