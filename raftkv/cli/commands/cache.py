@@ -25,6 +25,7 @@ from raftkv.kv.catalog.databases import DATABASES
 from raftkv.types.status import CacheStatus, size_text
 
 _COLUMNS = ("db", "prefix", "size", "used", "keys", "hit rate", "evicted")
+_UNCHANGED = "Nothing was changed."
 _DB = click.option(
     "--db", type=click.IntRange(0, DATABASES - 1), required=True, metavar="N",
     help="Database of the keys.",
@@ -67,7 +68,7 @@ def cache() -> None:
 def add(db: int, prefix: bytes, size: int, keep: bool, yes: bool, target: Target) -> None:
     """Add a cache or a keep rule, or change its size.
 
-    With --size, shows the keys that could be evicted and asks for confirmation. Of several rules
+    With --size, shows the keys that become evictable and asks for confirmation. Of several rules
     for a key, the one with the longest prefix applies.
 
     \b
@@ -81,7 +82,13 @@ def add(db: int, prefix: bytes, size: int, keep: bool, yes: bool, target: Target
     name, found = _name(db, prefix), None
     with target.open() as client:
         rules = _leaders_rules(client)
-        if size:
+        covering = _covering(rules, db, prefix)
+        if size and covering and (before := covering[0].bytes_max):
+            # No preview: its reads would distort the cache's hit rate and order of eviction.
+            if not (target.json and yes):
+                click.echo(f"Keys of {name} are in a cache of {size_text(before)} now.", err=True)
+            target.confirm(f"Give them {size_text(size)} in", _UNCHANGED, yes=yes)
+        elif size:
             found = _confirm(target, rules, db, prefix, size, yes=yes)
         client.execute("RAFT", "CACHE", "ADD", db, prefix, size or "KEEP")
     if target.json:
@@ -106,8 +113,7 @@ def remove(db: int, prefix: bytes, yes: bool, target: Target) -> None:
     missing = DefiniteError(f"there is no rule for {name}; see `raftkv cache list`")
     with target.open() as client:
         rules = _leaders_rules(client)
-        # The rule itself, then those around it from the inside out.
-        covering = [one for one in rules[::-1] if one.db == db and prefix.startswith(one.prefix)]
+        covering = _covering(rules, db, prefix)
         if not covering or covering[0].prefix != prefix:
             raise missing
         outer = covering[1] if covering[1:] and covering[1].bytes_max else None
@@ -130,13 +136,7 @@ def list_rules(target: Target) -> None:
     The hit rate covers the reads on all nodes since each of them started.
     """
     with target.open() as client:
-        try:
-            rules = _with_all_reads(client, _leaders_rules(client))
-        except DefiniteError as error:
-            if not isinstance(reply := _ask(client, "RAFT CACHES"), list):
-                raise
-            rules = _rules_in(reply)
-            terminal.echo_warning(f"showing the rules and reads of one node only: {error}")
+        rules = _with_all_reads(client, _leaders_rules(client))
     if target.json:
         terminal.echo_json([asdict(rule) | {"hit_rate": _hit_rate(rule)} for rule in rules])
     elif rules:
@@ -147,6 +147,11 @@ def list_rules(target: Target) -> None:
 
 def _name(db: int, prefix: bytes) -> str:
     return f"prefix {quote(prefix)} in database {db}" if prefix else f"database {db}"
+
+
+def _covering(rules: list[CacheStatus], db: int, prefix: bytes) -> list[CacheStatus]:
+    """Return the rules that match all keys with a prefix, first the one that applies."""
+    return [rule for rule in reversed(rules) if rule.db == db and prefix.startswith(rule.prefix)]
 
 
 def _ask(client: Client[bytes], line: str) -> object:
@@ -166,7 +171,7 @@ def _leaders_rules(client: Client[bytes]) -> list[CacheStatus]:
     """Return the rules in force; a follower's may be old."""
     reply = _ask(client, "RAFT ON @leader RAFT CACHES")
     if isinstance(reply, CommandError) and reply.code == "ERR":
-        raise DefiniteError(f"caches need a newer raftkv than 0.3.0 on all nodes: {reply}")
+        raise DefiniteError(f"cannot read the cache rules; are all nodes upgraded? {reply}")
     if isinstance(reply, RequestError):
         raise reply
     assert isinstance(reply, list)
@@ -216,9 +221,9 @@ def _confirm(
         found = preview(open_clients(target, stack, exactly_once=False)(db), prefix, longer)
     if not (target.json and yes):
         lines = [f"Keys of {_name(db, prefix)} could be evicted, in a cache of {size_text(size)}."]
-        if any(rule.prefix == prefix and not rule.bytes_max for rule in inside):
+        if _covering(rules, db, prefix):
             lines.append("A keep rule has protected them until now.")
         lines += [f"Keys that begin with {quote(one)} follow their own rule." for one in longer]
         click.echo("\n".join([*lines, *found.lines()]), err=True)
-    target.confirm("Allow this in", "Nothing was changed.", yes=yes)
+    target.confirm("Allow this in", _UNCHANGED, yes=yes)
     return found

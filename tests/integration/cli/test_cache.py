@@ -83,6 +83,15 @@ def test_a_terminal_is_asked(cluster, run, answer, code):
     assert (result.returncode, len(rules(run))) == (code, 1 - code), result.stderr
 
 
+def test_a_new_size_needs_consent_and_reads_no_key(cluster, run):
+    run("cache add --db 0 --size 1mb --yes")
+    write(cluster, "SET page 1")
+    assert "1.0 MiB now" in run("cache add --db 0 --size 1kb", code=2)
+    run("cache add --db 0 --size 2mb --yes")
+    (rule,) = run("cache list --json")
+    assert (rule["bytes_max"], rule["hits"]) == (2 << 20, 0)
+
+
 def test_remove_asks_only_if_keys_become_evictable(cluster, run):
     write(cluster, "SET lock:1 1")
     for rule in ("--prefix lock: --keep", "--prefix lock:a --keep", "--size 1mb --yes"):
