@@ -182,6 +182,7 @@ def check_health(site):
         error.add_note(f"alerts: {site.prometheus.query('count by (alertname) (ALERTS)')}")
         raise
     ask_leader(site.shop, [("FLUSHALL",)])
+    site.work()
 
 
 def check_panels(site):
