@@ -6,7 +6,8 @@
 Django writes ten times `maxmemory` to its cache, beside Celery and RQ, and the leader is killed.
 Settings, rules and workers are the manual's; they log in as `app` through the resuming gateway.
 Locks and sessions are in other databases, and under keep rules inside the cache. Every job must
-run, only cached pages may be gone, no call may fail, and resident memory must level off.
+run, only cached pages may be gone, no call may fail, and resident memory must level off. It does so
+only once evicted values have filled the history, so write at least 300 MiB.
 
 Two controls should fail: `--rules none` with OOM, and `--rules no-keep` with lost locks.
 
@@ -39,9 +40,9 @@ _SITE = ROOT / "tests" / "support" / "chaos" / "jobs" / "django_site.py"
 _MIB = 1 << 20
 _WRITERS = 2
 _STAGES = 10
-# Memory has levelled off if the last stages add less than this share of the bytes they write.
+# Snapshots make memory swing. So the median of the last stages may exceed the earlier maximum, by
+# as much as one stage writes: half of what keeping all evicted values would add.
 _LAST_STAGES = 3
-_GROWTH_SHARE_MAX = 0.25
 
 
 def lines(script: Script, file: str) -> list[str]:
@@ -140,7 +141,7 @@ def run(script: Script) -> str:
     errors, gone = lines(script, "errors"), lines(script, "gone")
     for example in (*errors[:1], *gone[:2]):
         script.say(f"failed or gone: {example}")
-    growth = memory[-1] - max(memory[:-_LAST_STAGES])
+    growth = statistics.median(memory[-_LAST_STAGES:]) - max(memory[:-_LAST_STAGES])
     refused, stored = sum("maxmemory" in one for one in errors), len(gone + lines(script, "kept"))
     figures = (
         f"{total // _MIB} MiB sent to the cache, {ran} of {len(jobs)} jobs ran, "
@@ -148,7 +149,7 @@ def run(script: Script) -> str:
         f"{len(errors)} calls failed ({refused} with OOM), {warnings} log lines about maxmemory, "
         f"memory {growth / _MIB:+.0f} MiB at the end"
     )
-    grows = growth > _GROWTH_SHARE_MAX * total * _LAST_STAGES / _STAGES
+    grows = growth > total / _STAGES
     assert not any((len(jobs) - ran, exited, gone, errors, warnings, grows)), figures
     return figures
 

@@ -40,7 +40,7 @@ def noting_errors():
     try:
         yield
     except Exception as error:
-        note("errors", repr(error)[:80] + repr(error)[80:][-120:])
+        note("errors", f"{type(error).__name__}: {str(error)[-120:]!r}")
 
 
 def flood(name, count, size):
