@@ -142,3 +142,11 @@ def test_a_short_run_on_the_production_profile(tmp_path: Path) -> None:
     )  # fmt: skip
     for row in ("1,000 `SET`, our client", "gateway: pause", "start from a current snapshot"):
         assert f"{row} | " in table
+
+
+@pytest.mark.long
+def test_a_short_run_of_caches() -> None:
+    options = "--keys 50000 --rounds 1 --seconds 0.2"
+    tables = loads.run_program([sys.executable, "-m", "tests.tools.bench.caches", *options.split()])
+    for row in ("on followers", "after the leader is killed", "50 clients"):
+        assert f"| {row} | " in tables
