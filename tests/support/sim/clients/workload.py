@@ -57,6 +57,8 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.ACL_SETUSER, Opcode.ACL_DELUSER, Opcode.ACL_GETUSER, Opcode.ACL_LIST),
     *(Opcode.ACL_USERS, Opcode.ACL_DRYRUN),
     *(Opcode.PART, Opcode.WHOLE, Opcode.MARK),
+    # The stories in `caches` cover these.
+    *(Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
     # Other replies of reads that are asked. Members of earlier releases would refuse them.
     *(Opcode.HSCAN_NOVALUES, Opcode.ZRANK_WITHSCORE, Opcode.XREAD_LAST),
 }

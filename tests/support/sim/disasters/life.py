@@ -43,6 +43,7 @@ class Run:
     Attributes:
         counts: Faults and other events, by name.
         limits: Limits that a scenario needs, in place of the seed's.
+        ledger_class: The client of each `Life`.
     """
 
     seed: int
@@ -52,6 +53,7 @@ class Run:
     ledgers: list[Ledger] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     limits: dict[str, Any] = field(default_factory=dict)
+    ledger_class: type[Ledger] = Ledger
 
     @property
     def mix(self) -> Mix:
@@ -139,7 +141,7 @@ class Life:
         if first is not None:
             self.cluster.invariants.founded(first.index)
         self.roles = RoleChecks(self.cluster)
-        self.ledger = Ledger(self.cluster, first, flushes=flushes)
+        self.ledger = run.ledger_class(self.cluster, first, flushes=flushes)
         run.ledgers.append(self.ledger)
 
     @property

@@ -29,6 +29,8 @@ def some_moments(old: Life, backups: Sequence[Backup], dice: random.Random) -> l
     moments = [Moment(revision=dice.randint(0, last.revision + 1)) for _ in range(6)]
     moments += [Moment(time_ms=dice.randint(first.time_ms - 9, last.time_ms)) for _ in range(3)]
     moments += [Moment(revision=last.revision), Moment()]
+    for revision in dice.sample(last.evictions, min(3, len(last.evictions))):
+        moments += [Moment(revision=revision - 1), Moment(revision=revision)]
     restorable = []
     for moment in moments:
         old.cluster.invariants.checks["a_restore_gives_the_state_of_its_moment"] += 1
@@ -40,6 +42,7 @@ def some_moments(old: Life, backups: Sequence[Backup], dice: random.Random) -> l
             continue
         expected = _state_at(old, backups, moment)
         expected.compare(past.store, str(moment), "a_restore_gives_the_state_of_its_moment")
+        old.cluster.invariants.checks["restored_across_evictions"] += bool(expected.evictions)
         restorable.append(moment)
     return restorable
 

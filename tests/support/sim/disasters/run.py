@@ -1,9 +1,9 @@
-"""Simulates roles, restores and recoveries.
+"""Simulates roles, restores, recoveries and caches.
 
     python -m tests.support.sim.disasters.run --seeds 500 --jobs 2
 
-The seed selects one of `stories.STORIES`. Exits with 1 if an invariant was violated, or if the
-seeds did too little to prove anything.
+The seed selects one of `stories.STORIES`; with `--caches`, every seed tells the stories of caches.
+Exits with 1 if an invariant was violated, or if the seeds did too little to prove anything.
 """
 
 from __future__ import annotations
@@ -14,9 +14,11 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterable
+from functools import partial
 from typing import NamedTuple
 
 from raftkv.engine.core import RaftCore
+from tests.support.sim.caches.stories import CACHE_GOALS, with_caches
 from tests.support.sim.cluster import Violation
 from tests.support.sim.disasters.life import Run
 from tests.support.sim.disasters.stories import STORIES
@@ -40,18 +42,21 @@ class Outcome(NamedTuple):
     counts: Counter[str]
 
 
-def run_seed(seed: int, *, core_class: type[RaftCore] = RaftCore, verbose: bool = False) -> Run:
+def run_seed(
+    seed: int, *, core_class: type[RaftCore] = RaftCore, verbose: bool = False, caches: bool = False
+) -> Run:
     """Tell a seed's story.
 
     Raises:
         Violation: An invariant failed; the message names the seed.
     """
     run = Run(seed, core_class, verbose)
-    story = STORIES[seed % len(STORIES)]
+    story = with_caches if caches else STORIES[seed % len(STORIES)]
     try:
         story(run)
     except Violation as error:
         replay = f"python -m tests.support.sim.disasters.run --seed {seed} --verbose"
+        replay += " --caches" * caches
         raise Violation(f"{error.detail} (replay: {replay})", invariant=error.invariant) from error
     run.counts[story.__name__] += 1
     run.counts["writes_acknowledged"] += sum(ledger.acknowledged for ledger in run.ledgers)
@@ -61,21 +66,21 @@ def run_seed(seed: int, *, core_class: type[RaftCore] = RaftCore, verbose: bool 
     return run
 
 
-def outcome_of(seed: int) -> Outcome:
+def outcome_of(seed: int, *, caches: bool = False) -> Outcome:
     # Collecting the nodes' reference cycles during a run would cost more than the run itself.
     gc.disable()
     try:
-        return Outcome(seed, "", run_seed(seed).counts)
+        return Outcome(seed, "", run_seed(seed, caches=caches).counts)
     except (Violation, Exception) as error:
         return Outcome(seed, f"{type(error).__name__}: {error}", Counter())
     finally:
         gc.enable()
 
 
-def shortcomings(counts: Counter[str], seeds: int) -> list[str]:
+def shortcomings(counts: Counter[str], seeds: int, goals: Iterable[str]) -> list[str]:
     """List the goals that this many seeds missed."""
     least = seeds // SEEDS_PER_GOAL
-    return [f"{name}: {counts[name]}, not {least}" for name in GOALS if counts[name] < least]
+    return [f"{name}: {counts[name]}, not {least}" for name in goals if counts[name] < least]
 
 
 def main() -> int:
@@ -85,15 +90,17 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=500, help="how many (%(default)s)")
     parser.add_argument("--first", type=int, default=0, help="first seed (%(default)s)")
     parser.add_argument("--jobs", type=int, default=1, help="processes (%(default)s)")
+    parser.add_argument("--caches", action="store_true", help="tell the stories of caches")
     options = parser.parse_args()
     if options.seed is not None:
-        run_seed(options.seed, verbose=options.verbose)
+        run_seed(options.seed, verbose=options.verbose, caches=options.caches)
         return 0
     started_s = time.monotonic()
     seeds = range(options.first, options.first + options.seeds)
-    outcomes: Iterable[Outcome] = map(outcome_of, seeds)
+    tell = partial(outcome_of, caches=options.caches)
+    outcomes: Iterable[Outcome] = map(tell, seeds)
     if options.jobs > 1:
-        outcomes = spread(outcome_of, seeds, options.jobs)
+        outcomes = spread(tell, seeds, options.jobs)
     counts: Counter[str] = Counter()
     violations = 0
     for outcome in outcomes:
@@ -103,7 +110,7 @@ def main() -> int:
             print(f"seed {outcome.seed}: {outcome.failure}", flush=True)
     for name in sorted(counts):
         print(f"{counts[name]:10,d}  {name}")
-    missed = shortcomings(counts, len(seeds))
+    missed = shortcomings(counts, len(seeds), CACHE_GOALS if options.caches else GOALS)
     for one in missed:
         print(f"NOT ENOUGH: {one}")
     print(f"{len(seeds)} seeds, {violations} violations, {time.monotonic() - started_s:.0f} s")

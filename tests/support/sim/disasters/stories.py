@@ -50,7 +50,7 @@ def _dice(run: Run) -> random.Random:
     return random.Random(f"story of seed {run.seed}")
 
 
-def _suffer(run: Run, cluster: Cluster, duration_ms: float, *, changes_members: bool) -> None:
+def suffer(run: Run, cluster: Cluster, duration_ms: float, *, changes_members: bool) -> None:
     """Run under all faults, then end them."""
     nemesis, machines = RoleNemesis(cluster, run.mix), HardwareNemesis(cluster)
     changes = RoleChanges(cluster, pause_ms=(50, 500))
@@ -73,7 +73,7 @@ def all_commands(run: Run) -> None:
         hand_out_keys(cluster)
     start(cluster)
     workload, readers, watchers = Workload(cluster, clients=12), Readers(cluster), Watchers(cluster)
-    _suffer(run, cluster, 5000, changes_members=True)
+    suffer(run, cluster, 5000, changes_members=True)
     readers.stop()
     workload.running = False
     converge(cluster)
@@ -90,7 +90,7 @@ def changing_roles(run: Run) -> None:
     """Members of all roles come and go under steady writes."""
     life = Life(run, _dice(run).choice(MIXTURES).roles)
     start(life.cluster)
-    _suffer(run, life.cluster, 5000, changes_members=True)
+    suffer(run, life.cluster, 5000, changes_members=True)
     life.finish()
 
 
@@ -202,7 +202,7 @@ def back_up_and_restore(run: Run) -> None:
             operator.refuses(new.cluster)
             if len(lives) == 1:
                 converge(new.cluster)
-                _suffer(run, new.cluster, 1000, changes_members=False)
+                suffer(run, new.cluster, 1000, changes_members=False)
             new.finish()
             lives.append(new)
 

@@ -12,7 +12,9 @@ from dataclasses import dataclass, field, replace
 from raftkv.engine.ready import KIND_COMMANDS, EntryRecord, Ready
 from raftkv.kv.apply.batch_codec import decode_batch
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.entries import MODIFY_REVISION
 from raftkv.kv.store import KvStore
+from tests.support.sim.caches.rules import Rules, victims_of
 from tests.support.sim.cluster import Cluster, SimNode, Violation
 
 
@@ -23,6 +25,8 @@ class State:
     Attributes:
         keys: Value and deadline (or 0) of each key.
         users: Names of the users besides `default`.
+        modified: The revision at which each key last changed.
+        evictions: The revisions that evictions have taken.
     """
 
     keys: dict[bytes, tuple[bytes, int]] = field(default_factory=dict)
@@ -30,16 +34,23 @@ class State:
     index: int = 0
     revision: int = 0
     time_ms: int = 0
+    modified: dict[bytes, int] = field(default_factory=dict)
+    rules: Rules = field(default_factory=Rules)
+    evictions: tuple[int, ...] = ()
 
     @classmethod
     def of(cls, store: KvStore) -> State:
         """Return the state of a store that has been checked in another way."""
         keys = {key: entry[:2] for key, entry, _ in store.entries()}
         users = set(store.users.by_name) - {b"default"}
-        return cls(keys, users, store.applied_index, store.revision, store.log_time_ms)
+        position = store.applied_index, store.revision, store.log_time_ms
+        modified = {key: store.held(key)[MODIFY_REVISION] for key in keys}
+        return cls(keys, users, *position, modified, Rules.of(store))
 
     def copy(self) -> State:
-        return replace(self, keys=dict(self.keys), users=set(self.users))
+        return replace(
+            self, keys=dict(self.keys), users=set(self.users), modified=dict(self.modified)
+        )
 
     def change_by(self, command: Command) -> dict[bytes, tuple[bytes, int] | None]:
         """Return the keys that a command would change; None stands for a removal."""
@@ -54,6 +65,12 @@ class State:
                 return {key: None}
             case (Opcode.FLUSH,):
                 return dict.fromkeys(self.keys)
+            case (Opcode.EVICT, *_):
+                return {
+                    key: None
+                    for key, seen in victims_of(command)
+                    if key in self.keys and self.modified[key] == seen and self.rules.is_cached(key)
+                }
         return {}
 
     def execute(self, command: Command) -> None:
@@ -63,8 +80,11 @@ class State:
             if entry is None:
                 del self.keys[key]
             else:
-                self.keys[key] = entry
-        if command[0] == Opcode.ACL_SETUSER:
+                self.keys[key], self.modified[key] = entry, self.revision
+        self.rules = self.rules.after(command)
+        if command[0] == Opcode.EVICT and changes:
+            self.evictions += (self.revision,)
+        elif command[0] == Opcode.ACL_SETUSER:
             self.users.add(command[1])
         elif command[0] == Opcode.ACL_DELUSER:
             self.users.discard(command[1])
@@ -82,8 +102,10 @@ class State:
         return True
 
     def compare(self, store: KvStore, what: str, invariant: str) -> None:
-        """Raise `Violation` unless the store has these users, and the keys that are still live."""
+        """Raise `Violation` unless the store has these users and rules, and the live keys."""
         actual = State.of(store)
+        if actual.rules != self.rules:
+            raise Violation(f"{what} has {actual.rules}, not {self.rules}", invariant=invariant)
         live, found = (
             {key: one for key, one in side.items() if not 0 < one[1] <= store.log_time_ms}
             for side in (self.keys, actual.keys)
