@@ -25,6 +25,7 @@ from typing import Any
 
 from tests.support.sim.cluster import Cluster, Violation
 from tests.support.sim.disasters.life import Run
+from tests.support.sim.planted.caches import CACHE_BUGS
 from tests.support.sim.planted.consensus import HINTS, MUTANTS, patched
 from tests.support.sim.planted.disasters import BUGS
 from tests.support.sim.processes import spread
@@ -32,6 +33,7 @@ from tests.support.sim.run import DURATION_MS, run_seed
 
 CAUGHT_BY = Path(__file__).with_suffix(".json")
 SEEDS = 1000
+STORY_BUGS = BUGS | CACHE_BUGS
 # A node that stops with one of these was broken by the planted code, not caught by an invariant.
 _ARTEFACT = re.compile(
     r"^(Assertion|Attribute|Index|Key|Name|Protocol|Recursion|Type|Value|ZeroDivision)Error"
@@ -99,8 +101,8 @@ def _watched_stops() -> Iterator[list[str]]:
 
 
 def seed_that_finds(name: str, seeds: Iterable[int]) -> int | None:
-    """Return the first seed with which a bug of `BUGS` breaks the invariant that it names."""
-    bug = BUGS[name]
+    """Return the first seed with which one of `STORY_BUGS` breaks the invariant that it names."""
+    bug = STORY_BUGS[name]
     for seed in seeds:
         gc.disable()
         try:
@@ -146,7 +148,8 @@ def listing() -> list[str]:
     invariants = caught_by()
     rows = [(name, one.rule, invariants.get(name, "none")) for name, one in MUTANTS.items()]
     rows += [
-        (name, bug.rule, f"{bug.invariant}, in {bug.story.__name__}") for name, bug in BUGS.items()
+        (name, bug.rule, f"{bug.invariant}, in {bug.story.__name__}")
+        for name, bug in STORY_BUGS.items()
     ]
     return [f"{name:26} {rule} ({invariant})" for name, rule, invariant in rows]
 

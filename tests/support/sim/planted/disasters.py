@@ -74,7 +74,7 @@ def _replaced(owner: Any, **replacements: Any) -> Iterator[None]:
             setattr(owner, name, value)
 
 
-def _in(owner: Any, **replacements: Any) -> Plant:
+def replacing(owner: Any, **replacements: Any) -> Plant:
     return partial(_replaced, owner, **replacements)
 
 
@@ -122,7 +122,9 @@ def _acknowledge_without_space(follower: Any, node_id: Any, message: Any) -> Non
 
 
 def _keeps_without(*opcodes: int) -> Plant:
-    return _in(WitnessStore, keeps=lambda store, one: _KEEPS(store, one) and one not in opcodes)
+    return replacing(
+        WitnessStore, keeps=lambda store, one: _KEEPS(store, one) and one not in opcodes
+    )
 
 
 def _demote_to_learner(configuration: Configuration, change: Any) -> Configuration:
@@ -277,32 +279,32 @@ _WHOLE = "committed_entries_are_whole_on_enough_disks"
 BUGS = {
     "witness drops early": Bug(
         "a witness keeps an entry whole until a quorum's number of data voters hold it",
-        _in(Witnesses, strippable_index=lambda part: part._raft.commit_index),
+        replacing(Witnesses, strippable_index=lambda part: part._raft.commit_index),
         situations.leader_lost_beside_a_witness, 0, _WHOLE,
     ),
     "witness drops uncommitted": Bug(
         "a witness drops only committed entries",
-        _in(Follower, on_append=_drop_on_arrival),
+        replacing(Follower, on_append=_drop_on_arrival),
         _ONE_DISK, 1, "a_witness_drops_only_committed_entries",
     ),
     "witness never drops": Bug(
         "a witness drops what enough data voters hold",
-        _in(Witnesses, strippable_index=lambda _part: Index(0)),
+        replacing(Witnesses, strippable_index=lambda _part: Index(0)),
         situations.observer_beside_a_witness, 0, "a_witness_drops_what_data_voters_hold",
     ),
     "witness skips": Bug(
         "a witness skips by snapshot only to an index that enough data voters hold",
-        _in(Witnesses, may_skip_to=lambda _part, _node, _index: True),
+        replacing(Witnesses, may_skip_to=lambda _part, _node, _index: True),
         situations.witness_needs_a_snapshot, 0, _WHOLE,
     ),
     "witness configurations": Bug(
         "a witness keeps every configuration",
-        _in(Membership, on_appended=_ignore_later_configurations),
+        replacing(Membership, on_appended=_ignore_later_configurations),
         _ROLES, 0, "the_last_configuration_is_in_force",
     ),
     "witness full": Bug(
         "a witness with a full disk acknowledges nothing",
-        _in(Follower, on_append=_acknowledge_without_space),
+        replacing(Follower, on_append=_acknowledge_without_space),
         situations.witness_fills_up, 0, "committed_means_durable_on_a_quorum",
     ),
     "witness users": Bug(
@@ -317,7 +319,7 @@ BUGS = {
     ),
     "witness demoted": Bug(
         "a witness changes its role only by removal",
-        _in(
+        replacing(
             membership_changes,
             role_refusal=_refusal_except(MemberRole.WITNESS), changed=_demote_to_learner,
         ),
@@ -326,109 +328,109 @@ BUGS = {
     "too few data voters": Bug(
         "the data voters alone are enough for a quorum",
         _both(
-            _in(Configuration, shortage=""),
-            _in(Witnesses, stripped_entries_refusal=lambda _part, _result, _node: ""),
+            replacing(Configuration, shortage=""),
+            replacing(Witnesses, stripped_entries_refusal=lambda _part, _result, _node: ""),
         ),
         situations.member_commands, 0, "data_voters_form_a_quorum",
     ),
     "holders removed": Bug(
         "the data voters that hold what a witness has dropped are not all removed",
-        _in(Witnesses, stripped_entries_refusal=lambda _part, _result, _node: ""),
+        replacing(Witnesses, stripped_entries_refusal=lambda _part, _result, _node: ""),
         situations.shrinking_past_a_laggard, 0, _WHOLE,
     ),
     "witness serves": Bug(
         "a witness serves no data",
-        _in(WitnessStore, execute_all=KvStore.execute_all),
+        replacing(WitnessStore, execute_all=KvStore.execute_all),
         _ONE_DISK, 0, "a_witness_serves_no_data",
     ),
     "witness stays leader": Bug(
         "an elected witness brings a data voter up to date and hands over",
-        _in(Witnesses, hand_over=lambda _part: None),
+        replacing(Witnesses, hand_over=lambda _part: None),
         situations.leader_lost_beside_a_witness, 0, "a_quorum_serves",
     ),
     "observer links": Bug(
         "an observer links to all members",
-        _in(RaftCore, contacts=property(_only_data_voters)),
+        replacing(RaftCore, contacts=property(_only_data_voters)),
         situations.observer_beside_a_witness, 0, "all_members_are_linked",
     ),
     "observer rounds": Bug(
         "an observer answers rounds, which bounded reads need",
-        _in(Engine, _receive=_without_rounds),
+        replacing(Engine, _receive=_without_rounds),
         situations.observer_beside_a_witness, 0, "an_observer_serves_reads",
     ),
     "observer counts": Bug(
         "an observer never counts towards a quorum",
-        _in(Membership, is_named=_observers_count),
+        replacing(Membership, is_named=_observers_count),
         situations.observer_beside_a_witness, 0, "committed_means_durable_on_a_quorum",
     ),
     "observer demoted": Bug(
         "an observer changes its role only by removal",
-        _in(membership_changes, role_refusal=_refusal_except(MemberRole.OBSERVER)),
+        replacing(membership_changes, role_refusal=_refusal_except(MemberRole.OBSERVER)),
         situations.member_commands, 0, "roles_change_only_by_promotion",
     ),
     "sixteen members": Bug(
         "a cluster has at most 15 members, observers included",
-        _in(membership, MEMBERS_MAX=99),
+        replacing(membership, MEMBERS_MAX=99),
         situations.member_commands, 0, "at_most_15_members",
     ),
     "added as observer": Bug(
         "a member that is added without a role is a learner",
-        _in(membership_changes, changed=_add_as_observer),
+        replacing(membership_changes, changed=_add_as_observer),
         situations.member_commands, 0, "member_commands_keep_their_meaning",
     ),
     "recover longest": Bug(
         "`recover` starts from the highest last term, not from the longest log",
-        _in(lost_majority, choose_best=_longest, continued=lambda log, _other: log),
+        replacing(lost_majority, choose_best=_longest, continued=lambda log, _other: log),
         situations.deposed_leader_survives, 0, "recover_keeps_what_survived",
     ),
     "recover without witness": Bug(
         "`recover` adds the entries that only a witness holds",
-        _in(lost_majority, continued=lambda log, _other: log),
+        replacing(lost_majority, continued=lambda log, _other: log),
         situations.majority_lost_beside_a_witness, 0, "recover_keeps_what_survived",
     ),
     "recover committed only": Bug(
         "`recover` keeps entries that are not known to be committed",
-        _in(lost_majority, entries_to_keep=lambda plan: plan.committed_index),
+        replacing(lost_majority, entries_to_keep=lambda plan: plan.committed_index),
         situations.majority_lost_beside_a_witness, 0, "recover_keeps_what_survived",
     ),
     "recover names the end": Bug(
         "`recover` names the newest entry that is known to be committed",
-        _in(lost_majority, committed_index=lambda log, _others: log.last_index),
+        replacing(lost_majority, committed_index=lambda log, _others: log.last_index),
         situations.deposed_leader_survives, 0, "the_named_moment_is_true",
     ),
     "recover names a late time": Bug(
         "every write that was acknowledged before the time that `recover` names is there",
-        _in(lost_majority, safe_time_ms=lambda time_ms, _surveys: time_ms + CLOCK_ERROR_MS_MAX),
+        replacing(lost_majority, safe_time_ms=lambda time_ms, _: time_ms + CLOCK_ERROR_MS_MAX),
         situations.deposed_leader_survives, 0, "the_named_moment_is_true",
     ),
     "recover writes": Bug(
         "without a token, `recover` changes nothing",
-        _in(survey, ScratchDisk=lambda disk: disk),
+        replacing(survey, ScratchDisk=lambda disk: disk),
         situations.majority_lost_beside_a_witness, 0, "recover_first_changes_nothing",
     ),
     "no jump": Bug(
         "revisions jump beyond all that the old cluster issued",
-        _in(new_cluster, first_revision=lambda store, _time_ms: store.revision),
+        replacing(new_cluster, first_revision=lambda store, _time_ms: store.revision),
         _RECOVER, 1, "fencing_tokens_rise",
     ),
     "fixed jump": Bug(
         "the jump also clears an earlier restore of the same backup",
-        _in(new_cluster, first_revision=lambda store, _time_ms: store.revision + 2**32),
+        replacing(new_cluster, first_revision=lambda store, _time_ms: store.revision + 2**32),
         _RESTORE, 0, "fencing_tokens_rise",
     ),
     "jump too far": Bug(
         "revisions stay below 2^53",
-        _in(new_cluster, first_revision=lambda _store, time_ms: time_ms * 1_000_000),
+        replacing(new_cluster, first_revision=lambda _store, time_ms: time_ms * 1_000_000),
         _RECOVER, 0, "fencing_tokens_rise",
     ),
     "session ids again": Bug(
         "session ids jump as revisions do",
-        _in(KvStore, begin_again=_keep_last_session_id),
+        replacing(KvStore, begin_again=_keep_last_session_id),
         _RESTORE, 0, "session_ids_rise",
     ),
     "sessions kept": Bug(
         "a new cluster drops the sessions",
-        _in(KvStore, begin_again=_keep_sessions),
+        replacing(KvStore, begin_again=_keep_sessions),
         _RECOVER, 0, "old_sessions_are_gone",
     ),
     "old cluster id": Bug(
@@ -443,52 +445,52 @@ BUGS = {
     ),
     "watches go on": Bug(
         "a watch from before the jump ends as compacted",
-        _in(KvStore, begin_again=_keep_history_open),
+        replacing(KvStore, begin_again=_keep_history_open),
         _RECOVER, 0, "old_watches_end",
     ),
     "users dropped": Bug(
         "users come back as they were",
-        _in(KvStore, begin_again=_forget_users),
+        replacing(KvStore, begin_again=_forget_users),
         _RESTORE, 0, "a_new_cluster_has_the_restored_state",
     ),
     "restore whole entries": Bug(
         "a restore to a revision may stop within an entry",
-        _in(KvStore, commands_up_to=_only_whole_entries),
+        replacing(KvStore, commands_up_to=_only_whole_entries),
         _RESTORE, 1, "a_restore_gives_the_state_of_its_moment",
     ),
     "deadlines postponed": Bug(
         "keys whose deadline has passed are gone after a restore",
-        _in(restore, settle_deadlines=lambda *state, **_: _SETTLE(*state, keeps_ttls=True)),
+        replacing(restore, settle_deadlines=lambda *state, **_: _SETTLE(*state, keeps_ttls=True)),
         _RESTORE, 0, "a_new_cluster_has_the_restored_state",
     ),
     "deadlines kept": Bug(
         "on request, a restore gives keys the time that they had left",
-        _in(restore, settle_deadlines=lambda *state, **_: _SETTLE(*state, keeps_ttls=False)),
+        replacing(restore, settle_deadlines=lambda *state, **_: _SETTLE(*state, keeps_ttls=False)),
         _RESTORE, 0, "a_new_cluster_has_the_restored_state",
     ),
     "archive uncommitted": Bug(
         "backups and archives hold only what is applied",
-        _in(Backups, _read_log=_read_to_the_end),
+        replacing(Backups, _read_log=_read_to_the_end),
         _RESTORE, 1, "archives_hold_only_committed_entries",
     ),
     "backup behind": Bug(
         "a backup waits until the node has applied all that was committed",
-        _in(Backups, __init__=_without_catching_up),
+        replacing(Backups, __init__=_without_catching_up),
         _RESTORE, 83, "a_backup_has_all_that_was_committed",
     ),
     "follow any cluster": Bug(
         "`backup follow` refuses another cluster",
-        _in(ArchiveWriter, expect_cluster=_accept_any_cluster),
+        replacing(ArchiveWriter, expect_cluster=_accept_any_cluster),
         _RESTORE, 0, "follow_refuses_another_cluster",
     ),
     "follow pins the log": Bug(
         "a `backup follow` that is behind does not stop compaction",
-        _in(compactor, PINNED_SHARE=10**9),
+        replacing(compactor, PINNED_SHARE=10**9),
         _RESTORE, 0, "follow_does_not_stop_compaction",
     ),
     "follow hides a gap": Bug(
         "a `backup follow` that was overtaken says which span is missing",
-        _in(follow.Follower, _start_again=_hide_gap),
+        replacing(follow.Follower, _start_again=_hide_gap),
         _RESTORE, 0, "follow_names_every_gap",
     ),
 }  # fmt: skip
