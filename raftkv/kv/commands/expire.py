@@ -154,7 +154,7 @@ def _deadline_of(entry: Entry | None) -> int:
 
 def ttl(keyspace: Keyspace, command: Command) -> object:
     """Execute TTL. Operands: key."""
-    deadline_ms = _deadline_of(keyspace.find(command[1]))
+    deadline_ms = _deadline_of(keyspace.inspect(command[1]))
     if deadline_ms < 0:
         return deadline_ms
     # Redis rounds to the nearest second.
@@ -163,7 +163,7 @@ def ttl(keyspace: Keyspace, command: Command) -> object:
 
 def pttl(keyspace: Keyspace, command: Command) -> object:
     """Execute PTTL. Operands: key."""
-    deadline_ms = _deadline_of(keyspace.find(command[1]))
+    deadline_ms = _deadline_of(keyspace.inspect(command[1]))
     if deadline_ms < 0:
         return deadline_ms
     return deadline_ms - keyspace.log_time_ms
@@ -171,7 +171,7 @@ def pttl(keyspace: Keyspace, command: Command) -> object:
 
 def expiretime(keyspace: Keyspace, command: Command) -> object:
     """Execute EXPIRETIME. Operands: key."""
-    deadline_ms = _deadline_of(keyspace.find(command[1]))
+    deadline_ms = _deadline_of(keyspace.inspect(command[1]))
     if deadline_ms < 0:
         return deadline_ms
     return (deadline_ms + 500) // 1000
@@ -179,7 +179,7 @@ def expiretime(keyspace: Keyspace, command: Command) -> object:
 
 def pexpiretime(keyspace: Keyspace, command: Command) -> object:
     """Execute PEXPIRETIME. Operands: key."""
-    return _deadline_of(keyspace.find(command[1]))
+    return _deadline_of(keyspace.inspect(command[1]))
 
 
 HANDLERS: Final[dict[Opcode, Handler]] = {

@@ -115,7 +115,7 @@ def exists(keyspace: Keyspace, command: Command) -> object:
 
 def type_of(keyspace: Keyspace, command: Command) -> object:
     """Execute TYPE. Operands: key."""
-    entry = keyspace.find(command[1])
+    entry = keyspace.inspect(command[1])
     return "none" if entry is None else type_name(entry[VALUE])
 
 
@@ -203,7 +203,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     if rules.of_database(first) != rules.of_database(second):
         raise CommandError(OTHER_CACHE_RULES)
     names = [stored_keys(keyspace, one) for one in databases]
-    live = [[key for key in keys if keyspace.find(key) is not None] for keys in names]
+    live = [[key for key in keys if keyspace.inspect(key) is not None] for keys in names]
     if sum(map(len, live)) > SWAPPED_MAX:
         raise CommandError(TOO_MANY_TO_SWAP)
     if keyspace.cluster_version >= cluster_version.DATABASE_ISOLATION and 0 in databases:
@@ -213,7 +213,7 @@ def swap(keyspace: Keyspace, command: Command) -> object:
     moved = []
     for keys, database in zip(live, (second, first), strict=True):
         for key in sorted(keys):
-            entry = keyspace.find(key)
+            entry = keyspace.inspect(key)
             assert entry is not None
             lease_id = keyspace.lease_of(key)
             move = Move(prefix_of(database) + bare(key))
@@ -287,7 +287,7 @@ def copy(keyspace: Keyspace, command: Command) -> object:
 def _move(keyspace: Keyspace, source: bytes, target: bytes) -> None:
     """Move the value, deadline and lease of `source`, which must exist, to `target`."""
     keyspace.find_for_write(target)
-    entry = keyspace.find(source)
+    entry = keyspace.inspect(source)
     if entry is None:
         raise AssertionError("the source key of a move no longer exists")
     revision = keyspace.revision + 1
@@ -318,7 +318,7 @@ def parse_object(arguments: list[bytes], limits: Limits) -> Command:
 
 def object_encoding(keyspace: Keyspace, command: Command) -> object:
     """Execute OBJECT ENCODING. Operands: key."""
-    entry = keyspace.find(command[1])
+    entry = keyspace.inspect(command[1])
     if entry is None:
         return None
     value = entry[VALUE]
@@ -331,7 +331,7 @@ def object_encoding(keyspace: Keyspace, command: Command) -> object:
 
 def object_freq(keyspace: Keyspace, command: Command) -> object:
     """Execute OBJECT FREQ. Operands: key."""
-    if keyspace.find(command[1]) is None:
+    if keyspace.inspect(command[1]) is None:
         return None
     raise CommandError(NO_FREQUENCY)
 
@@ -342,7 +342,7 @@ def object_idletime(keyspace: Keyspace, command: Command) -> object:
     Access times are not tracked. Returning 0 keeps cleanup tools from deleting keys that are in
     use.
     """
-    if keyspace.find(command[1]) is None:
+    if keyspace.inspect(command[1]) is None:
         return None
     if keyspace.cluster_version < cluster_version.NUMERIC_IDLETIME:
         # Older members return this error, and results are part of the state hash.
@@ -352,7 +352,7 @@ def object_idletime(keyspace: Keyspace, command: Command) -> object:
 
 def object_refcount(keyspace: Keyspace, command: Command) -> object:
     """Execute OBJECT REFCOUNT. Operands: key."""
-    return None if keyspace.find(command[1]) is None else 1
+    return None if keyspace.inspect(command[1]) is None else 1
 
 
 def object_help(_keyspace: Keyspace, _command: Command) -> object:
@@ -393,7 +393,7 @@ def _unknown_subcommand(arguments: list[bytes]) -> CommandError:
 def memory_usage(keyspace: Keyspace, command: Command) -> object:
     """Execute MEMORY USAGE. Operands: key."""
     key = command[1]
-    entry = keyspace.find(key)
+    entry = keyspace.inspect(key)
     return None if entry is None else bytes_of(key, entry[VALUE], entry[DEADLINE])
 
 

@@ -173,6 +173,11 @@ class TestReads:
             [b"c:1"],
         )
 
+    @pytest.mark.parametrize("name", ["TYPE", "PTTL", "MEMORY USAGE", "OBJECT ENCODING"])
+    def test_inspecting_a_key_is_no_use(self, leader, reads, name):
+        leader.store.execute(command(*name.split(), "c:1"))
+        assert (reads.hits, reads.names) == ({b"c:": 0}, {})
+
     def test_dry_runs_and_the_reads_of_other_nodes_do_not_count(self, leader, reads):
         leader.take(command("GET", "c:1"))
         assert reads.hits == {b"c:": 0}
