@@ -19,6 +19,10 @@ READ_KEYS_INTERVAL_MS: Final = 50
 USAGE_INTERVAL_MS: Final = 500
 # Limit: names in one frame, so that they cannot crowd out the log on a slow link.
 _READ_KEYS_BYTES_MAX: Final = 128 * 1024
+# Writes are paused after so many stale evictions: at most this often, and for at most this long.
+_STALE_COUNT_MAX: Final = 3
+_PAUSE_INTERVAL_MS: Final = 500
+_PAUSE_MS_MAX: Final = 1000
 
 
 class CacheManager:
@@ -39,7 +43,7 @@ class CacheManager:
         self._evictor: Evictor | None = None
         self._garbage: list[dict[bytes, int]] = []
         self._usage = frames.Usage(0, {})
-        self._send_ms = 0
+        self._send_ms = self._pause_ms = 0
 
     def turn(self, now_ms: int) -> None:
         """Call after each turn that changed the store, and after every turn while `is_active`."""
@@ -73,7 +77,7 @@ class CacheManager:
             self._evictor = Evictor(store, CacheIndex(store, self._garbage), self._writes.propose)
         if self._reads.names:
             self._evictor.index.touch(self._reads.take_names())
-        if self._evictor.turn(now_ms):
+        if not self._pauses_writes(self._evictor, now_ms) and self._evictor.turn(now_ms):
             context.wake()
         if now_ms >= self._send_ms:
             self._send_ms = now_ms + USAGE_INTERVAL_MS
@@ -83,10 +87,27 @@ class CacheManager:
                 if member.id != context.config.node.id:
                     context.network.send(member.id, PEER_CACHES, body)
 
+    def _pauses_writes(self, evictor: Evictor, now_ms: int) -> bool:
+        """Hold new writes back until the log is applied, if victims keep surviving.
+
+        A key that always has a write in flight can only be evicted at such a moment.
+        """
+        queue = self._writes.headroom
+        if queue.is_paused:
+            is_applied = self._core.log.last_index == self._context.store.applied_index
+            if (is_applied and not self._writes.batches.has_new) or now_ms >= self._pause_ms:
+                queue.is_paused, self._pause_ms = False, now_ms + _PAUSE_INTERVAL_MS
+        elif evictor.stale_count >= _STALE_COUNT_MAX and now_ms >= self._pause_ms:
+            evictor.stale_count = 0
+            queue.is_paused, self._pause_ms = True, now_ms + _PAUSE_MS_MAX
+            self._context.wake()
+        return queue.is_paused
+
     def _stop_leading(self) -> None:
         if self._evictor is not None:
             self._evictor.index.close()
             self._evictor = None
+            self._writes.headroom.is_paused = False
 
     def _send_read_keys(self) -> None:
         keys, leader = [*self._reads.take_names()], self._core.serving_leader_id

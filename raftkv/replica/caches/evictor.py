@@ -59,6 +59,7 @@ class Evictor:
 
     Attributes:
         other_bytes: Size of the keys that cannot be evicted; None until the first scan has ended.
+        stale_count: Evictions of which a victim survived; the owner resets it.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class Evictor:
     ) -> None:
         self.index = index
         self.other_bytes: int | None = None
+        self.stale_count = 0
         self._store = store
         self._propose = propose
         self._in_flight: list[_Proposal] = []
@@ -86,11 +88,11 @@ class Evictor:
                 used_bytes -= proposal.size
         used = {cache: order.used_bytes for cache, order in index.orders.items()}
         other_bytes = max(0, used_bytes - sum(used.values()))
+        caches, maxmemory = store.caches, store.dataset_bytes_max or UNLIMITED
         if not index.is_scanning:
-            self.other_bytes = other_bytes
+            self.other_bytes, index.room_bytes = other_bytes, max(0, maxmemory - other_bytes)
         if now_ms < self._retry_ms:
             return index.is_scanning
-        caches, maxmemory = store.caches, store.dataset_bytes_max or UNLIMITED
         if not index.is_scanning and (other_bytes > maxmemory) != caches.is_full:
             self._propose_full(is_full=not caches.is_full)
         budgets = caches.rules.sizes
@@ -108,6 +110,7 @@ class Evictor:
             if proposal.outcome not in (None, len(proposal.keys)):
                 # The victims that survived must be counted again.
                 self.index.count(dict.fromkeys(proposal.keys))
+                self.stale_count += isinstance(proposal.outcome, int)
             if isinstance(proposal.outcome, Failure):
                 self._retry_ms = now_ms + _RETRY_MS
         self._in_flight = [one for one in self._in_flight if one.outcome is None]

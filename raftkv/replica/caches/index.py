@@ -12,6 +12,7 @@ from typing import Final
 
 from raftkv.kv.state.buckets import BUCKET_COUNT
 from raftkv.kv.state.caches import CacheRules
+from raftkv.kv.state.memory_accounting import UNLIMITED
 from raftkv.kv.store import KvStore
 from raftkv.replica.caches.lru import LruOrder
 
@@ -26,11 +27,13 @@ class CacheIndex:
 
     Attributes:
         orders: The keys of each cache.
+        room_bytes: What `maxmemory` leaves for all caches; the evictor sets it.
     """
 
     def __init__(self, store: KvStore, garbage: list[dict[bytes, int]]) -> None:
         """Follow a store until `close`; dicts that are no longer needed are added to `garbage`."""
         self.orders: dict[bytes, LruOrder] = {}
+        self.room_bytes = UNLIMITED
         self._store = store
         self._garbage = garbage
         self._changes = store.follow_changes()
@@ -75,7 +78,7 @@ class CacheIndex:
             if (cache := cache_of(key)) is not None:
                 size = evictable_bytes(key) if known is None else known
                 orders[cache].put(key, size)
-                if size > sizes[cache]:
+                if size > sizes[cache] or size > self.room_bytes:
                     # It can never stay, so it must not displace the others first.
                     orders[cache].expedite(key)
 

@@ -48,14 +48,15 @@ class HeadroomQueue:
     """Passes requests to `Batches` while their growth fits.
 
     Attributes:
-        is_enabled: This node leads, and the dataset has headroom. Otherwise nothing waits here.
+        is_enabled: This node leads, and has headroom or is paused. Otherwise nothing waits here.
+        is_paused: All requests wait, so that the next victims are up to date; set before `turn`.
         is_full: So much is waiting that the server should stop reading.
     """
 
     def __init__(
         self, config: Config, core: RaftCore, batches: Batches, wake: Callable[[], None]
     ) -> None:
-        self.is_enabled = self.is_full = False
+        self.is_enabled = self.is_paused = self.is_full = False
         self._core = core
         self._batches = batches
         self._wake = wake
@@ -73,7 +74,9 @@ class HeadroomQueue:
     def add(self, run: Run) -> None:
         """Pass a request on, or make it wait."""
         growth = growth_of(run[1])
-        if not growth:
+        if self.is_paused:
+            fits = False
+        elif not growth:
             fits = True
         elif growth <= _SMALL_BYTES:
             fits = self._room > -_RESERVED_BYTES
@@ -90,7 +93,8 @@ class HeadroomQueue:
     def turn(self, store: KvStore, now_ms: int) -> None:
         """Pass on what fits now."""
         batches, unapplied, waiting = self._batches, self._unapplied, self._waiting
-        if not (self._core.serves and store.dataset_bytes_max and store.caches.headroom_bytes):
+        has_headroom = store.dataset_bytes_max and store.caches.headroom_bytes
+        if not (self._core.serves and (has_headroom or self.is_paused)):
             if self.is_enabled:
                 self.disable()
             return
@@ -103,6 +107,7 @@ class HeadroomQueue:
         self._room -= self._unlogged_bytes + sum(growth for _, growth in unapplied)
         while (
             waiting
+            and not self.is_paused
             and self._room > 0
             and self._unlogged_bytes + batches.in_flight.uncommitted_bytes < self._bytes_max
         ):

@@ -54,6 +54,26 @@ def test_a_value_larger_than_the_headroom_gets_no_other_write_refused(cluster):
     assert {*refusing} == {False}
 
 
+@pytest.mark.parametrize("maxmemory", [b"0", b"200000"])
+def test_a_key_that_always_has_a_write_in_flight_is_evicted(cluster, maxmemory):
+    replica = leader_of(cluster).replica
+    propose = replica.writes.propose
+    limit = (int(Opcode.CONFIGURE), 1, b"maxmemory", maxmemory)
+    call(cluster, propose, [limit, (int(Opcode.CACHE_ADD), 0, b"c", 1024)])
+
+    class Writer:
+        count = 0
+
+        def resolve(self, _results):
+            self.count += 1
+            propose([(SET, b"c", bytes(2000))], self)
+
+    writer = Writer()
+    writer.resolve(None)
+    cluster.run_until(lambda: writer.count > 30)
+    assert replica.store.caches.evicted_total
+
+
 def test_a_flood_of_other_data_is_refused(cluster):
     answers = flood(cluster, prefix=b"job")
     cluster.run(1000)

@@ -72,8 +72,9 @@ def test_the_least_recently_used_keys_go():
     assert leader.evictor.other_bytes == 30_000
 
 
-def test_a_value_larger_than_the_cache_displaces_nothing():
-    leader = Leader(*sets(b"c", range(10)))
+@pytest.mark.parametrize("limits", [(), ((ADD, 0, b"c", 1 << 20), (LIMIT, 15_000))])
+def test_a_value_that_cannot_fit_displaces_nothing(limits):
+    leader = Leader(*limits, *sets(b"c", range(10)))
     leader.write(*sets(b"c", [99], size=20_000))
     assert leader.numbers() == [*range(10)]
 
