@@ -200,7 +200,7 @@ class Scan(NamedTuple):
     ) -> Iterator[WholeKey]:
         client, before = self.clients(database), len(leased.left_out)
         names = [name for name in dict.fromkeys(names) if not name.startswith(_STAGED)]
-        for batch in read_keys(client, names, report.left_out):
+        for batch in read_keys(client, names, report.left_out, report.warn):
             skipped = leased.find_leased(client, (one.key for one in batch))
             yield from (one._replace(database=database) for one in batch if one.key not in skipped)
         report.leased += len(leased.left_out) - before

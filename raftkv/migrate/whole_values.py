@@ -2,12 +2,14 @@
 
 A value comes from a single reply, or from pages between which its revision stayed the same. Large
 values are tried in pages first, which delay other clients less. Only a value that keeps changing
-and does not fit into a reply cannot be read.
+and does not fit into a reply cannot be read. A user who is denied both ways gets a value on which
+two passes agree, and a warning.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -26,9 +28,11 @@ from raftkv.migrate.redis_records import LeftOut
 from raftkv.migrate.streams import stream_of, stream_pages
 
 KEEPS_CHANGING: Final = (
-    "it keeps changing (or KV REVISIONS is denied), and cannot be read in one reply; stop its "
-    "writers, or export as a user who may take backups"
+    "it keeps changing, and cannot be read in one reply; stop its writers, or use --consistency "
+    "store"
 )
+_UNPROVEN: Final = "without KV REVISIONS, a large value that changes may mix several moments"
+_NO_DEADLINES: Final = "this user may not run HPEXPIRETIME: deadlines of hash fields may be missing"
 # Estimated size limit for one batch of small keys.
 _BATCH_BYTES: Final = 4 * 1024 * 1024
 # The same for one page of a large key.
@@ -71,10 +75,11 @@ class WholeKey(NamedTuple):
 
 # The keys that have been read; None for one that no longer exists.
 _Found = dict[bytes, WholeKey | None]
+_Warn = Callable[[str], None]
 
 
 def read_keys(
-    client: Client[bytes], keys: Sequence[bytes], left_out: LeftOut
+    client: Client[bytes], keys: Sequence[bytes], left_out: LeftOut, warn: _Warn
 ) -> Iterator[list[WholeKey]]:
     """Yield the keys that still exist in batches; add those that cannot be read to `left_out`."""
     batches: list[dict[bytes, str]] = [{}]
@@ -90,11 +95,11 @@ def read_keys(
         batches[-1][key] = kind
         weight += key_weight
     for batch in batches:
-        found = _read_whole(client, batch, _DUMP_BYTES_SAFE)
+        found = _read_whole(client, batch, warn, _DUMP_BYTES_SAFE)
         single += (key for key in batch if key not in found)
         yield [one for key in batch if (one := found.get(key))]
     for key in single:
-        if not (found := _read_one(client, key)):
+        if not (found := _read_one(client, key, warn)):
             left_out.add(key, KEEPS_CHANGING)
         yield [one for one in found.values() if one]
 
@@ -120,7 +125,7 @@ def _sizes(client: Client[bytes], keys: Sequence[bytes]) -> Iterator[tuple[bytes
         yield key, kind, size, weight if isinstance(weight, int) else size * _ELEMENT_BYTES
 
 
-def _read_one(client: Client[bytes], key: bytes) -> _Found:
+def _read_one(client: Client[bytes], key: bytes, warn: _Warn) -> _Found:
     for _ in range(_TRIES):
         if not (sizes := list(_sizes(client, [key]))):
             return {key: None}
@@ -128,8 +133,28 @@ def _read_one(client: Client[bytes], key: bytes) -> _Found:
         count = min(PART_ELEMENTS, 1 + _PAGE_BYTES * size // max(weight, 1))
         # The client would repeat a request that cost it the connection until its deadline.
         node = client.node(client.leader) if client.leader else client
-        if found := _read_in_pages(node, key, kind, count) or _read_whole(node, {key: kind}):
+        ways: list[Callable[[], _Found]] = [
+            partial(_read_in_pages, node, key, kind, count, warn),
+            partial(_read_whole, node, {key: kind}, warn),
+        ]
+        if _revision(client, key) is None:
+            ways.reverse()
+        if found := _first_permitted(ways):
             return found
+    return {}
+
+
+def _first_permitted(ways: Sequence[Callable[[], _Found]]) -> _Found:
+    """Return the first result; raise NOPERM only if every way is denied."""
+    denials = 0
+    for way in ways:
+        try:
+            if found := way():
+                return found
+        except CommandError as error:
+            denials += 1
+            if error.code != "NOPERM" or denials == len(ways):
+                raise
     return {}
 
 
@@ -152,8 +177,9 @@ def _is_unavailable(error: RaftKvError) -> bool:
 
 
 def _read_whole(
-    client: Client[bytes], kinds: dict[bytes, str], dump_bytes_max: int = _DUMP_BYTES_MAX
-) -> _Found:
+    client: Client[bytes], kinds: dict[bytes, str], warn: _Warn,
+    dump_bytes_max: int = _DUMP_BYTES_MAX,
+) -> _Found:  # fmt: skip
     """Read each key with one command; omit those that are too large or have changed their type."""
     if not kinds:
         return {}
@@ -163,13 +189,12 @@ def _read_whole(
         pipeline.pexpiretime(key).command(*before, key, *after).pexpiretime(key)
     replies = iter(pipeline.execute(raise_first=False))
     found: _Found = {}
-    hashes: dict[bytes, str] = {}
+    hashes: dict[bytes, tuple[list[bytes], int]] = {}
     for key, kind in kinds.items():
         deadline, reply, later = next(replies), next(replies), next(replies)
         errors = [one for one in (deadline, reply, later) if isinstance(one, RaftKvError)]
         for error in errors:
-            is_optional = kind == "dump" and _is_unavailable(error)
-            if not (is_optional or _is_replaced(error) or _is_too_large(error)):
+            if not (_is_replaced(error) or _is_too_large(error)):
                 raise error
         # A slow pipeline takes turns with writes. They may move a deadline all the time, but
         # whether the value has one must be certain.
@@ -181,10 +206,33 @@ def _read_whole(
             # Only DUMP has both fields and their deadlines. HGETALL has shown whether it fits.
             size = sum(map(len, chain(reply, reply.values()))) + len(reply) * _DUMP_FIELD_BYTES
             if size <= dump_bytes_max:
-                hashes[key] = "dump"
+                hashes[key] = [*chain.from_iterable(reply.items())], max(deadline, 0)
         elif kind != "dump" or reply[0] in (HASH, EXPIRING_HASH):
             found[key] = WholeKey(key, _value_of(kind, reply), max(deadline, 0))
-    return found | _read_whole(client, hashes)
+    return found | _read_hashes(client, hashes, warn)
+
+
+def _read_hashes(
+    client: Client[bytes], hashes: dict[bytes, tuple[list[bytes], int]], warn: _Warn
+) -> _Found:
+    """Dump hashes; without DUMP, add the field deadlines to their items and key deadline."""
+    try:
+        return _read_whole(client, dict.fromkeys(hashes, "dump"), warn)
+    except CommandError as error:
+        if not _is_unavailable(error):
+            raise
+    found: _Found = {}
+    try:
+        timed = _with_deadlines(client, {key: items for key, (items, _) in hashes.items()}, warn)
+    except RaftKvError as error:
+        if _is_replaced(error) or _is_too_large(error):
+            return {}
+        raise
+    for key, (items, deadline) in hashes.items():
+        # A field that has gone meanwhile may have had a deadline.
+        if 2 * len(timed[key]) == len(items):
+            found[key] = WholeKey(key, _value_of("hash", timed[key]), deadline)
+    return found
 
 
 def _value_of(kind: str, reply: Any) -> Value:
@@ -195,9 +243,8 @@ def _value_of(kind: str, reply: Any) -> Value:
         case "set":
             return Set.empty().extended(list(dict.fromkeys(reply)))
         case "zset":
-            return SortedSet.empty().extended(
-                [item for member, score in reply for item in (member, float(score))]
-            )
+            ranked = sorted((float(score), member) for member, score in dict(reply).items())
+            return SortedSet.empty().extended([item for pair in ranked for item in pair[::-1]])
         case "stream":
             return stream_of(reply)
         case "hash":
@@ -220,13 +267,13 @@ def _hash_of(items: list[Any]) -> Value:
 # ------------------------------------------------------------ in pages
 
 
-def _read_in_pages(client: Client[bytes], key: bytes, kind: str, most: int) -> _Found:
+def _read_in_pages(client: Client[bytes], key: bytes, kind: str, most: int, warn: _Warn) -> _Found:
     """Read a collection in pages of `most` elements, or fewer if need be, unless it changes."""
     if kind == "string":
         return {}
     for count in (most, 1 + most // 32, 1):
         try:
-            return _read_unchanged(client, key, kind, count)
+            return _read_unchanged(client, key, kind, count, warn)
         except RaftKvError as error:
             if _is_replaced(error):
                 break
@@ -235,23 +282,23 @@ def _read_in_pages(client: Client[bytes], key: bytes, kind: str, most: int) -> _
     return {}
 
 
-def _read_unchanged(client: Client[bytes], key: bytes, kind: str, count: int) -> _Found:
+def _read_unchanged(
+    client: Client[bytes], key: bytes, kind: str, count: int, warn: _Warn
+) -> _Found:
     revision = _revision(client, key)
-    if revision is None and kind != "hash":
-        return {}
     deadline = client.pexpiretime(key)
     if revision == 0 or deadline == _GONE:
         return {key: None}
     elements: list[Any] = []
-    for page in _pages(client, key, kind, count):
+    for page in _pages(client, key, kind, count, warn):
         if revision is not None and _revision(client, key) != revision:
             return {}
         elements += page
     if revision is None:
-        # For a user who may run neither KV REVISIONS nor DUMP, two passes have to agree.
-        again = [*chain.from_iterable(_pages(client, key, kind, count))]
+        again = [*chain.from_iterable(_pages(client, key, kind, count, warn))]
         if (again, client.pexpiretime(key)) != (elements, deadline):
             return {}
+        warn(_UNPROVEN)
     elif _revision(client, key) != revision:
         return {}
     if not elements:
@@ -269,36 +316,57 @@ def _revision(client: Client[bytes], key: bytes) -> int | None:
         return None
 
 
-def _pages(client: Client[bytes], key: bytes, kind: str, count: int) -> Iterator[list[Any]]:
+def _pages(
+    client: Client[bytes], key: bytes, kind: str, count: int, warn: _Warn
+) -> Iterator[list[Any]]:
     position = 0
     if kind == "stream":
         yield from stream_pages(client, key, count)
-    elif kind in ("list", "zset"):
+    elif kind == "list" or (kind == "zset" and _may_run(client, "ZRANGE", key, 1, 0)):
         (name,), (_, _, *options) = _WHOLE[kind]
         while page := client.execute(name, key, position, position + count - 1, *options):
             yield page
             position += count
-    elif kind == "hash" and count == 1:
+    elif kind == "hash" and count == 1 and _may_run(client, "HGET", key, ""):
         # HSCAN may return many more fields than it is asked for.
         for field in client.execute("HKEYS", key):
-            yield _with_deadlines(client, key, [field, client.execute("HGET", key, field)])
+            page = [field, client.execute("HGET", key, field)]
+            yield _with_deadlines(client, {key: page}, warn)[key]
     else:
-        name = "HSCAN" if kind == "hash" else "SSCAN"
+        name = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}[kind]
         while True:
             position, page = client.execute(name, key, position, "COUNT", count)
-            yield _with_deadlines(client, key, page) if kind == "hash" and page else page
+            if kind == "zset":
+                page = [*zip(page[::2], page[1::2], strict=True)]
+            elif kind == "hash" and page:
+                page = _with_deadlines(client, {key: page}, warn)[key]
+            yield page
             if not int(position):
                 return
 
 
-def _with_deadlines(client: Client[bytes], key: bytes, page: list[bytes]) -> list[Any]:
-    fields = page[::2]
-    try:
-        times = client.execute("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)
-    except CommandError as error:
-        # An older server has no field deadlines.
-        if "unknown command" not in str(error):
-            raise
-        times = [0] * len(fields)
-    triples = zip(fields, page[1::2], times, strict=True)
-    return [(field, value, max(ms, 0)) for field, value, ms in triples if ms != _GONE]
+def _may_run(client: Client[bytes], *command: str | bytes | int) -> bool:
+    (reply,) = client.pipeline().command(*command).execute(raise_first=False)
+    return not (isinstance(reply, CommandError) and reply.code == "NOPERM")
+
+
+def _with_deadlines(
+    client: Client[bytes], hashes: dict[bytes, list[bytes]], warn: _Warn
+) -> dict[bytes, list[Any]]:
+    """Turn fields and values into triples with their deadlines; omit the fields that are gone."""
+    pipeline = client.pipeline()
+    for key, items in hashes.items():
+        pipeline.command("HPEXPIRETIME", key, "FIELDS", len(items) // 2, *items[::2])
+    replies = pipeline.execute(raise_first=False)
+    timed = {}
+    for (key, items), times in zip(hashes.items(), replies, strict=True):
+        if isinstance(times, RaftKvError):
+            # A server without the command has no field deadlines.
+            if not _is_unavailable(times):
+                raise times
+            if str(times).startswith("NOPERM"):
+                warn(_NO_DEADLINES)
+            times = [0] * (len(items) // 2)
+        triples = zip(items[::2], items[1::2], times, strict=True)
+        timed[key] = [(field, value, max(ms, 0)) for field, value, ms in triples if ms != _GONE]
+    return timed

@@ -30,10 +30,13 @@ pytestmark = pytest.mark.slow
 LIMITS = ("limits.value_bytes_max=1000000", "limits.output_buffer_bytes_max=2000000")
 cluster = shared_cluster(*PATIENT, *LIMITS, upgraded=True)
 
+KEY_COMMANDS = "+scan +type +exists +pexpiretime +select +hlen +scard +zcard"
 USERS = {
     "backup": "+raft|backup +acl|list +raft|members",
     "reader": "+@read +select +function|list",
     "narrow": "+@read +select +function|list -dump -kv|revisions",
+    "pages": f"{KEY_COMMANDS} +hscan +sscan +zscan",
+    "hashes": f"{KEY_COMMANDS} +hgetall +hpexpiretime",
 }
 SERVERS = {
     "redis-7.0": lambda: require_tool("redis-server"),
@@ -263,6 +266,42 @@ def test_every_type_is_whole_if_it_changes_after_every_page(client, run, between
         assert window == [*range(window[0], window[0] + size)]
     deadlines = values_in(text, "fields_expire_at_ms")["hash"]
     assert deadlines == [[field, LATER_MS + int(field)] for field in fields]
+
+
+def test_a_hash_that_alternates_is_whole_without_revisions(client, run, monkeypatch):
+    real = whole_values._pages
+
+    def pages(*arguments):
+        for number, page in enumerate(real(*arguments)):
+            client.hset("hash", dict.fromkeys(range(2500), number + 1))
+            yield page
+        client.hset("hash", dict.fromkeys(range(2500), 0))
+
+    client.hset("hash", dict.fromkeys(range(2500), 0))
+    monkeypatch.setattr(whole_values, "_pages", pages)
+    assert len(set(dict(values_in(run("export", user="narrow").stdout)["hash"]).values())) == 1
+
+
+def test_a_user_who_may_only_scan_collections_is_served_and_warned(client, run):
+    client.hset("hash", dict.fromkeys(range(1100), "v"))
+    client.execute("SADD", "set", *range(1100))
+    client.execute("ZADD", "zset", *range(2200))
+    result = run("export", user="pages")
+    found = values_in(result.stdout)
+    for key, elements in values_in(run("export").stdout).items():
+        assert sorted(found[key]) == sorted(elements)
+    assert "may not run HPEXPIRETIME" in result.stderr
+    assert "may mix" in result.stderr
+
+
+def test_hashes_with_few_fields_need_neither_dump_nor_hscan(client, run):
+    client.hset("short", {"f": "v", "g": "v"})
+    client.hset("long", {"f": "v" * 600_000})
+    client.execute("HPEXPIREAT", "short", LATER_MS, "FIELDS", 1, "f")
+    lines = run("export", user="hashes").stdout.splitlines()
+    assert sorted(lines) == sorted(run("export").stdout.splitlines())
+    client.execute("SADD", "set", *range(1100))
+    assert "NOPERM" in run("export", user="hashes", code=1).stderr
 
 
 def test_a_group_that_reads_meanwhile_agrees_with_its_pending_entries(client, run, between_pages):
