@@ -24,6 +24,7 @@ from raftkv.migrate.jsonl import (
     line_of,
     replay_commands,
 )
+from raftkv.migrate.library_globals import top_level_globals
 from raftkv.migrate.streams import commands_of, has_pending_after_end
 from raftkv.migrate.whole_values import WholeKey
 from raftkv.seams import DataKeys
@@ -71,6 +72,7 @@ class TextWriter:
         self._report.keys += 1
 
     def finish(self, libraries: dict[bytes, bytes]) -> None:
+        self._report.libraries = len(libraries)
         for name, code in sorted(libraries.items()):
             self._put(Part(name, "library", [code]))
 
@@ -186,7 +188,21 @@ class RdbWriter:
         self._report.left_out.add(one.key, "the deadlines of hash fields, which will never expire")
         return _PLAIN, write_plain_hash(value)
 
+    def _loadable(self, libraries: dict[bytes, bytes]) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the libraries that the server accepts, and report the others."""
+        offered = {b"redis", b"server"} if self._server == "valkey" else {b"redis"}
+        for name, code in libraries.items():
+            if missing := top_level_globals(code) - offered:
+                self._report.left_out.refused.append(
+                    f"function library {name.decode()}: the server would refuse the whole file, "
+                    f"because it uses {min(missing).decode()} outside of its functions"
+                )
+            else:
+                yield name, code
+
     def finish(self, libraries: dict[bytes, bytes]) -> None:
+        libraries = dict(self._loadable(libraries))
+        self._report.libraries = len(libraries)
         version = max(self._version, _WITH_STREAMS if libraries else _PLAIN)
         self._report.rdb_version = version
         head = [(b"VALKEY%03d" if version == _OF_VALKEY else b"REDIS%04d") % version]

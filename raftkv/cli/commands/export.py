@@ -272,9 +272,7 @@ def _write(
             if can_resume:
                 output.page_done(cursor)
         show(report.keys)
-        libraries = source.libraries(report) if wanted == Filter() else {}
-        report.libraries = len(libraries)
-        writer.finish(libraries)
+        writer.finish(source.libraries(report) if wanted == Filter() else {})
         output.finish()
     return report
 
@@ -288,7 +286,8 @@ def _show(report: Report, source: State | Scan, target: Target, *, err: bool) ->
     facts: dict[str, Any] = {
         "keys": report.keys, "leased": report.leased, "libraries": report.libraries,
         "consistency": "key", "revision": None, "time": None, "rdb_version": report.rdb_version,
-        "left_out": dict(report.left_out.keys), "warnings": report.warnings,
+        "left_out": dict(report.left_out.keys), "refused": report.left_out.refused,
+        "warnings": report.warnings,
     }  # fmt: skip
     phrases = [f"exported {counted(report.keys, 'key')}"]
     if report.leased:

@@ -117,3 +117,18 @@ def test_a_library_is_imported_from_its_line(address, client):
     assert run("import", input=line.replace(b"end", b"")).exit_code == 1
     assert (run("export").stdout_bytes, client.dbsize()) == (line, 0)
     assert run("export", "--match", "*").stdout == ""
+
+
+@pytest.mark.parametrize(
+    ("code", "server", "is_kept"),
+    [
+        (b"local n, b = 1.5, {x = true} local join = table.concat", "valkey", False),
+        (b"local api = server", "redis", False),
+        (b"local api = server", "valkey", True),
+        (b"local function join(t) return table.concat(t, 'string') end", "redis", True),
+    ],
+)
+def test_a_library_that_would_stop_the_server_is_left_out(code, server, is_kept):
+    data, report = written([], server, {b"lib": LIBRARY + b"\n" + code})
+    assert (code in data, report.libraries) == (is_kept, is_kept)
+    assert report.left_out.is_incomplete != is_kept
