@@ -25,7 +25,7 @@ from raftkv.migrate.jsonl import (
     replay_commands,
 )
 from raftkv.migrate.library_globals import top_level_globals
-from raftkv.migrate.streams import commands_of, has_pending_after_end
+from raftkv.migrate.streams import commands_of, has_ambiguous_item, has_pending_after_end
 from raftkv.migrate.whole_values import WholeKey
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import KeyRing, make_key
@@ -179,6 +179,11 @@ class RdbWriter:
         if _has_consumers(value):
             # Keeping it would take version 11, which Redis 7.0 refuses.
             self._report.warn("the inactive time of each stream consumer becomes its idle time")
+        if type(value) is Stream and has_ambiguous_item(value):
+            self._report.warn(
+                "Redis 8.8 would crash on a stream in this file, which has an item of a length "
+                "that it encodes differently; beyond Redis 7.4 and Valkey 9.0, use --format resp"
+            )
         if type(value) is not ExpiringHash:
             return _WITH_STREAMS if type(value) is Stream else _PLAIN, write_value(value)
         if self._server == "redis":

@@ -12,6 +12,7 @@ from raftkv.kv.algorithms.persistent_list import leaves
 from raftkv.kv.commands.streams.group_value import Delivery, Group
 from raftkv.kv.commands.streams.packing import Id, StreamEntry, unpack_all
 from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.rdb.listpack import AMBIGUOUS_LENGTHS
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream, build_stream
 from raftkv.migrate.jsonl import Command
 
@@ -64,6 +65,11 @@ def _as_id(text: bytes) -> Id:
 def has_pending_after_end(stream: Stream) -> bool:
     """Whether XSETID has moved the last id below a pending one, which `commands_of` omits."""
     return any(one[:2] > stream.last for group in stream.groups.values() for one in _pending(group))
+
+
+def has_ambiguous_item(stream: Stream) -> bool:
+    """Whether a field or value has no RDB encoding that all releases of Redis read."""
+    return any(len(item) in AMBIGUOUS_LENGTHS for entry in _entries(stream) for item in entry[2])
 
 
 def commands_of(stream: Stream) -> Iterator[Command]:

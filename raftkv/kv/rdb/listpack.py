@@ -28,6 +28,9 @@ _UNKNOWN_COUNT: Final = 0xFFFF
 
 # Source: lpEncodeBacklen() of Redis, whose bounds after the first are one below 2^(7n) - 1.
 _BACKLEN_BOUNDS: Final = (127, 16382, 2097150, 268435454)
+# Redis 8.8 raised those bounds by one, and kept the format's version. So the backlen of a string of
+# one of these lengths, after its header of 5 bytes, has a leading zero only in earlier releases.
+AMBIGUOUS_LENGTHS: Final = frozenset(bound + 1 - 5 for bound in _BACKLEN_BOUNDS[1:])
 
 _DIGITS: Final = tuple(b"%d" % number for number in range(128))
 # Integer sizes in bytes: for listpack codes from 241 on, and by ziplist code.
@@ -119,6 +122,8 @@ def _listpack(data: bytes) -> Iterator[bytes]:
         elif code == 240:
             size = 5 + int.from_bytes(data[position + 1 : position + 5], "little")
             item = data[position + 5 : position + size]
+            if len(item) in AMBIGUOUS_LENGTHS and position + size < end and data[position + size]:
+                position -= 1
         elif code < 245:
             size = 1 + _LISTPACK_INTEGERS[code - 241]
             item = _integer(data, position + 1, size - 1)

@@ -7,6 +7,7 @@ import json
 
 import pytest
 
+from raftkv.kv.rdb.listpack import listpack, pack_items
 from raftkv.kv.store import KvStore
 from raftkv.migrate.export_formats import RdbWriter, TextWriter
 from raftkv.migrate.exporter import Filter, Report, State
@@ -132,3 +133,17 @@ def test_a_library_that_would_stop_the_server_is_left_out(code, server, is_kept)
     data, report = written([], server, {b"lib": LIBRARY + b"\n" + code})
     assert (code in data, report.libraries) == (is_kept, is_kept)
     assert report.left_out.is_incomplete != is_kept
+
+
+@pytest.mark.parametrize("size", [16_377, 16_378, 16_379])
+def test_a_stream_item_that_servers_encode_differently_is_a_warning(size):
+    _, report = written(keys_after(f"XADD s 1 f {'x' * size}"), "redis")
+    assert ["Redis 8.8" in one for one in report.warnings] == [True] * (size == 16_378)
+
+
+@pytest.mark.parametrize("backlen", [b"\0\xff\xff", b"\x7f\xff"])
+def test_both_encodings_of_such_an_item_are_read(backlen):
+    items = [b"x" * 16_378, b"next"]
+    rest = pack_items(items)[4:].replace(b"\0\xff\xff", backlen)
+    groups = listpack((4 + len(rest)).to_bytes(4, "little") + rest)
+    assert [item for group in groups for item in group] == items
