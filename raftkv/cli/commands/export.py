@@ -172,7 +172,8 @@ def _temporary_file(name: str) -> BinaryIO:
 )
 @click.option("--type", "kind", metavar="KIND", help="Export only keys of this type, such as hash.")
 @click.option("--consistency", type=click.Choice(["store", "key"]),
-              help="What is read at one moment; default: the store if possible.")  # fmt: skip
+              help="What is read at one moment; default: the store, "
+                   "if possible and unfiltered.")  # fmt: skip
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option("--restart", is_flag=True, help="Start again instead of resuming.")
 @click.option("--backup", type=click.Path(exists=True, allow_dash=True), metavar="SOURCE",
@@ -194,9 +195,9 @@ def export(
 ) -> None:  # fmt: skip
     """Write all keys and function libraries to FILE, or to standard output.
 
-    For a user who may take backups, the export is the whole store at one moment. For others, each
-    key is as it was at some moment during the run. After an interruption, run the same command
-    again. The exit code is 1 if data was left out.
+    For a user who may take backups, the export is the whole store at one moment. For others, and
+    with --match or --type, each key is as it was at some moment during the run. After an
+    interruption, run the same command again. The exit code is 1 if data was left out.
 
     With --data-dir, the export contains everything in that node's log, including writes that the
     node did not know to be committed. The directory is not changed.
@@ -225,7 +226,11 @@ def export(
         elif data_dir:
             source = open_data_dir(data_dir, data_key_file)
         else:
-            source = open_cluster(target, consistency, partial(_temporary_file, file), stack)
+            # A snapshot costs time and temporary space for the whole store.
+            default = "key" if kind or match not in (None, "*") else None
+            source = open_cluster(
+                target, consistency or default, partial(_temporary_file, file), stack
+            )
         request = {"format": format_, "match": match, "type": kind}
         report = _write(source, file, request, rdb_for, target, restart=restart)
     _show(report, source, target, err=file == STDIO)

@@ -41,6 +41,12 @@ def test_an_export_goes_to_standard_output_or_to_a_file(run: Run, tmp_path: Path
     assert list(tmp_path.iterdir()) == [file]
 
 
+@pytest.mark.parametrize("option", [("--match", "?"), ("--type", "string")])
+def test_a_filtered_export_takes_no_snapshot_unasked(run: Run, option: tuple[str, str]) -> None:
+    assert run("export", *option).stderr.startswith("exported 3 keys")
+    assert "backup" in run("export", *option, "--consistency", "store").stderr
+
+
 def test_an_export_replaces_nothing_unasked(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "keys.jsonl"
     file.write_text("precious")
