@@ -233,7 +233,10 @@ def export(
             )
         request = {"format": format_, "match": match, "type": kind}
         report = _write(source, file, request, rdb_for, target, restart=restart)
-    _show(report, source, target, err=file == STDIO)
+    # Scripts parse the short summary of 0.3.0, which had none of these options.
+    is_watched = (sys.stderr if file == STDIO else sys.stdout).isatty()
+    is_short = not (is_watched or consistency or backup or format_ == "rdb")
+    _show(report, source, target, err=file == STDIO, is_short=is_short)
 
 
 def _write(
@@ -282,7 +285,9 @@ def _write(
     return report
 
 
-def _show(report: Report, source: State | Scan, target: Target, *, err: bool) -> None:
+def _show(
+    report: Report, source: State | Scan, target: Target, *, err: bool, is_short: bool
+) -> None:
     """Print the summary, and exit with 1 if the export is incomplete."""
     from raftkv.backup.moments import format_time
     from raftkv.migrate.export_formats import RDB_READERS
@@ -298,6 +303,7 @@ def _show(report: Report, source: State | Scan, target: Target, *, err: bool) ->
     if report.leased:
         leased = counted(report.leased, "leased key")
         phrases.append(f"left out {leased}, which would never expire in a copy")
+    short = "; ".join(phrases)
     if report.libraries:
         phrases.append(f"function libraries: {report.libraries}")
     if isinstance(source, State):
@@ -313,6 +319,6 @@ def _show(report: Report, source: State | Scan, target: Target, *, err: bool) ->
     for line in report.left_out.lines():
         shown = terminal.printable_text(line)
         click.echo(f"{click.style('left out:', fg='yellow')} {shown}", err=True)
-    summarise(facts, target, "; ".join(phrases), err=err)
+    summarise(facts, target, short if is_short else "; ".join(phrases), err=err)
     if report.left_out.is_incomplete:
         raise SystemExit(terminal.EXIT_FAILED)

@@ -214,14 +214,15 @@ def repeating(step):
 def test_a_queue_that_is_consumed_loses_no_element_that_stayed(client, run, user):
     client.rpush("queue", *range(100_000))
     with repeating(lambda _: client.execute("LMOVE", "queue", "done", "LEFT", "RIGHT")):
-        result = run("export", user=user)
+        result = run("export", "--json", user=user)
     found = values_in(result.stdout)
     queue = [*map(int, found["queue"])]
     assert 0 < queue[0] <= client.llen("done")
     assert queue == [*range(queue[0], 100_000)]
     if user == "backup":
         assert len(found["done"]) == queue[0]
-    assert ("all as of revision" if user == "backup" else "its own moment") in result.stderr
+    summary = json.loads(result.stderr.splitlines()[-1])
+    assert summary["consistency"] == ("store" if user == "backup" else "key")
 
 
 @pytest.fixture
@@ -364,5 +365,6 @@ def test_a_backup_gives_the_same_export_as_its_cluster(client, run, tmp_path):
             scanned = run("export", "--consistency", "key", *words)
             saved = run("export", "--backup", backup, "--key-file", keys, *words)
             assert values_in(saved.stdout) == values_in(scanned.stdout) != {}
+            assert "all as of revision" in saved.stderr
             assert saved.stderr.split(";")[:-1] == scanned.stderr.split(";")[:-1]
     assert "NOPERM" in run("export", "--consistency", "store", user="reader", code=1).stderr

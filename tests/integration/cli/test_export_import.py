@@ -89,7 +89,7 @@ def test_streams_come_back_with_their_groups(
     nodes = ",".join(cluster.addresses)
     file = tmp_path / f"streams.{ending}"
     code, output, errors = raftkv("export", str(file), nodes=nodes)
-    assert (code, output.split(";")[0]) == (0, "exported 2 keys")
+    assert (code, output) == (0, "exported 2 keys\n")
     assert errors == "warning: this format does not keep the idle times of stream consumers\n"
     client.flushall()
     for _ in range(2):
@@ -130,7 +130,7 @@ def test_everything_comes_back(
     nodes = ",".join(cluster.addresses)
     file = tmp_path / f"keys.{ending}"
     code, output, errors = raftkv("export", str(file), nodes=nodes)
-    assert (code, output.split(";")[0], errors) == (0, f"exported {len(before):,} keys", "")
+    assert (code, output, errors) == (0, f"exported {len(before):,} keys\n", "")
     client.flushall()
     # Other things are in the way, of other types.
     client.rpush("k1", "in the way")

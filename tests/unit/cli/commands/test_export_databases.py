@@ -61,7 +61,7 @@ def test_every_key_returns_to_its_database(clients, run, tmp_path, ending):
     clients[3].set(prefix_of(1) + b"k", "named like a key of database 1")
     before = contents(clients)
     file = tmp_path / f"keys.{ending}"
-    assert run("export", file).stdout.startswith("exported 7 keys;")
+    assert run("export", file).stdout == "exported 7 keys\n"
     clients[0].flushall()
     assert run("import", file).exit_code == 0
     assert contents(clients) == before

@@ -32,7 +32,7 @@ def test_an_export_goes_to_standard_output_or_to_a_file(run: Run, tmp_path: Path
     assert keys_of(result.stdout) == ["a", "b", "c"]
     summary = "exported 3 keys; each key as of its own moment\n"
     assert result.stderr.startswith("warning: reading key by key: no node can serve a backup")
-    assert result.stderr.endswith(summary)
+    assert result.stderr.endswith("\nexported 3 keys\n")
     assert run("export", "--consistency", "store").exit_code == 1
     file = tmp_path / "keys.jsonl"
     result = run("export", str(file), "--consistency", "key")
