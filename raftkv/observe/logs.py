@@ -236,7 +236,7 @@ class LogObserver:
             budget = self._budgets.get(key)
             if budget is None:
                 budget = self._budgets[key] = _Budget(name, self._monotonic_s())
-            if not budget.take(self._monotonic_s()) and name not in _NEVER_SUPPRESSED:
+            if name not in _NEVER_SUPPRESSED and not budget.take(self._monotonic_s()):
                 return
             left_out, budget.left_out = budget.left_out, 0
         if left_out:

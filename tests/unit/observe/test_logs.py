@@ -292,3 +292,10 @@ def test_a_level_set_at_run_time_hides_no_audit_line(configured: str, audited: i
     log.observer.set_level("debug")
     log.observer.event("script_debug")
     assert log.lines()[-1].split()[2] == "script_debug"
+
+
+def test_a_burst_of_audit_lines_claims_no_omission():
+    log = Log("info")
+    for _ in range(200):
+        log.observer.event("audit", action="FLUSHALL")
+    assert ["left_out" in line for line in log.lines()] == [False] * 200
