@@ -16,15 +16,16 @@ from raftkv.config.schema import Config
 from raftkv.engine.core import RaftCore
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.catalog.opcodes import GROWING_OPCODES, Command, Opcode
-from raftkv.kv.state.caches import HEADROOM_BYTES
+from raftkv.kv.state.caches import HEADROOM_BYTES, CacheRules
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.chunked_proposals import Run
 from raftkv.replica.writes.proposals import Batches
 from raftkv.replica.writes.write_turns import client_of
 from raftkv.seams import READ_TIMEOUT
 
-# Writes may use half of the headroom. A quarter is for small requests, so that jobs and locks pass
-# a flood, and the rest for those that store more than they send.
+# Writes may use half of the headroom. A quarter is for requests that name no cache key, so that
+# jobs and locks pass a flood; any small request may use half of that. The rest is for those that
+# store more than they send.
 _SHARED_BYTES: Final = HEADROOM_BYTES // 2
 _RESERVED_BYTES: Final = HEADROOM_BYTES // 4
 _SMALL_BYTES: Final = 16 * 1024
@@ -60,6 +61,7 @@ class HeadroomQueue:
         self._core = core
         self._batches = batches
         self._wake = wake
+        self._rules = CacheRules()
         # The other half is left for replication.
         self._wait_ms_max = config.timing.request_timeout_ms // 2
         self._bytes_max = config.limits.uncommitted_bytes_max // 2
@@ -74,21 +76,23 @@ class HeadroomQueue:
     def add(self, run: Run) -> None:
         """Pass a request on, or make it wait."""
         growth = growth_of(run[1])
-        if self.is_paused:
-            fits = False
-        elif not growth:
-            fits = True
-        elif growth <= _SMALL_BYTES:
-            fits = self._room > -_RESERVED_BYTES
-        else:
-            fits = self._room > 0 and not self._waiting
-        if fits and not (self._waiting and client_of(run) in self._clients):
+        if self._fits(run[1], growth) and not (self._waiting and client_of(run) in self._clients):
             self._pass_on(run, growth)
-            return
-        self._waiting.append((run, growth, self._now_ms))
-        self._clients[client_of(run)] += 1
-        self._waiting_bytes += growth
-        self.is_full = self._waiting_bytes >= self._bytes_max
+        else:
+            self._push(run, growth, self._now_ms)
+
+    def _fits(self, commands: list[Command], growth: int) -> bool:
+        if self.is_paused:
+            return False
+        if not growth or (self._room > 0 and not self._waiting):
+            return True
+        if growth <= _SMALL_BYTES and self._room > -_RESERVED_BYTES // 2:
+            return True
+        # A value may look like a cache key, which only costs its request this preference.
+        return self._room > -_RESERVED_BYTES and all(
+            type(operand) is not bytes or self._rules.cache_of(operand) is None
+            for operand in chain.from_iterable(commands)
+        )
 
     def turn(self, store: KvStore, now_ms: int) -> None:
         """Pass on what fits now."""
@@ -98,7 +102,7 @@ class HeadroomQueue:
             if self.is_enabled:
                 self.disable()
             return
-        self.is_enabled, self._now_ms = True, now_ms
+        self.is_enabled, self._now_ms, self._rules = True, now_ms, store.caches.rules
         if self._unlogged_bytes and not batches.chunked and (waiting or not batches.queued):
             self._note_logged()
         while unapplied and unapplied[0][0] <= store.applied_index:
@@ -127,11 +131,20 @@ class HeadroomQueue:
             self._unlogged_bytes -= logged_bytes
 
     def expire(self, now_ms: int) -> None:
-        """Fail all waiting requests once the first has waited too long."""
-        waiting = self._waiting
-        if waiting and waiting[0][2] + self._wait_ms_max <= now_ms:
-            for (completion, _), _ in [self._pop() for _ in range(len(waiting))]:
-                completion.fail(READ_TIMEOUT)
+        """Fail all waiting requests of the clients that have waited too long."""
+        waiting, overdue_ms = self._waiting, now_ms - self._wait_ms_max
+        if not waiting or waiting[0][2] > overdue_ms:
+            return
+        overdue = {client_of(run) for run, _, arrived_ms in waiting if arrived_ms <= overdue_ms}
+        failed = []
+        for run, growth, arrived_ms in [*waiting]:
+            self._pop()
+            if client_of(run) in overdue:
+                failed.append(run[0])
+            else:
+                self._push(run, growth, arrived_ms)
+        for completion in failed:
+            completion.fail(READ_TIMEOUT)
 
     def disable(self) -> None:
         """Pass everything on; `Batches` fails it if this node takes no more writes."""
@@ -139,6 +152,12 @@ class HeadroomQueue:
             self._pass_on(*self._pop())
         self.is_enabled, self._unlogged_bytes = False, 0
         self._unapplied.clear()
+
+    def _push(self, run: Run, growth: int, arrived_ms: int) -> None:
+        self._waiting.append((run, growth, arrived_ms))
+        self._clients[client_of(run)] += 1
+        self._waiting_bytes += growth
+        self.is_full = self._waiting_bytes >= self._bytes_max
 
     def _pop(self) -> tuple[Run, int]:
         run, growth, _ = self._waiting.popleft()

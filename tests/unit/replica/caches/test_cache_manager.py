@@ -35,14 +35,19 @@ def flood(cluster, count=60, prefix=b"c"):
     return [submit(propose, [(SET, b"%s%d" % (prefix, n), VALUE)]) for n in range(count)]
 
 
-def test_a_flood_waits_for_eviction_and_small_writes_pass_it(cluster):
+@pytest.mark.parametrize(("job", "keys"), [(b"", 9), (VALUE, 8)], ids=["small", "large"])
+def test_a_flood_waits_for_eviction_and_jobs_pass_it(cluster, job, keys):
     answers = flood(cluster)
-    assert call(cluster, leader_of(cluster).replica.writes.propose, [(SET, b"job", b"")]) == ["OK"]
+    assert call(cluster, leader_of(cluster).replica.writes.propose, [(SET, b"job", job)]) == ["OK"]
     assert not answers[-1]
     cluster.run(2000)
     assert answers == [[["OK"]]] * 60
     for status in (node.replica.status() for node in cluster.nodes.values()):
-        assert (status.caches[0].keys, status.evicted_keys, status.warnings) == (9, 51, ())
+        assert (status.caches[0].keys, status.evicted_keys, status.warnings) == (
+            keys,
+            60 - keys,
+            (),
+        )
 
 
 def test_a_value_larger_than_the_headroom_gets_no_other_write_refused(cluster):
@@ -105,6 +110,15 @@ def test_a_write_that_finds_no_room_fails_definitely(cluster, monkeypatch, failu
                 node.crash(power_cut=False)
     cluster.run_until(lambda: all(answers))
     assert answers[-1] == [failure]
+
+
+def test_a_timeout_spares_the_clients_that_came_later(cluster, monkeypatch):
+    monkeypatch.setattr(Evictor, "turn", lambda *_: False)
+    answers = flood(cluster)
+    cluster.run(500)
+    later = flood(cluster, 1)
+    cluster.run_until(lambda: all(answers))
+    assert later == [[]]
 
 
 def test_a_read_on_a_follower_protects_its_key(cluster):
