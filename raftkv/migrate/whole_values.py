@@ -40,7 +40,7 @@ _PAGE_BYTES: Final = 512 * 1024
 # Assumed size of a collection element, for a user who may not run MEMORY USAGE.
 _ELEMENT_BYTES: Final = 64
 # A node closes the connection if a DUMP exceeds its output limit, by default 64 MiB.
-# Unless a hash keeps changing, it is dumped only if it fits the lowest possible limit.
+# A request that may be retried dumps a hash only if it fits the lowest possible limit.
 _DUMP_BYTES_SAFE: Final = 32 * 1024
 _DUMP_BYTES_MAX: Final = 60 * 1024 * 1024
 _DUMP_FIELD_BYTES: Final = 16
@@ -96,6 +96,8 @@ def read_keys(
         weight += key_weight
     for batch in batches:
         found = _read_whole(client, batch, warn, _DUMP_BYTES_SAFE)
+        if rest := {key: kind for key, kind in batch.items() if key not in found}:
+            found |= _read_whole(_without_retries(client), rest, warn, _PAGE_BYTES)
         single += (key for key in batch if key not in found)
         yield [one for key in batch if (one := found.get(key))]
     for key in single:
@@ -131,8 +133,7 @@ def _read_one(client: Client[bytes], key: bytes, warn: _Warn) -> _Found:
             return {key: None}
         _, kind, size, weight = sizes[0]
         count = min(PART_ELEMENTS, 1 + _PAGE_BYTES * size // max(weight, 1))
-        # The client would repeat a request that cost it the connection until its deadline.
-        node = client.node(client.leader) if client.leader else client
+        node = _without_retries(client)
         ways: list[Callable[[], _Found]] = [
             partial(_read_in_pages, node, key, kind, count, warn),
             partial(_read_whole, node, {key: kind}, warn),
@@ -142,6 +143,11 @@ def _read_one(client: Client[bytes], key: bytes, warn: _Warn) -> _Found:
         if found := _first_permitted(ways):
             return found
     return {}
+
+
+def _without_retries(client: Client[bytes]) -> Client[bytes]:
+    # The client would repeat a request that cost it the connection until its deadline.
+    return client.node(client.leader) if client.leader else client
 
 
 def _first_permitted(ways: Sequence[Callable[[], _Found]]) -> _Found:

@@ -305,6 +305,14 @@ def test_hashes_with_few_fields_need_neither_dump_nor_hscan(client, run):
     assert "NOPERM" in run("export", user="hashes", code=1).stderr
 
 
+def test_hashes_of_medium_size_are_read_together(client, run, between_pages):
+    for number in range(5):
+        client.hset(f"hash:{number}", dict.fromkeys(range(100), "v" * 400))
+    client.execute("MOVE", "hash:0", 1)
+    between_pages(lambda: pytest.fail("a hash was read in pages"))
+    assert values_in(run("export", user="reader").stdout) == values_in(run("export").stdout)
+
+
 def test_a_group_that_reads_meanwhile_agrees_with_its_pending_entries(client, run, between_pages):
     pipeline = client.pipeline().command("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
     for number in range(1, 1100):
