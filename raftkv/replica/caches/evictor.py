@@ -18,6 +18,8 @@ VICTIMS_MAX: Final = 512
 _NAMES_BYTES_MAX: Final = 64 * 1024
 # Limit: victims in flight, besides as many as keys have changed in the turn.
 _IN_FLIGHT_MAX: Final = 4 * VICTIMS_MAX
+# So many more above `maxmemory`, where writes may be waiting for them.
+_IN_FLIGHT_URGENT: Final = 12 * VICTIMS_MAX
 # A full cache is reduced by a hundredth, up to this much, so that few writes need an EVICT.
 _SLACK_BYTES_MAX: Final = 1024 * 1024
 # The pause after a proposal has failed, as it does while the disk is full.
@@ -98,6 +100,7 @@ class Evictor:
         budgets = caches.rules.sizes
         if used_bytes > maxmemory:
             budgets = share_room(budgets, used, maxmemory - other_bytes)
+            victims_max += _IN_FLIGHT_URGENT
         for cache, budget in budgets.items():
             if used[cache] > budget:
                 order, target = index.orders[cache], budget - min(budget // 100, _SLACK_BYTES_MAX)
