@@ -16,7 +16,7 @@ from raftkv.seams import Completion, Failure
 # Limits of one EVICT: its keys, and the bytes of their names.
 VICTIMS_MAX: Final = 512
 _NAMES_BYTES_MAX: Final = 64 * 1024
-# Limit: victims in flight, besides as many as keys have changed in the turn.
+# Limit: victims in flight, besides one for each key that is written to a cache.
 _IN_FLIGHT_MAX: Final = 4 * VICTIMS_MAX
 # So many more above `maxmemory`, where writes may be waiting for them.
 _IN_FLIGHT_URGENT: Final = 12 * VICTIMS_MAX
@@ -81,7 +81,7 @@ class Evictor:
     def turn(self, now_ms: int) -> bool:
         """Propose what is due; return whether more work is ready."""
         store, index = self._store, self.index
-        victims_max = _IN_FLIGHT_MAX + index.catch_up()
+        victims_max, written = _IN_FLIGHT_MAX, index.catch_up()
         used_bytes = store.dataset_bytes
         if self._in_flight:
             self._collect_outcomes(now_ms)
@@ -101,6 +101,7 @@ class Evictor:
         if used_bytes > maxmemory:
             budgets = share_room(budgets, used, maxmemory - other_bytes)
             victims_max += _IN_FLIGHT_URGENT
+        victims_max = max(0, victims_max) + written
         for cache, budget in budgets.items():
             if used[cache] > budget:
                 order, target = index.orders[cache], budget - min(budget // 100, _SLACK_BYTES_MAX)

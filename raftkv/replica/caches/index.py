@@ -16,7 +16,7 @@ from raftkv.kv.state.memory_accounting import UNLIMITED
 from raftkv.kv.store import KvStore
 from raftkv.replica.caches.lru import LruOrder
 
-# Limit: keys that a scan examines per turn, besides as many as have changed in that turn.
+# Limit: keys that a scan examines per turn, besides as many as caches received in that turn.
 SCAN_SLICE_KEYS: Final = 2048
 # A new leader takes the keys of so many revisions as recently used.
 _RECENT_REVISIONS: Final = 8192
@@ -47,21 +47,20 @@ class CacheIndex:
         return self._scan is not None
 
     def catch_up(self) -> int:
-        """Take in the store's changes, and scan a slice; return the number of changes."""
+        """Take in the store's changes, and scan a slice; return the cache keys written."""
         store = self._store
         if store.caches.rules is not self._rules:
             self._set_rules(store.caches.rules)
         keys = self._changes.take()
-        if keys:
-            self.count(keys)
+        written = self.count(keys) if keys else 0
         # A flush does not restart a scan, so that frequent ones cannot keep it from its end.
         if self._scan is None and self._scanned != store.history.cut_count:
             self._scanned, self._scan = store.history.cut_count, self._scan_store()
         if self._scan is not None:
-            steps = SCAN_SLICE_KEYS + len(keys)
+            steps = SCAN_SLICE_KEYS + written
             if len([*islice(self._scan, steps)]) < steps:
                 self._scan = None
-        return len(keys)
+        return written
 
     def _set_rules(self, rules: CacheRules) -> None:
         if rules.scopes != self._rules.scopes:
@@ -70,17 +69,23 @@ class CacheIndex:
         self.orders = {cache: before.pop(cache, LruOrder()) for cache in rules.sizes}
         self._garbage += [shard for order in before.values() for shard in order.shards]
 
-    def count(self, keys: Mapping[bytes, int | None]) -> None:
-        """Count any keys as just used, with these sizes; None is looked up."""
+    def count(self, keys: Mapping[bytes, int | None]) -> int:
+        """Count any keys as just used, with these sizes; None is looked up.
+
+        Returns:
+            The number of those that are evictable.
+        """
         cache_of, sizes, orders = self._rules.cache_of, self._rules.sizes, self.orders
-        evictable_bytes = self._store.evictable_bytes
+        evictable_bytes, count = self._store.evictable_bytes, 0
         for key, known in keys.items():
             if (cache := cache_of(key)) is not None:
                 size = evictable_bytes(key) if known is None else known
                 orders[cache].put(key, size)
+                count += size > 0
                 if size > sizes[cache] or size > self.room_bytes:
                     # It can never stay, so it must not displace the others first.
                     orders[cache].expedite(key)
+        return count
 
     def touch(self, keys: Iterable[bytes]) -> None:
         """Count any keys as just used."""

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state.memory_accounting import ENTRY_BYTES
-from raftkv.replica.caches import index, lru
+from raftkv.replica.caches import evictor, index, lru
 from raftkv.replica.caches.evictor import Evictor, share_room
 from raftkv.replica.caches.index import CacheIndex
 from raftkv.seams import DISK_FULL
@@ -83,6 +83,23 @@ def test_a_scan_in_slices_evicts_no_more_than_needed(monkeypatch):
     monkeypatch.setattr(index, "SCAN_SLICE_KEYS", 7)
     leader = Leader((ADD, 0, b"c", 1 << 20), (LIMIT, 90_900), *sets(b"c", range(100)))
     assert 89 <= len(leader.numbers()) <= 90
+
+
+def test_only_writes_raise_the_number_of_victims_per_turn(monkeypatch):
+    leader = Leader((ADD, 0, b"c", 1 << 20), *sets(b"c", range(100)))
+    monkeypatch.setattr(evictor, "VICTIMS_MAX", 1)
+    monkeypatch.setattr(evictor, "_IN_FLIGHT_MAX", 4)
+    apply(leader.store, [(ADD, 0, b"c", 1024)])
+    for _ in range(3):
+        while leader.proposed:
+            commands, completion = leader.proposed.pop()
+            completion.resolve(apply(leader.store, commands))
+        leader.evictor.turn(0)
+        assert len(leader.proposed) == 4
+    for first, in_flight in ((100, 14), (110, 24)):
+        apply(leader.store, sets(b"c", range(first, first + 10)))
+        leader.evictor.turn(0)
+        assert len(leader.proposed) == in_flight
 
 
 def test_writes_are_seen_even_without_a_history():
