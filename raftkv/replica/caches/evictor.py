@@ -113,8 +113,8 @@ class Evictor:
         for proposal in self._in_flight:
             if proposal.outcome not in (None, len(proposal.keys)):
                 # The victims that survived must be counted again.
-                self.index.count(dict.fromkeys(proposal.keys))
-                self.stale_count += isinstance(proposal.outcome, int)
+                survivors = self.index.count(dict.fromkeys(proposal.keys))
+                self.stale_count += survivors > 0 and isinstance(proposal.outcome, int)
             if isinstance(proposal.outcome, Failure):
                 self._retry_ms = now_ms + _RETRY_MS
         self._in_flight = [one for one in self._in_flight if one.outcome is None]

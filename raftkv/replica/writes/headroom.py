@@ -6,7 +6,7 @@ headroom. The requests of one client keep their order.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from itertools import chain
 from operator import length_hint
@@ -66,8 +66,8 @@ class HeadroomQueue:
         self._wait_ms_max = config.timing.request_timeout_ms // 2
         self._bytes_max = config.limits.uncommitted_bytes_max // 2
         # Each request with its growth and its arrival time.
-        self._waiting: deque[tuple[Run, int, int]] = deque()
-        self._clients: Counter[int] = Counter()
+        self._waiting: list[tuple[Run, int, int]] = []
+        self._clients: set[int] = set()
         self._waiting_bytes = self._room = self._now_ms = 0
         # The growth of what was passed on: not yet in the log, and in it up to each index.
         self._unlogged_bytes = 0
@@ -75,11 +75,14 @@ class HeadroomQueue:
 
     def add(self, run: Run) -> None:
         """Pass a request on, or make it wait."""
-        growth = growth_of(run[1])
-        if self._fits(run[1], growth) and not (self._waiting and client_of(run) in self._clients):
-            self._pass_on(run, growth)
-        else:
-            self._push(run, growth, self._now_ms)
+        self._offer(run, growth_of(run[1]), self._now_ms)
+
+    def _offer(self, run: Run, growth: int, arrived_ms: int) -> bool:
+        if (self._waiting and client_of(run) in self._clients) or not self._fits(run[1], growth):
+            self._push(run, growth, arrived_ms)
+            return False
+        self._pass_on(run, growth)
+        return True
 
     def _fits(self, commands: list[Command], growth: int) -> bool:
         if self.is_paused:
@@ -109,15 +112,13 @@ class HeadroomQueue:
             unapplied.popleft()
         self._room = store.dataset_bytes_max + _SHARED_BYTES - store.dataset_bytes
         self._room -= self._unlogged_bytes + sum(growth for _, growth in unapplied)
-        while (
-            waiting
-            and not self.is_paused
-            and self._room > 0
-            and self._unlogged_bytes + batches.in_flight.uncommitted_bytes < self._bytes_max
-        ):
-            arrived_ms = waiting[0][2]
-            self._pass_on(*self._pop())
-            batches.hold_back(arrived_ms)
+        if waiting and not self.is_paused:
+            for run, growth, arrived_ms in self._take_waiting():
+                if self._unlogged_bytes + batches.in_flight.uncommitted_bytes >= self._bytes_max:
+                    self._push(run, growth, arrived_ms)
+                elif self._offer(run, growth, arrived_ms):
+                    batches.hold_back(arrived_ms)
+                    self._wake()
 
     def _note_logged(self) -> None:
         """Assign the growth of the requests that have left `Batches` to the end of the log."""
@@ -137,8 +138,7 @@ class HeadroomQueue:
             return
         overdue = {client_of(run) for run, _, arrived_ms in waiting if arrived_ms <= overdue_ms}
         failed = []
-        for run, growth, arrived_ms in [*waiting]:
-            self._pop()
+        for run, growth, arrived_ms in self._take_waiting():
             if client_of(run) in overdue:
                 failed.append(run[0])
             else:
@@ -148,27 +148,23 @@ class HeadroomQueue:
 
     def disable(self) -> None:
         """Pass everything on; `Batches` fails it if this node takes no more writes."""
-        while self._waiting:
-            self._pass_on(*self._pop())
+        for run, growth, _ in self._take_waiting():
+            self._pass_on(run, growth)
+            self._wake()
         self.is_enabled, self._unlogged_bytes = False, 0
         self._unapplied.clear()
 
     def _push(self, run: Run, growth: int, arrived_ms: int) -> None:
         self._waiting.append((run, growth, arrived_ms))
-        self._clients[client_of(run)] += 1
+        self._clients.add(client_of(run))
         self._waiting_bytes += growth
         self.is_full = self._waiting_bytes >= self._bytes_max
 
-    def _pop(self) -> tuple[Run, int]:
-        run, growth, _ = self._waiting.popleft()
-        client = client_of(run)
-        self._clients[client] -= 1
-        if not self._clients[client]:
-            del self._clients[client]
-        self._waiting_bytes -= growth
-        self.is_full = self._waiting_bytes >= self._bytes_max
-        self._wake()
-        return run, growth
+    def _take_waiting(self) -> list[tuple[Run, int, int]]:
+        waiting, self._waiting = self._waiting, []
+        self._clients.clear()
+        self._waiting_bytes, self.is_full = 0, False
+        return waiting
 
     def _pass_on(self, run: Run, growth: int) -> None:
         self._room -= growth

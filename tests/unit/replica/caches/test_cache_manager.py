@@ -121,6 +121,14 @@ def test_a_timeout_spares_the_clients_that_came_later(cluster, monkeypatch):
     assert later == [[]]
 
 
+def test_a_job_that_arrives_during_a_pause_does_not_wait_for_the_flood(cluster, monkeypatch):
+    monkeypatch.setattr(Evictor, "turn", lambda *_: False)
+    flood(cluster)
+    writes = leader_of(cluster).replica.writes
+    writes.headroom.is_paused = True
+    assert call(cluster, writes.propose, [(SET, b"job", b"")]) == ["OK"]
+
+
 def test_a_read_on_a_follower_protects_its_key(cluster):
     flood(cluster, 9)
     cluster.run(300)
