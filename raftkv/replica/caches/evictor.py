@@ -106,7 +106,7 @@ class Evictor:
             if used[cache] > budget:
                 order, target = index.orders[cache], budget - min(budget // 100, _SLACK_BYTES_MAX)
                 while order.used_bytes > target and victims_max > 0:
-                    victims_max -= self._evict(order, target)
+                    victims_max -= self._evict(order, target, min(victims_max, VICTIMS_MAX))
         return index.is_scanning or (victims_max <= 0 and not self._in_flight)
 
     def _collect_outcomes(self, now_ms: int) -> None:
@@ -124,14 +124,12 @@ class Evictor:
         if all(is_full and proposal.keys for proposal in self._in_flight):
             self._submit((int(Opcode.CACHE_FULL), int(is_full)), _Proposal([], 0))
 
-    def _evict(self, order: LruOrder, target: int) -> int:
+    def _evict(self, order: LruOrder, target: int, count_max: int) -> int:
         """Propose one EVICT that takes a cache towards `target`; return the keys examined."""
         held, keys = self._store.held, []
         operands: list[bytes | int] = []
         examined = size = names_bytes = 0
-        while (
-            order.used_bytes > target and examined < VICTIMS_MAX and names_bytes < _NAMES_BYTES_MAX
-        ):
+        while order.used_bytes > target and examined < count_max and names_bytes < _NAMES_BYTES_MAX:
             before, key = order.used_bytes, order.pop_oldest()
             examined += 1
             # A flush may have removed it.

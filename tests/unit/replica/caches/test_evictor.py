@@ -87,7 +87,6 @@ def test_a_scan_in_slices_evicts_no_more_than_needed(monkeypatch):
 
 def test_only_writes_raise_the_number_of_victims_per_turn(monkeypatch):
     leader = Leader((ADD, 0, b"c", 1 << 20), *sets(b"c", range(100)))
-    monkeypatch.setattr(evictor, "VICTIMS_MAX", 1)
     monkeypatch.setattr(evictor, "_IN_FLIGHT_MAX", 4)
     apply(leader.store, [(ADD, 0, b"c", 1024)])
     for _ in range(3):
@@ -95,11 +94,11 @@ def test_only_writes_raise_the_number_of_victims_per_turn(monkeypatch):
             commands, completion = leader.proposed.pop()
             completion.resolve(apply(leader.store, commands))
         leader.evictor.turn(0)
-        assert len(leader.proposed) == 4
+        assert sum(len(one.keys) for _, one in leader.proposed) == 4
     for first, in_flight in ((100, 14), (110, 24)):
         apply(leader.store, sets(b"c", range(first, first + 10)))
         leader.evictor.turn(0)
-        assert len(leader.proposed) == in_flight
+        assert sum(len(one.keys) for _, one in leader.proposed) == in_flight
 
 
 def test_writes_are_seen_even_without_a_history():
