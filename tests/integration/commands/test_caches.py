@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.cluster.processes import Cluster
-from tests.support.cluster.wire import Wire
+from tests.support.cluster.proxied import proxied
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -18,12 +18,6 @@ def cluster(tmp_path):
         cluster.start()
         wait_until(lambda: all(node.call("RAFT", "CACHES") for node in cluster.nodes))
         yield cluster
-
-
-def proxied(node):
-    wire = Wire(node.client)
-    wire.call("RAFT", "ROUTING", "proxy")
-    return wire
 
 
 def test_writes_through_all_nodes_evict_only_the_cache(cluster):
