@@ -174,9 +174,15 @@ class TestReads:
         )
 
     @pytest.mark.parametrize("name", ["TYPE", "PTTL", "MEMORY USAGE", "OBJECT ENCODING"])
-    def test_inspecting_a_key_is_no_use(self, leader, reads, name):
+    def test_inspecting_a_key_does_not_count_as_an_access(self, leader, reads, name):
         leader.store.execute(command(*name.split(), "c:1"))
         assert (reads.hits, reads.names) == ({b"c:": 0}, {})
+
+    def test_mget_counts_once_while_an_ended_lease_awaits_removal(self, leader, reads):
+        (lease,) = leader.take(grant())
+        leader.take((Opcode.LEASE_ATTACH, lease, 9, b"job"), (Opcode.LEASE_REVOKE, lease))
+        assert leader.store.execute(command("MGET", "c:1", "job")) == [b"a", None]
+        assert reads.hits == {b"c:": 1}
 
     def test_dry_runs_and_the_reads_of_other_nodes_do_not_count(self, leader, reads):
         leader.take(command("GET", "c:1"))
