@@ -9,12 +9,11 @@ nodes apply the same entry without it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from raftkv.kv.apply.event_rules import RULES, Effect, Rule
 from raftkv.kv.catalog.opcodes import MACHINE_ERRORS, Command
 from raftkv.kv.commands.strings import Handler
-from raftkv.kv.state.entries import Entry
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.history import BEFORE
 from raftkv.kv.state.keyspace import Keyspace
@@ -53,13 +52,13 @@ def _recording(handler: Handler, rule: Rule) -> Handler:
         assert queue is not None
         try:
             keys = command[rule.keys] if isinstance(rule.keys, slice) else rule.keys(command)
-            before = _entries(keyspace, keys)
+            before = list(map(keyspace.peek, keys))
         except (TypeError, IndexError):
             # The command is malformed, and must fail as it does on the other nodes.
             return handler(keyspace, command)
         result = handler(keyspace, command)
         try:
-            effects = list(map(Effect, keys, before, _entries(keyspace, keys)))
+            effects = list(map(Effect, keys, before, map(keyspace.peek, keys)))
             for event in rule.describe(command, result, effects):
                 queue.add(*event)
         except MACHINE_ERRORS:
@@ -69,14 +68,3 @@ def _recording(handler: Handler, rule: Rule) -> Handler:
         return result
 
     return run
-
-
-def _entries(keyspace: Keyspace, keys: Sequence[bytes]) -> list[Entry | None]:
-    """Look up live keys without counting hits and misses."""
-    local = keyspace.local
-    counts = local.hits, local.misses, local.cache_reads
-    local.cache_reads = None
-    try:
-        return list(map(keyspace.find, keys))
-    finally:
-        local.hits, local.misses, local.cache_reads = counts

@@ -140,7 +140,7 @@ def scan(keyspace: Keyspace, command: Command, *, is_logged: bool = False) -> ob
             key
             for key in keys[first:end]
             if not 0 < bucket[key][DEADLINE] <= now_ms
-            and (not lease_expired or keyspace.is_live(key))
+            and (not lease_expired or keyspace.peek(key))
             and (matches is None or matches(key))
             and not (hidden and key.startswith(hidden))
             and (wanted_type is None or type_name(bucket[key][VALUE]).encode() == wanted_type)
@@ -266,12 +266,12 @@ def random_key(keyspace: Keyspace, command: Command) -> object:
     for _ in range(_RANDOM_TRIES):
         state, chosen = next_random(state)
         key = _key_at(keyspace, chosen % total)
-        if keyspace.is_live(key):
+        if keyspace.peek(key):
             return key
     # Nearly all keys are expired but not yet removed: take the first live one.
     for number in range(BUCKET_COUNT):
         for key in keyspace.scan_order(number)[1]:
-            if keyspace.is_live(key):
+            if keyspace.peek(key):
                 return key
     return None
 
@@ -287,7 +287,7 @@ def _sampled_key(keyspace: Keyspace, seed: int, database: int) -> bytes | None:
     for number in keyspace.buckets_of(database if by_own_size else None, numbers):
         keys = keyspace.keys_in(database, number)
         visible = keys if database else [key for key in keys if not key.startswith(MARK)]
-        found += [key for key in visible if keyspace.is_live(key)]
+        found += [key for key in visible if keyspace.peek(key)]
         if found:
             examined += len(keys if by_own_size else keyspace.bucket(number))
             if len(found) >= _SAMPLE_KEYS or examined >= _SAMPLE_EXAMINED_MAX:
@@ -300,7 +300,7 @@ def _legacy_random_key(keyspace: Keyspace, seed: int, database: int) -> bytes | 
     first = seed % BUCKET_COUNT
     for number in (*range(first, BUCKET_COUNT), *range(first)):
         keys = keyspace.keys_in(database, number)
-        live = sorted(key for key in keys if keyspace.is_live(key))
+        live = sorted(key for key in keys if keyspace.peek(key))
         if live:
             chosen: bytes = live[seed // BUCKET_COUNT % len(live)]
             return chosen
