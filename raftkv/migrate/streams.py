@@ -22,15 +22,15 @@ def stream_of(info: dict[bytes, Any]) -> Stream:
     groups = [
         StoredGroup(
             group[b"name"],
-            _as_id(group[b"last-delivered-id"]),
+            id_of(group[b"last-delivered-id"]),
             group[b"entries-read"],
             {one[b"name"]: one[b"seen-time"] for one in group[b"consumers"]},
-            [Delivery(*_as_id(id_), *rest) for id_, *rest in group[b"pending"]],
+            [Delivery(*id_of(id_), *rest) for id_, *rest in group[b"pending"]],
         )
         for group in info[b"groups"]
     ]
-    entries = [(*_as_id(id_), tuple(fields)) for id_, fields in info[b"entries"]]
-    last, removed = _as_id(info[b"last-generated-id"]), _as_id(info[b"max-deleted-entry-id"])
+    entries = [(*id_of(id_), tuple(fields)) for id_, fields in info[b"entries"]]
+    last, removed = id_of(info[b"last-generated-id"]), id_of(info[b"max-deleted-entry-id"])
     return build_stream(StoredStream(last, info[b"entries-added"], removed, entries, groups))
 
 
@@ -57,7 +57,7 @@ def stream_pages(client: Client[bytes], key: bytes, count: int) -> Iterator[list
     yield [info]
 
 
-def _as_id(text: bytes) -> Id:
+def id_of(text: bytes) -> Id:
     ms, _, number = text.partition(b"-")
     return int(ms), int(number or 0)
 

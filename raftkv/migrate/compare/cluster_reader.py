@@ -16,6 +16,7 @@ from raftkv.kv.commands.streams.packing import HIGHEST
 from raftkv.kv.rdb.streams import StoredGroup, StoredStream
 from raftkv.migrate.compare.values import Value, decoded
 from raftkv.migrate.redis_records import Record
+from raftkv.migrate.streams import id_of
 
 # The usual size of the replies that are requested at once.
 _PAGE_BYTES: Final = 1024 * 1024
@@ -132,10 +133,10 @@ def _stream(client: Client[bytes], key: bytes, count: int) -> StoredStream:
     info = client.execute("XINFO", "STREAM", key)
     entries = _by_id(client, ("XRANGE", key), ("COUNT", count))
     return StoredStream(
-        _id(info[b"last-generated-id"]),
+        id_of(info[b"last-generated-id"]),
         info[b"entries-added"],
-        _id(info[b"max-deleted-entry-id"]),
-        [(*_id(id_), tuple(fields)) for id_, fields in entries],
+        id_of(info[b"max-deleted-entry-id"]),
+        [(*id_of(id_), tuple(fields)) for id_, fields in entries],
         [_group(client, key, one) for one in client.execute("XINFO", "GROUPS", key)],
     )
 
@@ -146,10 +147,10 @@ def _group(client: Client[bytes], key: bytes, info: dict[bytes, Any]) -> StoredG
     pending = _by_id(client, ("XPENDING", key, name), (_PAGE_ELEMENTS_MAX,))
     return StoredGroup(
         name,
-        _id(info[b"last-delivered-id"]),
+        id_of(info[b"last-delivered-id"]),
         info[b"entries-read"],
         {one[b"name"]: 0 for one in client.execute("XINFO", "CONSUMERS", key, name)},
-        [Delivery(*_id(id_), consumer, 0, times) for id_, consumer, _, times in pending],
+        [Delivery(*id_of(id_), consumer, 0, times) for id_, consumer, _, times in pending],
     )
 
 
@@ -158,11 +159,6 @@ def _by_id(client: Client[bytes], before: Sequence[Any], after: Sequence[Any]) -
     start = b"-"
     while rows := client.execute(*before, start, "+", *after):
         yield from rows
-        if _id(rows[-1][0]) == HIGHEST:
+        if id_of(rows[-1][0]) == HIGHEST:
             return
         start = b"(" + rows[-1][0]
-
-
-def _id(text: bytes) -> tuple[int, int]:
-    ms, _, number = text.partition(b"-")
-    return int(ms), int(number)
