@@ -16,7 +16,7 @@ CACHE_KEYS: Final = {
     "db": (DATABASE.allowed, DATABASE.meaning),
     "prefix": (
         f"a string of up to {PREFIX_BYTES_MAX} bytes",
-        "Optional; limits the rule to the keys that begin with it. It is no pattern.",
+        "Optional; limits the rule to the keys that begin with it. It is not a pattern.",
     ),
     "size": (SIZE.allowed, SIZE.meaning),
     "keep": ("true", "In place of `size`: never evict these keys."),

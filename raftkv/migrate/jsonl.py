@@ -10,7 +10,7 @@ A key is one `Part`, or several if it is a large collection. Each JSON line hold
 * `fields_expire_at_ms` lists (field, time) pairs for hash fields with their own TTL.
 * In a multi-part key, all parts but the first have `part`, numbered from 1, and all but the last
   have `"more": true`.
-* The type `library` is no key: it has the name and the source code of a function library.
+* The type `library` is not a key: it has the name and the source code of a function library.
 
 This module also builds the commands that recreate a key.
 """

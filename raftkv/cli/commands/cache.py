@@ -84,7 +84,7 @@ def add(db: int, prefix: bytes, size: int, keep: bool, yes: bool, target: Target
         rules = _leaders_rules(client)
         covering = _covering(rules, db, prefix)
         if size and covering and (before := covering[0].bytes_max):
-            # No preview: its reads would distort the cache's hit rate and order of eviction.
+            # No preview: these keys are evictable already.
             if not (target.json and yes):
                 click.echo(f"Keys of {name} are in a cache of {size_text(before)} now.", err=True)
             target.confirm(f"Give them {size_text(size)} in", _UNCHANGED, yes=yes)

@@ -19,6 +19,7 @@ The pieces are, in order:
 * Settings, if any: `[[name, value in the leader's file, value set at run time or nil, baseline or
   nil], ...]`.
 * Backup times, if one was reported: `[time of the backup, time of the archive]`.
+* Cache rules, if there have ever been any: see `snapshot.caches`.
 * Tombstones, if any: `[[database, shard or nil, floor, [hash, ...], [revision, ...]], ...]`.
 * One piece per chunk of an incomplete command: `[log time at which it is discarded, chunk]`.
 * End, once: `[number of keys, including expired ones]`.
