@@ -12,7 +12,13 @@ from raftkv.backup.records import FileKind, RecordReader, RecordWriter
 from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.rdb.writer import write_plain_hash, write_string, write_valkey_hash, write_value
+from raftkv.kv.rdb.writer import (
+    write_plain_hash,
+    write_stream,
+    write_string,
+    write_valkey_hash,
+    write_value,
+)
 from raftkv.kv.state.entries import Value, is_string
 from raftkv.migrate.exporter import Report
 from raftkv.migrate.jsonl import (
@@ -25,6 +31,7 @@ from raftkv.migrate.jsonl import (
     replay_commands,
 )
 from raftkv.migrate.library_globals import top_level_globals
+from raftkv.migrate.rdb_server import RdbServer
 from raftkv.migrate.streams import commands_of, has_ambiguous_item, has_pending_after_end
 from raftkv.migrate.whole_values import WholeKey
 from raftkv.seams import DataKeys
@@ -32,7 +39,7 @@ from raftkv.storage.encryption_keys import KeyRing, make_key
 
 _PLAIN, _WITH_STREAMS, _OF_REDIS, _OF_VALKEY = 9, 10, 12, 80
 # The servers that load each RDB version that is written.
-RDB_READERS: Final = {
+_RDB_READERS: Final = {
     _PLAIN: "Redis 5.0 or later, and Valkey",
     _WITH_STREAMS: "Redis 7.0 or later, and Valkey",
     _OF_REDIS: "Redis 7.4 or later only, as hash fields have deadlines (see --rdb-for)",
@@ -130,7 +137,7 @@ class RdbWriter:
 
     def __init__(
         self, write: Callable[[bytes], object], report: Report, temporary: BinaryIO,
-        *, server: str, keys_repeat: bool,
+        *, server: RdbServer, keys_repeat: bool,
     ) -> None:  # fmt: skip
         """Prepare to write.
 
@@ -138,7 +145,7 @@ class RdbWriter:
             write: Takes the bytes of the file, all during `finish`.
             report: Learns the version, and what it cannot hold.
             temporary: An empty file, open for writing and reading.
-            server: Whose encoding field deadlines get: `redis` or `valkey`; `any` drops them.
+            server: Decides the encoding where servers differ.
             keys_repeat: A key may be added twice. Redis would refuse such a file.
         """
         self._write = write
@@ -148,6 +155,7 @@ class RdbWriter:
         self._blocks = RecordWriter(temporary, FileKind.BACKUP, self._keys)
         self._buffer = bytearray()
         self._version = _PLAIN
+        self._only_reader = ""
         self._selected: int | None = None
         self._keys_repeat = keys_repeat
         self._seen: set[bytes] = set()
@@ -162,6 +170,8 @@ class RdbWriter:
             if digest in self._seen:
                 return
             self._seen.add(digest)
+        if not self._can_encode(one):
+            return
         if one.expires_at_ms:
             self._buffer += _DEADLINE_MS + one.expires_at_ms.to_bytes(8, "little")
         version, value = self._encoded(one)
@@ -173,29 +183,45 @@ class RdbWriter:
             del self._buffer[:_BLOCK_BYTES]
         self._report.keys += 1
 
+    def _can_encode(self, one: WholeKey) -> bool:
+        """Whether the server's encoding of a value is known. A wrong guess could crash it."""
+        if type(one.value) is not Stream or not has_ambiguous_item(one.value):
+            return True
+        name, release = self._server
+        if release is None:
+            self._report.left_out.add(
+                one.key,
+                "a stream whose encoding depends on the server's release; "
+                "name yours, as in --rdb-for redis-7.4 or --rdb-for valkey-9.1",
+            )
+            return False
+        self._only_reader = f"{name.title()} {release[0]}.{release[1]}"
+        self._report.warn(
+            f"a stream is encoded for {self._only_reader}; "
+            "another release may refuse the file, or crash when the stream is read"
+        )
+        return True
+
     def _encoded(self, one: WholeKey) -> tuple[int, bytes]:
         """Return the version that a value needs, and its type code and bytes."""
         value = one.value
         if _has_consumers(value):
             # Keeping it would take version 11, which Redis 7.0 refuses.
             self._report.warn("the inactive time of each stream consumer becomes its idle time")
-        if type(value) is Stream and has_ambiguous_item(value):
-            self._report.warn(
-                "Redis 8.8 would crash on a stream in this file, which has an item of a length "
-                "that it encodes differently; beyond Redis 7.4 and Valkey 9.0, use --format resp"
-            )
+        if type(value) is Stream:
+            return _WITH_STREAMS, write_stream(value, short_backlen=self._server.has_short_backlen)
         if type(value) is not ExpiringHash:
-            return _WITH_STREAMS if type(value) is Stream else _PLAIN, write_value(value)
-        if self._server == "redis":
-            return _OF_REDIS, write_value(value)
-        if self._server == "valkey":
+            return _PLAIN, write_value(value)
+        if self._server.has_field_deadlines:
+            if self._server.name == "redis":
+                return _OF_REDIS, write_value(value)
             return _OF_VALKEY, write_valkey_hash(value)
         self._report.left_out.add(one.key, "the deadlines of hash fields, which will never expire")
         return _PLAIN, write_plain_hash(value)
 
     def _loadable(self, libraries: dict[bytes, bytes]) -> Iterator[tuple[bytes, bytes]]:
         """Yield the libraries that the server accepts, and report the others."""
-        offered = {b"redis", b"server"} if self._server == "valkey" else {b"redis"}
+        offered = {b"redis", b"server"} if self._server.name == "valkey" else {b"redis"}
         for name, code in libraries.items():
             if missing := top_level_globals(code) - offered:
                 self._report.left_out.refused.append(
@@ -210,6 +236,7 @@ class RdbWriter:
         self._report.libraries = len(libraries)
         version = max(self._version, _WITH_STREAMS if libraries else _PLAIN)
         self._report.rdb_version = version
+        self._report.rdb_readers = self._only_reader or _RDB_READERS[version]
         head = [(b"VALKEY%03d" if version == _OF_VALKEY else b"REDIS%04d") % version]
         head += (_FUNCTION + write_string(code) for _, code in sorted(libraries.items()))
         self._blocks.write(b"")

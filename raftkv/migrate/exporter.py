@@ -47,6 +47,7 @@ class Report:
         left_out: Data that is missing from the export, which therefore fails.
         warnings: What else the user should know.
         rdb_version: That of the file, if it is an RDB file.
+        rdb_readers: The servers that load that file.
     """
 
     keys: int = 0
@@ -55,6 +56,7 @@ class Report:
     left_out: LeftOut = field(default_factory=LeftOut)
     warnings: list[str] = field(default_factory=list)
     rdb_version: int | None = None
+    rdb_readers: str = ""
 
     def warn(self, text: str) -> None:
         if text not in self.warnings:

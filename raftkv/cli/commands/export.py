@@ -28,6 +28,7 @@ from raftkv.cli.transfers import STDIO, counted, file_errors, on_interrupt, summ
 from raftkv.encoding.text import printable
 from raftkv.errors import RaftKvError
 from raftkv.file_writing import PRIVATE, create_file, full_sync, link_target
+from raftkv.migrate.rdb_server import RdbServer
 
 if TYPE_CHECKING:
     from raftkv.migrate.exporter import Report, Scan, State
@@ -160,13 +161,20 @@ def _temporary_file(name: str) -> BinaryIO:
     return tempfile.TemporaryFile(dir=path.parent if path else None)
 
 
+def _rdb_server(text: str) -> RdbServer:
+    try:
+        return RdbServer.parse(text)
+    except ValueError as error:
+        raise click.BadParameter(f"{error}.") from None
+
+
 @click.command("export")
 @click.argument("file", default=STDIO, type=click.Path(dir_okay=False, allow_dash=True))
 @click.option("--format", "format_", type=click.Choice(["jsonl", "resp", "rdb"]),
               help="JSON lines, Redis commands or RDB; default: by FILE's extension.")  # fmt: skip
-@click.option("--rdb-for", type=click.Choice(["redis", "valkey", "any"]),
-              help="If hash fields have deadlines: write them for Redis 7.4 (default) or Valkey 9, "
-                   "or drop them.")  # fmt: skip
+@click.option("--rdb-for", type=_rdb_server, metavar="SERVER",
+              help="The server that will load the RDB file: redis (default), valkey, any, "
+                   "or a release such as valkey-9.1.")  # fmt: skip
 @click.option(
     "--match", metavar="PATTERN", help="Export only keys that match a pattern, such as user:*."
 )
@@ -189,7 +197,7 @@ def _temporary_file(name: str) -> BinaryIO:
               help="Encryption key file, if the data directory is encrypted.")  # fmt: skip
 @offline_if("data_dir", "backup")
 def export(
-    file: str, format_: str | None, rdb_for: str | None, match: str | None, kind: str | None,
+    file: str, format_: str | None, rdb_for: RdbServer | None, match: str | None, kind: str | None,
     consistency: str | None, force: bool, restart: bool, backup: str | None, at: str | None,
     history: int | None, keys: DataKeys, data_dir: str | None, data_key_file: str, target: Target,
 ) -> None:  # fmt: skip
@@ -240,8 +248,8 @@ def export(
 
 
 def _write(
-    source: State | Scan, file: str, request: dict[str, Any], rdb_for: str | None, target: Target,
-    *, restart: bool,
+    source: State | Scan, file: str, request: dict[str, Any], rdb_for: RdbServer | None,
+    target: Target, *, restart: bool,
 ) -> Report:  # fmt: skip
     from raftkv.migrate.export_formats import RdbWriter, TextWriter
     from raftkv.migrate.exporter import Filter, Scan
@@ -262,7 +270,7 @@ def _write(
         if is_rdb:
             temporary = stack.enter_context(_temporary_file(file))
             writer = RdbWriter(
-                output.write, report, temporary, server=rdb_for or "redis", keys_repeat=is_scan
+                output.write, report, temporary, server=rdb_for or RdbServer(), keys_repeat=is_scan
             )
         else:
             writer = TextWriter(output.write, report, request["format"])
@@ -290,7 +298,6 @@ def _show(
 ) -> None:
     """Print the summary, and exit with 1 if the export is incomplete."""
     from raftkv.backup.moments import format_time
-    from raftkv.migrate.export_formats import RDB_READERS
     from raftkv.migrate.exporter import State
 
     facts: dict[str, Any] = {
@@ -313,7 +320,7 @@ def _show(
     else:
         phrases.append("each key as of its own moment")
     if report.rdb_version:
-        phrases.append(f"RDB {report.rdb_version}, for {RDB_READERS[report.rdb_version]}")
+        phrases.append(f"RDB {report.rdb_version}, for {report.rdb_readers}")
     for warning in report.warnings:
         terminal.echo_warning(warning)
     for line in report.left_out.lines():

@@ -28,8 +28,9 @@ _UNKNOWN_COUNT: Final = 0xFFFF
 
 # Source: lpEncodeBacklen() of Redis, whose bounds after the first are one below 2^(7n) - 1.
 _BACKLEN_BOUNDS: Final = (127, 16382, 2097150, 268435454)
-# Redis 8.8 raised those bounds by one, and kept the format's version. So the backlen of a string of
-# one of these lengths, after its header of 5 bytes, has a leading zero only in earlier releases.
+# Redis 8.8 and Valkey 9.1 raised those bounds by one, and kept the format's version. So the backlen
+# of a string of one of these lengths, after its header of 5 bytes, has a leading zero only in
+# earlier releases. No server reads both forms.
 AMBIGUOUS_LENGTHS: Final = frozenset(bound + 1 - 5 for bound in _BACKLEN_BOUNDS[1:])
 
 _DIGITS: Final = tuple(b"%d" % number for number in range(128))
@@ -143,19 +144,24 @@ def _backlen_size(size: int) -> int:
     return 1 + bisect_left(_BACKLEN_BOUNDS, size)
 
 
-def pack_items(items: list[bytes | int]) -> bytes:
-    """Encode strings and 64-bit integers as a listpack."""
-    body = b"".join(map(_packed, items))
+def pack_items(items: list[bytes | int], *, short_backlen: bool = False) -> bytes:
+    """Encode strings and 64-bit integers as a listpack.
+
+    With `short_backlen`, strings of `AMBIGUOUS_LENGTHS` get the newer form.
+    """
+    body = b"".join([_packed(item, short_backlen) for item in items])
     size = _LISTPACK_HEAD.size + len(body) + 1
     return _LISTPACK_HEAD.pack(size, min(len(items), _UNKNOWN_COUNT)) + body + bytes((_END,))
 
 
-def _packed(item: bytes | int) -> bytes:
+def _packed(item: bytes | int, short_backlen: bool) -> bytes:
     """Encode one listpack item, followed by its backlen."""
     data = _packed_integer(item) if isinstance(item, int) else _packed_text(item)
     size = len(data)
     shifts = range(7 * (_backlen_size(size) - 1), 0, -7)
     groups = [size >> shift & 127 for shift in (*shifts, 0)]
+    if short_backlen and not groups[0]:
+        del groups[0]
     return data + bytes((groups[0], *(group | 128 for group in groups[1:])))
 
 

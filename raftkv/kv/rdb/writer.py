@@ -56,7 +56,7 @@ def write_value(value: Value) -> bytes:
     if is_string(value):
         return bytes((STRING,)) + write_string(bytes(value))
     if type(value) is Stream:
-        return bytes((STREAM_2,)) + b"".join(_stream(value))
+        return write_stream(value, short_backlen=False)
     if type(value) is ExpiringHash:
         return bytes((EXPIRING_HASH,)) + b"".join(_expiring_hash(value))
     parts = [bytes((_CODES[value.type_name],)), _length(value.size)]
@@ -99,9 +99,15 @@ def _fields(value: ExpiringHash) -> Iterator[tuple[bytes, int]]:
 # ---------------------------------------------------------------- streams
 
 
-def _stream(stream: Stream) -> Iterator[bytes]:
+def write_stream(stream: Stream, *, short_backlen: bool) -> bytes:
+    """Like `write_value`, with the choice of encoding that `pack_items` offers."""
+    return bytes((STREAM_2,)) + b"".join(_stream(stream, short_backlen))
+
+
+def _stream(stream: Stream, short_backlen: bool) -> Iterator[bytes]:
     nodes = [
-        write_string(_ID.pack(*node[0][:2])) + write_string(_node(node)) for node in _nodes(stream)
+        write_string(_ID.pack(*node[0][:2])) + write_string(_node(node, short_backlen))
+        for node in _nodes(stream)
     ]
     yield _length(len(nodes))
     yield from nodes
@@ -133,7 +139,7 @@ def _nodes(stream: Stream) -> Iterator[list[StreamEntry]]:
         yield node
 
 
-def _node(entries: list[StreamEntry]) -> bytes:
+def _node(entries: list[StreamEntry], short_backlen: bool) -> bytes:
     """Encode entries as a listpack, with the first entry's fields as the shared fields."""
     first_ms, first_number, fields = entries[0]
     shared = fields[::2]
@@ -144,7 +150,7 @@ def _node(entries: list[StreamEntry]) -> bytes:
             items += (_HAS_SHARED_FIELDS, *ids, *fields[1::2], 3 + len(shared))
         else:
             items += (0, *ids, len(fields) // 2, *fields, 4 + len(fields))
-    return pack_items(items)
+    return pack_items(items, short_backlen=short_backlen)
 
 
 def _signed(difference: int) -> int:

@@ -101,6 +101,8 @@ def fill(server, source, *, field_deadlines):
                 requests.append(["PEXPIREAT", "k", LATER_MS + source.randrange(10**10)])
             requests.append(["RENAME", "k", kind.encode() + source.randbytes(3)])
     requests += [["PFADD", "count", *range(300)], ["SETBIT", "bits", 3_000_000, 1], ["SET", "", ""]]
+    # Releases encode items of this length differently.
+    requests.append(["XADD", "edge", "1-1", "f" * 16_378, "v" * 16_378])
     send(server, requests)
 
 
@@ -135,6 +137,12 @@ def value_in(server, key):
     return info
 
 
+def release_of(server):
+    versions = dict(re.findall(r"(\w+)_version:(\S+)", server.call("INFO", "server").decode()))
+    name = "valkey" if "valkey" in versions else "redis"
+    return f"{name}-{versions[name]}"
+
+
 def contents(server):
     found = {"functions": server.call("FUNCTION", "LIST", "WITHCODE")}
     for database in reversed(range(16)):
@@ -165,7 +173,7 @@ def test_random_data_comes_from_a_real_server_and_goes_back(client, run, tmp_pat
         server.call("SAVE")
         run("import", dump)
         for user in ("backup", "reader"):
-            words = ("--force", "--json", "--rdb-for", name.partition("-")[0])
+            words = ("--force", "--json", "--rdb-for", release_of(server))
             summary = json.loads(run("export", dump, *words, user=user).stdout)
             assert summary["rdb_version"] == {"redis-7.0": 10, "redis-7.4": 12, "valkey": 80}[name]
             check([["DEBUG", "RELOAD", "NOSAVE"]])

@@ -12,6 +12,7 @@ from raftkv.kv.store import KvStore
 from raftkv.migrate.export_formats import RdbWriter, TextWriter
 from raftkv.migrate.exporter import Filter, Report, State
 from raftkv.migrate.rdb_file import RdbFile
+from raftkv.migrate.rdb_server import RdbServer
 from raftkv.migrate.whole_values import WholeKey
 from tests.support.cli.rdb import LIBRARY
 from tests.support.cli.runner import run_command
@@ -40,7 +41,8 @@ def written(keys, format_, libraries=None):
     if format_ == "jsonl":
         writer = TextWriter(output.write, report, format_)
     else:
-        writer = RdbWriter(output.write, report, io.BytesIO(), server=format_, keys_repeat=True)
+        server = RdbServer.parse(format_)
+        writer = RdbWriter(output.write, report, io.BytesIO(), server=server, keys_repeat=True)
     for one in keys:
         writer.add(one)
     writer.finish(libraries or {})
@@ -63,6 +65,8 @@ def test_the_files_stay_as_they_are(name):
         (STREAM, "valkey", b"REDIS0010"),
         (HASH, "redis", b"REDIS0012"),
         (HASH, "valkey", b"VALKEY080"),
+        (HASH, "valkey-9.0", b"VALKEY080"),
+        (HASH, "redis-7.4", b"REDIS0012"),
         ((*HASH, "HPERSIST h FIELDS 1 a"), "redis", b"REDIS0009"),
     ],
 )
@@ -136,9 +140,41 @@ def test_a_library_that_would_stop_the_server_is_left_out(code, server, is_kept)
 
 
 @pytest.mark.parametrize("size", [16_377, 16_378, 16_379])
-def test_a_stream_item_that_servers_encode_differently_is_a_warning(size):
-    _, report = written(keys_after(f"XADD s 1 f {'x' * size}"), "redis")
-    assert ["Redis 8.8" in one for one in report.warnings] == [True] * (size == 16_378)
+@pytest.mark.parametrize("server", ["redis", "valkey", "any"])
+def test_a_stream_that_releases_encode_differently_is_left_out_without_one(size, server):
+    keys = keys_after(f"XADD s 1 f {'x' * size}", "PEXPIREAT s 9000", "SET t v")
+    data, report = written(keys, server)
+    assert report.left_out.is_incomplete == (size == 16_378)
+    assert (data == written(keys[1:], server)[0]) == (size == 16_378)
+
+
+@pytest.mark.parametrize(
+    ("server", "readers", "backlen"),
+    [
+        ("redis-8.6.2", "Redis 8.6", b"\0\xff\xff"),
+        ("redis-8.8", "Redis 8.8", b"\x7f\xff"),
+        ("redis-8.10", "Redis 8.10", b"\x7f\xff"),
+        ("valkey-9.0", "Valkey 9.0", b"\0\xff\xff"),
+        ("valkey-9.1", "Valkey 9.1", b"\x7f\xff"),
+    ],
+)
+def test_a_stream_gets_the_encoding_of_the_named_release(server, readers, backlen):
+    data, report = written(keys_after(f"XADD s 1 f {'x' * 16_378}"), server)
+    assert b"xxx" + backlen in data
+    assert (report.rdb_readers, report.left_out.is_incomplete) == (readers, False)
+
+
+@pytest.mark.parametrize("server", ["redis-7.2", "valkey-8.1"])
+def test_field_deadlines_are_left_out_for_a_release_without_them(server):
+    data, report = written(keys_after(*HASH), server)
+    assert (data[:9], report.left_out.is_incomplete) == (b"REDIS0009", True)
+
+
+@pytest.mark.parametrize("server", ["", "valkey-9", "any-7.0", "redis-6.2"])
+def test_an_unknown_server_is_refused(server):
+    result = run_command(["export", "--backup", BACKUP, "--format", "rdb", "--rdb-for", server])
+    assert result.exit_code == 2
+    assert "release" in result.stderr
 
 
 @pytest.mark.parametrize("backlen", [b"\0\xff\xff", b"\x7f\xff"])
