@@ -127,8 +127,17 @@ def test_random_values_equal_their_copies(pair: Pair, tmp_path: Path) -> None:
     pair.redis.call(b"FUNCTION", b"LOAD", rdb.LIBRARY)
     pair.run("import", pair.url)
     assert pair.is_equal(pair.url)
-    for name in ("a.jsonl", "a.resp", "a.rdb"):
-        pair.run("export", str(tmp_path / name), "--consistency", "key")
+    unnamed = pair.run("export", str(tmp_path / "unnamed.rdb"), "--consistency", "key")
+    assert unnamed.exit_code == 1
+    assert "a stream whose encoding depends on the server's release" in unnamed.stderr
+    for name, *options in (
+        ["a.jsonl"],
+        ["a.resp"],
+        ["a.rdb", "--rdb-for", "redis-7.0"],
+        ["b.rdb", "--rdb-for", "valkey-9.1"],
+    ):
+        result = pair.run("export", str(tmp_path / name), "--consistency", "key", *options)
+        assert result.exit_code == 0, result.stderr
         assert pair.compare(str(tmp_path / name))[0] == {}, name
 
 
