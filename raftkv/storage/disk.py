@@ -31,7 +31,9 @@ from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import NO_KEYS
 
 LOCK_NAME = "lock"
-_ZEROS = bytes(1024 * 1024)
+# Linux caches a file in units as large as its writes, and a small write with its sync takes longer
+# in a large unit.
+_ZEROS = bytes(64 * 1024)
 _NO_SPACE = frozenset((errno.ENOSPC, errno.EDQUOT))
 # Errors from file systems that do not support fallocate.
 _NO_FALLOCATE = frozenset((errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP))
