@@ -97,6 +97,8 @@ class Engine:
             self.transfer.tick()
         self.proposals.apply_committed()
         if raft.is_leader:
+            if self.reads.pending:
+                self.rounds.widen_if_late(self.reads.pending[0].ticket)
             self.replication.broadcast()
             if self.reads.pending:
                 self.reads.release()

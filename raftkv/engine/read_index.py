@@ -72,6 +72,8 @@ class ReadIndex:
         index = max(self._raft.commit_index, self._raft.noop_index)
         self.pending.append(ReadsReady(ticket, index))
         if self.index_requests:
+            # Those followers need the commit index, whether or not they are among the quickest.
+            self._raft.broadcast_requested = True
             self._begin_index_round(ticket, index)
 
     def release(self) -> None:

@@ -108,23 +108,24 @@ class Replication:
     # ------------------------------------------------------------------ sending
 
     def broadcast(self) -> None:
-        """Send each peer at most one message: entries, or a heartbeat if one is due."""
-        due = (
-            self._local.now_ms >= self.heartbeat_due_ms
-            or self._rounds.requested
-            or self._raft.broadcast_requested
-        )
-        self._rounds.begin()
-        if due:
+        """Send each peer at most one message: entries, a heartbeat, or a round for reads."""
+        rounds = self._rounds
+        to_all = self._local.now_ms >= self.heartbeat_due_ms or self._raft.broadcast_requested
+        rounds.begin()
+        if to_all:
             if self._local.now_ms >= self._staleness.proof_due_ms:
                 self._staleness.prove_freshness()
             self.heartbeat_due_ms = self._local.now_ms + self._settings.heartbeat_ms
+            rounds.note_heartbeat()
+        elif rounds.requested:
+            to_all = not rounds.knows_quickest()
         last_index = self._log.last_index
         for node_id, state in self._members.peers.items():
+            due = to_all or (rounds.requested and node_id in rounds.quickest)
             if due or self._raft.next_indexes[state.node] <= last_index or state.wants_snapshot:
                 if state.connected and state.reached:
                     self._send_to(node_id, state, due=due)
-        self._rounds.requested = False
+        rounds.requested = False
         self._raft.broadcast_requested = False
 
     def _send_to(self, node_id: NodeId, state: PeerState, *, due: bool) -> None:

@@ -2,11 +2,15 @@
 
 A round is one broadcast. The replies prove who was leader when the round began, and which leader
 each node followed when the round arrived. Every read level rests on this.
+
+A round for reads goes only to the quorum that replied first to the last heartbeat. That choice
+affects only how long reads wait: `confirmed` counts the replies, whoever was asked.
 """
 
 from __future__ import annotations
 
 from array import array
+from typing import Final
 
 from raftkv.engine.library import Raft
 from raftkv.engine.local_node import LocalNode, SafetyViolationError
@@ -16,6 +20,8 @@ from raftkv.types import NodeId
 
 # Limit: rounds whose start time the leader remembers; a power of two.
 ROUNDS_KEPT = 1024
+# How long reads wait for the quickest quorum before a step asks every peer.
+QUICKEST_WAIT_MS: Final = 10
 
 
 class Rounds:
@@ -23,7 +29,8 @@ class Rounds:
 
     Attributes:
         latest: Number of the latest round.
-        requested: Reads wait for the next round, so it must reach every peer.
+        requested: Reads wait for the next round, so it must reach a quorum.
+        quickest: The first peers that replied to the last heartbeat and count, up to a quorum.
         begun_ms: Start time of each recent round, at its number modulo `ROUNDS_KEPT`.
     """
 
@@ -35,11 +42,38 @@ class Rounds:
         self.requested = False
         # Not a list, whose integers would each keep an arena of the allocator after a flush.
         self.begun_ms = array("q", [0] * ROUNDS_KEPT)
+        self.quickest: list[NodeId] = []
+        self._quickest_missing = 0
+        self._heartbeat_round = 0
+        self._members_version = -1
 
     def begin(self) -> None:
         """Start the next round. Call this before any of its messages is sent."""
         self.latest += 1
         self.begun_ms[self.latest % ROUNDS_KEPT] = self._local.now_ms
+
+    def note_heartbeat(self) -> None:
+        """Record that the latest round goes to every peer; its replies choose the quickest anew."""
+        view = self._members.quorum_view
+        self.quickest = []
+        self._quickest_missing = view.quorum - 1 if view.own else view.quorum
+        self._heartbeat_round = self.latest
+        self._members_version = self._members.version
+
+    def knows_quickest(self) -> bool:
+        """Whether `quickest` completes a quorum, and no link or member has changed since."""
+        return self._quickest_missing == 0 and self._members_version == self._members.version
+
+    def widen_if_late(self, round_: int) -> None:
+        """Request a heartbeat if the quickest quorum is late with a round, or may have broken."""
+        if self._quickest_missing or not self._heartbeat_round < round_ <= self.latest:
+            return
+        begun_ms: int = self.begun_ms[round_ % ROUNDS_KEPT]
+        is_late = self._local.now_ms - begun_ms >= QUICKEST_WAIT_MS
+        if (
+            is_late or self._members_version != self._members.version
+        ) and self.confirmed() < round_:
+            self._raft.broadcast_requested = True
 
     def on_round_reply(self, node_id: NodeId, message: RoundReply) -> None:
         """Record that a follower still accepted this leader as of a broadcast round."""
@@ -53,8 +87,16 @@ class Rounds:
                 f"a follower replied to heartbeat round {round_}, which this leader has not started"
             )
         if round_ > state.confirmed_round:
+            if self._quickest_missing and state.confirmed_round < self._heartbeat_round <= round_:
+                self._add_to_quickest(state)
             state.confirmed_round = round_
         self._raft.heard_s[state.node] = self._local.now_ms / 1000
+
+    def _add_to_quickest(self, state: PeerState) -> None:
+        for counted in self._members.quorum_view.peers:
+            if counted is state:
+                self.quickest.append(state.node)
+                self._quickest_missing -= 1
 
     def confirmed(self) -> int:
         """Return the latest broadcast round of this term that a quorum has replied to."""

@@ -68,7 +68,7 @@ class Staleness:
         self._heard_highest = 0
         self._proofs: deque[_Proof] = deque(maxlen=_PROOFS_KEPT)
         self._proof_begun: _ProofBegun | None = None
-        # Separate from the heartbeat timer, which read rounds postpone.
+        # Separate from the heartbeat timer, which the followers' reads postpone.
         self.proof_due_ms = 0
 
     def note_round_received(self, round_: int) -> None:

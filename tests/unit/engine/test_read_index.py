@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from raftkv.engine.messages import AppendReply, Heartbeat, RoundReply
-from raftkv.engine.ready import PeerDown, ReadsReady
-from raftkv.types import Index, NodeId
+from raftkv.engine.ready import ChangeRequest, PeerDown, ReadsReady
+from raftkv.engine.rounds import QUICKEST_WAIT_MS
+from raftkv.types import ChangeKind, Index, MemberRole, MembershipChange, NodeId
 from tests.support.engine.harness import SETTINGS, Cluster
 
 
@@ -140,3 +142,110 @@ def test_a_wiped_member_does_not_confirm() -> None:
     cluster.beat(only="AB", n=2)
     confirmed = [ready.reads for ready in cluster["A"].readies if ready.reads is not None]
     assert all(reads.ticket < ticket for reads in confirmed)
+
+
+def _reply(cluster: Cluster, order: str) -> None:
+    for name in order:
+        cluster.deliver("A", name)
+        cluster.deliver(name, "A")
+
+
+def _heartbeat(cluster: Cluster, order: str) -> Cluster:
+    """Send a heartbeat, to which the given peers reply in that order."""
+    cluster.advance(SETTINGS.heartbeat_ms)
+    cluster.step("A")
+    _reply(cluster, order)
+    return cluster
+
+
+def _read(cluster: Cluster) -> str:
+    """Begin a round for a read, and return the peers that it goes to."""
+    return "".join(sorted({message.node for message in cluster.step("A", reads=True).messages}))
+
+
+@pytest.mark.parametrize(
+    ("names", "role_of_c", "order", "asked"),
+    [
+        ("ABC", MemberRole.VOTER, "BC", "B"),
+        ("ABC", MemberRole.VOTER, "CB", "C"),
+        ("ABC", MemberRole.VOTER, "", "BC"),
+        ("ABC", MemberRole.WITNESS, "CB", "C"),
+        ("ABCD", MemberRole.OBSERVER, "CDB", "D"),
+        ("ABCDE", MemberRole.VOTER, "ECBD", "CE"),
+        ("ABCDE", MemberRole.VOTER, "E", "BCDE"),
+    ],
+)
+def test_reads_ask_the_quickest_quorum(names, role_of_c, order, asked) -> None:
+    cluster = _heartbeat(Cluster.led_by_first(names, roles={"C": role_of_c}), order)
+    assert _read(cluster) == asked
+    _reply(cluster, asked)
+    assert not cluster["A"].engine.reads.pending
+
+
+def test_only_a_first_reply_to_the_last_heartbeat_chooses_a_peer() -> None:
+    cluster = _heartbeat(Cluster.led_by_first("ABCDE"), "")
+    earlier = cluster["A"].engine.rounds.latest
+    _heartbeat(cluster, "E")
+    cluster.inject("B", "A", RoundReply(term=1, round=earlier))
+    assert _read(cluster) == "BCDE"
+    _reply(cluster, "EDCB")
+    assert _read(cluster) == "DE"
+
+
+def test_continuous_reads_leave_heartbeats_leases_and_staleness_bounds_intact() -> None:
+    cluster = _heartbeat(Cluster.led_by_first("ABC"), "BC")
+    asked = []
+    for order in ["BC"] * 20 + ["CB"] * 20:
+        cluster.advance(SETTINGS.heartbeat_ms // 2)
+        asked.append(_read(cluster))
+        _reply(cluster, order)
+        assert cluster["A"].core.lease_holds(cluster.now_ms)
+    assert asked == ["B", "BC"] * 11 + ["C", "BC"] * 9
+    bound_ms = cluster["B"].engine.staleness.bound_ms(cluster.now_ms, 2)
+    assert bound_ms <= 2 * SETTINGS.heartbeat_ms
+
+
+def test_reads_wait_once_for_a_chosen_peer_that_is_silent() -> None:
+    cluster = _heartbeat(Cluster.led_by_first("ABC"), "BC")
+    assert _read(cluster) == "B"
+    cluster.advance(QUICKEST_WAIT_MS - 1)
+    assert not cluster.step("A").messages
+    cluster.advance(1)
+    assert [len(cluster.step("A").messages) for _ in range(2)] == [2, 0]
+    _reply(cluster, "C")
+    assert not cluster["A"].engine.reads.pending
+    assert _read(cluster) == "C"
+
+
+@pytest.mark.parametrize("reads_first", [False, True])
+def test_reads_do_not_wait_for_a_chosen_peer_that_disconnects(reads_first: bool) -> None:
+    cluster = _heartbeat(Cluster.led_by_first("ABC"), "BC")
+    cluster.step("A", reads=reads_first)
+    cluster.disconnect("A", "B")
+    cluster.step("A", reads=not reads_first)
+    _reply(cluster, "C")
+    assert not cluster["A"].engine.reads.pending
+
+
+@pytest.mark.parametrize(("names", "removed"), [("ABCD", "A"), ("ABC", "B")])
+def test_reads_ask_another_peer_in_place_of_a_member_that_is_being_removed(names, removed) -> None:
+    cluster = _heartbeat(Cluster.led_by_first(names), "BC")
+    for node in cluster.nodes.values():
+        node.auto_sync = False
+    change = MembershipChange(kind=ChangeKind.REMOVE, node=removed)
+    cluster.step("A", changes=[ChangeRequest(change, None)], reads=True)
+    _reply(cluster, "BC")
+    assert _read(cluster) == "BC"
+    _reply(cluster, "B")
+    assert cluster["A"].engine.reads.pending
+    _reply(cluster, "C")
+    assert not cluster["A"].engine.reads.pending
+
+
+def test_a_follower_that_reads_learns_the_commit_index_although_it_is_not_chosen() -> None:
+    cluster = _heartbeat(Cluster.led_by_first("ABC"), "BC")
+    cluster.propose("A", b"x")
+    cluster.settle()
+    cluster.step("C", asks=True)
+    cluster.settle()
+    assert cluster["C"].applied() == [b"x"]
