@@ -10,6 +10,7 @@ also use 3 damaged data, 4 port or directory in use, 6 disk failure, 7 rejected 
 from __future__ import annotations
 
 import importlib
+import sys
 from typing import Any
 
 import click
@@ -160,6 +161,17 @@ class LazyGroup(click.Group):
                 formatter.write_dl(rows, col_max=14)
 
 
+def _show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
+    if not wanted or context.resilient_parsing:
+        return
+    from raftkv.types.build import BUILD, IS_COMPILED  # imported lazily: --help needs no types
+
+    # Scripts written for the pure build may take the last word for the version.
+    suffix = f" ({BUILD})" if IS_COMPILED or sys.stdout.isatty() else ""
+    click.echo(f"raftkv {__version__}{suffix}")
+    context.exit()
+
+
 @click.group(
     cls=LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
@@ -177,7 +189,8 @@ class LazyGroup(click.Group):
 @click.option("--password-file", metavar="FILE", help="Password file; or set RAFTKV_PASSWORD.")
 @click.option("--profile", metavar="FILE", help="File with nodes and login (RAFTKV_PROFILE).")
 @click.option("--cluster-id", metavar="ID", help="Talk only to the cluster with this id.")
-@click.version_option(__version__, prog_name="raftkv", message="%(prog)s %(version)s")
+@click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=_show_version,
+              help="Show the version and the build, and exit.")  # fmt: skip
 @click.pass_context
 def command(context: click.Context, /, **shared: Any) -> None:
     """A Raft-replicated key-value store that speaks the Redis protocol.

@@ -51,6 +51,12 @@ class NodeStatus:
         return str(self.fields.get("cluster_id") or "")
 
     @property
+    def build(self) -> str:
+        """`compiled` or `pure`; empty if the node did not reply."""
+        # Nodes up to 0.3.0 do not report it, and are all pure.
+        return "" if self.error else str(self.fields.get("build") or "pure")
+
+    @property
     def member_role(self) -> str:
         """`voter`, `learner`, `observer` or `witness`; empty if the node did not reply."""
         # Nodes of 0.2.0 report only the Raft role.

@@ -46,14 +46,18 @@ def status_rows(statuses: list[NodeStatus]) -> list[list[Cell]]:
     return rows
 
 
-def _rows(found: Survey) -> list[list[Cell]]:
-    """Return the rows of `status`, which tell a node that is down from one that refuses us."""
+def _table(found: Survey) -> tuple[tuple[str, ...], list[list[Cell]]]:
+    """Return the columns and rows, which tell a node that is down from one that refuses us."""
+    # Scripts written for pure nodes may take the last column for the version.
+    has_build = terminal.is_terminal() or any(one.build == "compiled" for one in found.statuses)
     rows = status_rows(found.statuses)
     for row, node in zip(rows, found.nodes, strict=True):
         if node.failure is not None and node.failure.cause.role != "down":
             row[1] = (node.failure.cause.role, "yellow")
         row.append(node.info.get("raftkv_version", "-"))
-    return rows
+        if has_build:
+            row.append(node.status.build or "-")
+    return (*_COLUMNS, "build") if has_build else _COLUMNS, rows
 
 
 def _summary(found: Survey) -> list[tuple[str, str]]:
@@ -82,6 +86,7 @@ def _node_json(node: Report, found: Survey, target: Target) -> dict[str, Any]:
         "role": status.role or None,
         "member_role": status.member_role or None,
         "version": node.info.get("raftkv_version"),
+        "build": status.build or None,
         "term": status.term,
         "commit": status.commit_index,
         "applied": status.applied_index,
@@ -101,7 +106,7 @@ def _node_json(node: Report, found: Survey, target: Target) -> dict[str, Any]:
               show_default=True, help="Refresh interval for --watch.")  # fmt: skip
 @target_options
 def status(watch: bool, interval: float, target: Target) -> None:
-    """Show the role, term, log, lag and version of each member, and what needs attention.
+    """Show the role, term, log, lag, version and build of each member, and what needs attention.
 
     Queries the given nodes and all members that they know. The exit code is 1 if none gives its
     status; for alarms, use `raftkv health`.
@@ -121,7 +126,7 @@ def _show_status(found: Survey, target: Target) -> None:
         terminal.echo_json([_node_json(node, found, target) for node in found.nodes])
         terminal.echo_notes([*findings.conflicts(found), *findings.strays(found, target)], err=True)
         return
-    terminal.echo_table(_COLUMNS, _rows(found))
+    terminal.echo_table(*_table(found))
     for text, colour in _summary(found):
         click.secho(terminal.printable_text(text), fg=colour or None)
     terminal.echo_notes(findings.notes(found, target))
@@ -157,7 +162,7 @@ def status_panel(found: Survey, target: Target) -> Any:
     for note in findings.notes(found, target):
         lines += [(note.text, "yellow"), (f"  {note.remedy}", "")][: 2 if note.remedy else 1]
     texts = [Text(terminal.printable_text(text), style=style) for text, style in lines]
-    return Group(terminal.rich_table(_COLUMNS, _rows(found)), *texts)
+    return Group(terminal.rich_table(*_table(found)), *texts)
 
 
 @click.command()

@@ -23,6 +23,7 @@ from raftkv.server.commands.raft import status_of
 from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, peak_bytes, resident_bytes
 from raftkv.server.push.sentinel_events import MASTER_NAME
 from raftkv.types import Member
+from raftkv.types.build import BUILD
 
 Fields = dict[str, object]
 
@@ -44,6 +45,7 @@ def _server(context: CommandContext) -> Fields:
     return {
         "redis_version": REDIS_VERSION,
         "raftkv_version": __version__,
+        "raftkv_build": BUILD,
         "redis_mode": context.redis_mode,
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": 64 if sys.maxsize > 2**32 else 32,

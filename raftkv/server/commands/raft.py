@@ -20,6 +20,7 @@ from raftkv.types import (
     Status,
     Term,
 )
+from raftkv.types.build import BUILD
 
 READ_LEVELS = (b"linearizable", b"lease", b"bounded", b"stale")
 
@@ -151,6 +152,7 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_settings_warning": status.settings_warning,
         "raft_apply_lag_ms": status.apply_lag_ms,
         "raft_lag_warning": status.lag_warning,
+        "raft_build": BUILD,
     }
 
 

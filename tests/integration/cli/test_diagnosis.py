@@ -15,6 +15,7 @@ from click.testing import Result
 import raftkv
 from raftkv.deploy.ca import write_certificates
 from raftkv.resolver import HOST_CACHE
+from raftkv.types.build import BUILD
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
 from tests.support.cluster.processes import Cluster
@@ -130,6 +131,7 @@ def test_status_and_health_follow_a_cluster_with_a_password_into_an_outage(tmp_p
             )
 
         cluster.wait_until(transferred, "a transfer to the leader")
+        assert json.loads(run("info", "server", *nodes, "--json").stdout)["raftkv_build"] == BUILD
         survivor, second, third = cluster.nodes
         third.kill()
         health(0, "degraded")
@@ -151,6 +153,8 @@ def test_status_and_health_follow_a_cluster_with_a_password_into_an_outage(tmp_p
         assert [(row["member"], row["cause"], row["version"]) for row in rows] == [
             ("n1", None, raftkv.__version__), ("n2", "refused", None), ("n3", "refused", None),
         ]  # fmt: skip
+        assert rows[0]["fields"]["build"] == BUILD
+        cluster.wait_until(lambda: f"build={BUILD}" in survivor.log_since_start(), "the log line")
         health(1, "takes no writes: no leader; 1 of 3 nodes answer")
         cluster.wait_until(lambda: "n1 has no leader" in run("ping", *nodes).stderr, "a warning")
         second.spawn()

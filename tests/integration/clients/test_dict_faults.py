@@ -176,6 +176,7 @@ def test_a_dict_works_on_the_nodes_of_0_3_0(tmp_path):
         cluster.start()
         with Client(cluster.addresses) as client:
             assert client.info("server")["raftkv_version"] == "0.3.0"
+            assert [status.build for status in client.status()] == ["pure"]
             use_every_request(client)
 
 

@@ -11,11 +11,20 @@ import pytest
 
 import raftkv
 from raftkv.cli import main
+from raftkv.types import build
 from tests.support.cli.runner import Run
 
 
-def test_version(run: Run) -> None:
-    assert run("--version").stdout == f"raftkv {raftkv.__version__}\n"
+@pytest.mark.parametrize(
+    ("name", "to_terminal", "suffix"),
+    [("pure", False, ""), ("pure", True, " (pure)"), ("compiled", False, " (compiled)")],
+)
+def test_version(name, to_terminal, suffix, capsys, monkeypatch) -> None:
+    monkeypatch.setattr(build, "BUILD", name)
+    monkeypatch.setattr(build, "IS_COMPILED", name == "compiled")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: to_terminal)
+    assert main.command.main(["--version"], standalone_mode=False) == 0
+    assert capsys.readouterr() == (f"raftkv {raftkv.__version__}{suffix}\n", "")
 
 
 def test_a_command_interrupted_while_it_is_loaded_has_done_nothing(

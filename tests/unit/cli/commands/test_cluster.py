@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.cli import terminal
 from raftkv.cli.diagnosis import findings
 from raftkv.client.status import NodeStatus, lag_entries, merge_statuses, status_from_reply
 from tests.support.cli.runner import Run
@@ -29,6 +30,28 @@ def test_a_node_that_is_down_is_in_the_table(run: Run, cluster: FakeCluster) -> 
     lines = run("status").stdout.splitlines()
     assert lines[3].split() == ["n3", "down", "-", "-", "-", "-", cluster.addresses[2], "-"]
     assert "2 of 3 nodes answer" in lines[4]
+
+
+def test_status_names_the_builds_of_a_mixed_cluster(
+    run: Run, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    older = cluster.status_of
+
+    def status(node):
+        return older(node) | ({b"raft_build": b"compiled"} if node.name == "n1" else {})
+
+    monkeypatch.setattr(cluster, "status_of", status)
+    cluster.nodes[2].stop()
+    assert [line.split()[7:] for line in run("status").stdout.splitlines()[:4]] == [
+        ["version", "build"], ["0.3.0", "compiled"], ["0.3.0", "pure"], ["-", "-"],
+    ]  # fmt: skip
+    nodes = json.loads(run("status", "--json").stdout)
+    assert [one["build"] for one in nodes] == ["compiled", "pure", None]
+
+
+def test_a_terminal_always_shows_the_builds(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(terminal, "is_terminal", lambda: True)
+    assert run("status").stdout.count("pure") == 3
 
 
 def test_status_without_any_node_fails(run: Run, cluster: FakeCluster) -> None:
