@@ -17,7 +17,7 @@ from tests.support.programs import require_tool
 
 pytestmark = pytest.mark.slow
 
-INSTALL, INIT_WITH_TLS, START, CHECK, PIN_NODE, PIN_COPIES, INIT_WITHOUT_TLS = blocks(
+INSTALL, INIT_WITH_TLS, START, CHECK, PIN_NODE, PIN_COPIES, COMPILE, INIT_WITHOUT_TLS = blocks(
     "", page="deploy.md"
 )
 (
@@ -145,6 +145,7 @@ def test_tls_from_the_start_and_every_renewal(hosts):
 
 def test_tls_turned_on_later(hosts):
     admin = hosts.admin
+    assert hosts.nodes[0].type(COMPILE).startswith("raftkv ")
     deploy(hosts, INIT_WITHOUT_TLS)
     admin.type("raftkv set greeting hello")
     admin.type(CERTIFY)

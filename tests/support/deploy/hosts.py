@@ -7,7 +7,7 @@ All of it is in memory, and disappears with the test's process.
 Only these commands are stand-ins:
 
 * `python3 -m venv` installs no pip, and that environment's `pip install DIR` links to DIR and to
-  the packages of the tests' environment, because there is no package index.
+  the packages of the tests' environment, because there is no package index. It compiles nothing.
 * `scp` is `cp`, with HOST:PATH leading into the other machine's files.
 * `systemctl` is `tests/support/deploy/systemctl.py`.
 """
