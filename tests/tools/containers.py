@@ -21,6 +21,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftkv import Client, __version__
+from raftkv.types.build import IS_COMPILED
 from tests.support.chaos import network
 from tests.support.cluster.processes import node_environment
 from tests.support.cluster.wire import Wire
@@ -77,10 +78,12 @@ def wait_until_healthy(sandbox):
 # -------------------------------------------------------------------- compose
 
 
-def play_compose(compose):
+def play_compose(compose, *, is_compiled):
     compose.up()
     inside = compose.sandboxes["n1"]
-    assert __version__.encode() in inside.output(["raftkv", "--version"])
+    version = inside.output(["raftkv", "--version"]).decode()
+    assert __version__ in version
+    assert ("compiled" in version) == is_compiled, version
     assert inside.output(["id", "-u"]) == b"10001\n"
     wait_until_healthy(inside)
     password = inside.output(["cat", "/etc/raftkv/password"]).strip()
@@ -315,6 +318,7 @@ def main():
     parser.add_argument("parts", nargs="*", metavar="compose|kubernetes", help="default: both")
     parser.add_argument("--dir", type=Path, help="an empty directory for volumes and logs")
     parser.add_argument("--install", action="store_true", help="really run the image's pip install")
+    parser.add_argument("--pure", action="store_true", help="with --install: do not compile")
     options = parser.parse_args()
     parts = options.parts or ["compose", "kubernetes"]
     if not set(parts) <= {"compose", "kubernetes"}:
@@ -324,7 +328,9 @@ def main():
         sys.argv += ["--dir", str(options.dir)]
     directory = options.dir.resolve()
     os.umask(0o022)
-    image = Image(directory / "stages", installs=options.install)
+    arguments = {"RAFTKV_COMPILE": "0"} if options.pure else {}
+    is_compiled = not options.pure if options.install else IS_COMPILED
+    image = Image(directory / "stages", installs=options.install, arguments=arguments)
     # This script starts again in the private network, which reaches no package index.
     if not image.root.exists():
         image.build()
@@ -337,7 +343,7 @@ def main():
     try:
         if "compose" in parts:
             with contextlib.closing(Compose(directory, image, names)) as compose:
-                play_compose(compose)
+                play_compose(compose, is_compiled=is_compiled)
         if "kubernetes" in parts:
             with contextlib.closing(Kubernetes(directory, image, names)) as kubernetes:
                 StatefulSetLife(kubernetes).play()

@@ -40,9 +40,11 @@ class Image:
         directory: Holds the files of each stage.
         installs: Run pip, which needs a package index. Otherwise the environment of the tests
             stands in for the one that pip would fill.
+        arguments: Values that replace the defaults of `ARG`.
     """
 
-    def __init__(self, directory, *, installs):
+    def __init__(self, directory, *, installs, arguments):
+        self._arguments = arguments
         self._directory = directory
         self._installs = installs
         self.environment = {} if installs else {"PYTHONPATH": str(ROOT)}
@@ -59,7 +61,7 @@ class Image:
                 case "CMD":
                     self.command = json.loads(argument)
                 case _:
-                    assert keyword in ("COPY", "RUN", "EXPOSE"), keyword
+                    assert keyword in ("ARG", "COPY", "RUN", "EXPOSE"), keyword
         # A program that pip has written names its interpreter by the path in the first stage.
         self.mounts = [(directory / "build", str(directory / "build"), True)] if installs else []
 
@@ -70,10 +72,14 @@ class Image:
                 (stage / "proc").mkdir(parents=True)
                 for name in ("bin", "lib", "lib64"):
                     (stage / name).symlink_to(f"usr/{name}")
+                variables = {}
+            elif keyword == "ARG":
+                name, default = argument.split("=", 1)
+                variables[name] = self._arguments.get(name, default)
             elif keyword == "COPY":
                 self._copy(stage, *argument.split())
             elif keyword == "RUN":
-                self._run(stage, argument)
+                self._run(stage, argument, variables)
 
     def _copy(self, stage, *words):
         *sources, target = words
@@ -96,7 +102,7 @@ class Image:
             else:
                 shutil.copy(source, destination, follow_symlinks=False)
 
-    def _run(self, stage, script):
+    def _run(self, stage, script, variables):
         # There is no chroot here, so every absolute path is moved into the stage.
         script = re.sub(r"(?<=\s)/", f"{stage}/", script)
         if "pip install" in script and not self._installs:
@@ -106,6 +112,6 @@ class Image:
             return
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         subprocess.run(
-            ["sh", "-c", script], cwd=stage, env=os.environ | {"PATH": path}, check=True,
-            timeout=_BUILD_S,
+            ["sh", "-c", script], cwd=stage, env=os.environ | variables | {"PATH": path},
+            check=True, timeout=_BUILD_S,
         )  # fmt: skip
