@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from packaging.specifiers import SpecifierSet
 
-from tests.support.repo import project
+from tests.support.repo import ROOT, project
 from tests.tools.wheels import PLATFORMS, python_versions, requirements
 
 
@@ -33,3 +33,10 @@ def test_only_intel_macs_stay_with_an_older_cryptography(platform: str) -> None:
     versions = wanted("3.13", platform)["cryptography"]
     assert "48.0.1" in versions
     assert ("49.0.0" in versions) == (platform != "macOS x86-64")
+
+
+def test_wheels_are_compiled_for_every_supported_python() -> None:
+    tags = ["cp" + version.replace(".", "") for version in python_versions()]
+    assert project()["tool"]["cibuildwheel"]["build"] == [f"{tag}-*" for tag in tags]
+    workflow = (ROOT / ".github" / "workflows" / "wheels.yml").read_text(encoding="utf-8")
+    assert f"python: [{', '.join(tags)}]" in workflow

@@ -1,0 +1,48 @@
+# Keeps the distributions as artifacts of the run, and publishes nothing.
+name: Wheels
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  compiled:
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
+        python: [cp311, cp312, cp313, cp314, cp315]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: python -m pip install cibuildwheel==4.4.0
+      # Its settings, and the test of each wheel, are in pyproject.toml.
+      - run: python -m cibuildwheel --output-dir dist
+        env:
+          CIBW_BUILD: ${{ matrix.python }}-*
+      - uses: actions/upload-artifact@v4
+        with:
+          name: compiled-${{ matrix.python }}-${{ matrix.runner }}
+          path: dist
+          if-no-files-found: error
+  pure:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      # Builds the source distribution, and the wheel from that.
+      - run: python -m pip install build && python -m build
+      - run: python -m pip install -c tests/constraints.txt dist/*-py3-none-any.whl && raftkv --version
+      - uses: actions/upload-artifact@v4
+        with:
+          name: pure-and-source
+          path: dist
+          if-no-files-found: error
