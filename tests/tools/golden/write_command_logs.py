@@ -7,7 +7,8 @@ Run it in a checkout of the release:
     PYTHONPATH=. python write_command_logs.py log-3-commands.bin
 
 File format: a zlib-compressed MessagePack map from the name of a log to `[[[payload, state hash],
-...], hash of the final snapshot, [index, snapshot at that index]]`.
+...], hash of the final snapshot, [index, snapshot at that index]]`. With the name of a log as a
+second argument, such as `upgrade_to_version_5`, the file holds only its array.
 """
 
 import shlex
@@ -363,11 +364,50 @@ def caches():
     return log
 
 
+def send_changed_in_version_5(log):
+    """Send requests that version 4 knows too, but whose results or effects differ in version 5."""
+    log.send(*(f"SET k{number} v" for number in range(300)))
+    log.send("MSET a 1 b 2 c 3 gone 4", "DEL gone", database=3)
+    log.send(transaction("SCAN 0 COUNT 2", "KEYS *", "RANDOMKEY"), database=3)
+    log.send("ACL SETUSER ann +@all -config", "ACL DRYRUN ann RAFT SETTINGS")
+    log.send("ACL DRYRUN default RAFT CACHES")
+
+
+def results_of_version_5():
+    """Changed results, and watches of missing keys that outlast a snapshot."""
+    log = Log()
+    send_changed_in_version_5(log)
+    log.send("SET d 4", "KEYS *", database=3)
+    keys = (b"k1", b"never", b"briefly", prefix_of(5) + b"flushed")
+    (tokens,) = log.append([(int(Opcode.WATCH_TOKENS), *keys)])
+    log.send("SET briefly 1", "DEL briefly")
+    log.send("MSET " + " ".join(f"{number} v" for number in range(1100)), "FLUSHDB", database=5)
+    log.take_snapshot()
+    for key, token in zip(keys, tokens, strict=True):
+        log.send([b"KV", b"EXEC", b"1", key, b"%d" % token, b"1", b"2", b"INCR", b"n"])
+    return log
+
+
+def upgrade_to_version_5():
+    """The same requests before and after the switch, with a snapshot of version 4 between."""
+    log = Log(cluster_version.VERSION_4)
+    log.append([(int(Opcode.CONFIGURE), 1, b"maxmemory", b"9000000")])
+    send_changed_in_version_5(log)
+    log.take_snapshot()
+    log.append([(int(Opcode.SET_LEVEL), cluster_version.VERSION_5)])
+    log.append([(int(Opcode.CONFIGURE), 2, b"maxmemory", b"0")])
+    send_changed_in_version_5(log)
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
-    new_in_version_4, new_in_version_5, gateway_sessions, caches,
+    new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
 )  # fmt: skip
 
 if __name__ == "__main__":
-    logs = {make.__name__: make().finish() for make in LOGS}
+    if sys.argv[2:]:
+        logs = globals()[sys.argv[2]]().finish()
+    else:
+        logs = {make.__name__: make().finish() for make in LOGS}
     Path(sys.argv[1]).write_bytes(zlib.compress(msgspec.msgpack.encode(logs), 9))

@@ -3,6 +3,7 @@
     python -m tests.tools.golden.write_storage DIRECTORY               version 1
     python -m tests.tools.golden.write_storage DIRECTORY encrypted     version 2
     python -m tests.tools.golden.write_storage DIRECTORY roles         version 3
+    python -m tests.tools.golden.write_storage DIRECTORY restart       the files added in 0.4.0
 
 The identity is stored as `identity.bin`, so that tools treat it as binary. Never rewrite the files
 of a released version: a new format gets a new version number and new files.
@@ -25,10 +26,11 @@ from raftkv.engine.ready import (
     WalRecord,
 )
 from raftkv.seams import Disk
+from raftkv.storage.apply_marker import MARKER_NAME, ApplyMarker
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import KeyRing, make_key
 from raftkv.storage.identity import Identity, save_identity
-from raftkv.storage.snapshots import SnapshotStore
+from raftkv.storage.snapshots import SHUTDOWN_NAME, SnapshotStore
 from raftkv.storage.wal import Wal
 from raftkv.types import (
     ROLE_CODES,
@@ -90,6 +92,7 @@ META_WITH_ROLES = dataclasses.replace(
         ),
     ),
 )
+APPLYING = (300, 5)
 KEY = make_key(bytes(range(32)))
 PIECES = [b"first piece", b"", b"second piece " * 40]
 
@@ -170,7 +173,24 @@ def write_roles(directory: Path) -> None:
     )
 
 
-if __name__ == "__main__" and "roles" in sys.argv:
+def write_restart_files(directory: Path) -> None:
+    """Write what a process leaves for the next one: a shutdown snapshot and an apply marker."""
+    writer = SnapshotStore(RealDisk(str(directory)), chunk_bytes=300).shutdown_writer(META, 0)
+    for piece in PIECES:
+        writer.write(piece)
+    writer.close(META)
+    marker = ApplyMarker()
+    marker.open(str(directory / MARKER_NAME))
+    marker.entry[0], marker.entry[1] = APPLYING
+    marker.save()
+    (directory / "applying.bin").write_bytes((directory / MARKER_NAME).read_bytes())
+    marker.close()
+    (directory / SHUTDOWN_NAME).rename(directory / f"{SHUTDOWN_NAME}.bin")
+
+
+if __name__ == "__main__" and "restart" in sys.argv:
+    write_restart_files(Path(sys.argv[1]))
+elif __name__ == "__main__" and "roles" in sys.argv:
     write_roles(Path(sys.argv[1]))
 elif __name__ == "__main__":
     data = RealDisk(sys.argv[1])

@@ -95,7 +95,22 @@ def test_a_snapshot_of_a_release_and_the_rest_of_its_log_give_the_same_state(lev
     assert snapshot_hash(store) == image_hash
 
 
-@pytest.mark.parametrize("subject", ["gateway", "caches"])
+@pytest.mark.parametrize("level", COMMAND_LOGS)
+def test_nodes_agree_after_an_upgrade_from_a_log_and_from_a_snapshot(level):
+    entries, _, (index, snapshot) = COMMAND_LOGS[level]["databases"]
+    replayed, loaded = KvStore(), load_snapshot(snapshot)
+    replay(replayed, entries[:index])
+    switch = encode_batch(0, 0, 0, [(int(Opcode.SET_LEVEL), cluster_version.NEWEST)])
+    for payload in (switch, *(payload for payload, _ in entries[index:])):
+        for store in (replayed, loaded):
+            store.apply(store.applied_index + 1, payload)
+        if payload is switch:
+            loaded = reload(loaded)
+    assert loaded.state_hash == replayed.state_hash
+    assert snapshot_hash(loaded) == snapshot_hash(replayed)
+
+
+@pytest.mark.parametrize("subject", ["gateway", "caches", "results", "upgrade"])
 def test_the_additions_of_version_5_keep_their_format(subject):
     entries, image_hash, (_, snapshot) = logs(f"5-{subject}")
     for store in (KvStore(), load_snapshot(snapshot)):

@@ -13,10 +13,11 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from raftkv.engine.configuration import decode_configuration
+from raftkv.storage.apply_marker import ApplyMarker
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.encryption_keys import KeyRing
 from raftkv.storage.identity import load_identity
-from raftkv.storage.snapshots import SnapshotStore
+from raftkv.storage.snapshots import SHUTDOWN_NAME, SnapshotStore
 from raftkv.storage.wal import Wal
 from tests.support.fakes import FakeObserver
 from tests.support.repo import GOLDEN
@@ -54,6 +55,17 @@ def test_the_formats_with_roles(tmp_path: Path) -> None:
     golden.write_roles(tmp_path / "written")
     for name in ("identity.bin", "configuration.bin"):
         assert (tmp_path / "written" / name).read_bytes() == (VERSION_3 / name).read_bytes()
+
+
+def test_the_files_for_a_restart(tmp_path: Path) -> None:
+    data = shutil.copytree(GOLDEN / "storage-0.4.0", tmp_path / "data")
+    (data / "snapshots" / "shutdown.bin").rename(data / "snapshots" / "shutdown")
+    snapshots = SnapshotStore(RealDisk(str(data)))
+    assert snapshots.meta(SHUTDOWN_NAME) == golden.META
+    assert list(snapshots.reader(SHUTDOWN_NAME)) == golden.PIECES
+    marker = ApplyMarker()
+    assert marker.open(str(data / "applying.bin")) == golden.APPLYING
+    marker.close()
 
 
 def test_identity(tmp_path: Path) -> None:
