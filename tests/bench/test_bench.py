@@ -17,8 +17,9 @@ from tests.support.programs import require_tool
 from tests.support.repo import ROOT
 from tests.tools.bench import costs, large_cases, large_commands, turns
 from tests.tools.bench.harness import loads
-from tests.tools.bench.harness.cost_workloads import SHAPES, WORKS
+from tests.tools.bench.harness.cost_workloads import CORE, SHAPES, WORKS
 from tests.tools.bench.harness.report import Spread
+from tests.tools.bench.harness.trees import COMPILED, PURE, require_build
 from tests.tools.bench.harness.variants import all_variants
 from tests.tools.bench.tail import Goal
 
@@ -59,9 +60,20 @@ def test_a_cost_is_compared_within_a_round() -> None:
     def turns_at(*processor_us):
         return [costs.Cost(1.0, 1.0, 1.0, one, one) for one in processor_us]
 
-    measured = {costs.OURS: turns_at(10, 90, 300), "Redis": turns_at(20, 100, 200)}
-    assert costs.ratio(measured, costs.OURS, "Redis", "processor_us") == Spread(0.9, 0.5, 1.5)
-    assert costs.ratio(measured, costs.OURS, "etcd", "processor_us") is None
+    measured = {PURE: turns_at(10, 90, 300), "Redis": turns_at(20, 100, 200)}
+    assert costs.ratio(measured, PURE, "Redis", "processor_us") == Spread(0.9, 0.5, 1.5)
+    assert costs.ratio(measured, PURE, "etcd", "processor_us") is None
+    core = dict.fromkeys(CORE, measured) | {"GET": {PURE: turns_at(0.9), "Redis": turns_at(512)}}
+    assert costs.core_mean(core, PURE, "Redis", "processor_us") == pytest.approx(0.45)
+    assert costs.core_mean({"GET": measured}, PURE, "Redis", "processor_us") is None
+
+
+@pytest.mark.slow
+def test_a_tree_must_have_the_build_that_it_is_said_to_have(tmp_path: Path) -> None:
+    require_build(ROOT, PURE)
+    for source, build in ((ROOT, COMPILED), (tmp_path, PURE)):
+        with pytest.raises(SystemExit, match=f"has no {build} build"):
+            require_build(source, build)
 
 
 @pytest.mark.long
@@ -70,16 +82,17 @@ def test_a_short_run_of_every_cost(tmp_path: Path) -> None:
     facts = run_bench("costs", tmp_path, "--quick", "--parts", "workloads", "memory", "idle")
     assert set(facts["workloads"]) == {work.name for work in WORKS if not work.missing()}
     for by_server in facts["workloads"].values():
-        assert set(by_server) == {costs.OURS, "Redis"}
+        assert set(by_server) == {PURE, "Redis"}
         assert all(turn["rate"] > 0 < turn["processor_us"] for (turn,) in by_server.values())
-    assert set(facts["memory"]) == {shape.name for shape in SHAPES}
+    assert set(facts["memory"]) == {"empty node", *(shape.name for shape in SHAPES)}
+    assert all(f">{name}<" in (tmp_path / "costs.svg").read_text() for name in CORE)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("part", "rows"), [("failover", 1), ("restart", 4), ("cli", 5)])
 def test_a_short_run_of_a_duration(tmp_path: Path, part: str, rows: int) -> None:
     facts = run_bench("costs", tmp_path, "--quick", "--parts", part)
-    assert [row[costs.OURS][0] > 0 for row in facts[part].values()] == [True] * rows
+    assert [row[PURE][0] > 0 for row in facts[part].values()] == [True] * rows
 
 
 @pytest.mark.long

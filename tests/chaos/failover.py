@@ -77,6 +77,11 @@ def kill_leader(
 def run(script: Script) -> str:
     arguments = script.arguments
     with script.cluster() as cluster:
+        if arguments.source:
+            for node in cluster.nodes:
+                node.environment = node.environment | {
+                    "PYTHONPATH": str(arguments.source.resolve())
+                }
         cluster.start()
         load = Load(
             cluster.entries, clients=arguments.clients, dice=script.random,
@@ -110,6 +115,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = script.parser
     add_report_option(parser)
     parser.set_defaults(seed=random.SystemRandom().getrandbits(32))
+    parser.add_argument("--source", type=Path, metavar="DIR", help="has the nodes' raftkv package")
     script.add_number("--kills", 20, "minimum kills")
     script.add_number("--clients", 8, "clients")
     script.add_number("--think-ms", 2.0, "pause after each operation of a client", "MS")

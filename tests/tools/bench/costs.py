@@ -1,15 +1,16 @@
 """Measures what the work of applications costs: rate, latency, processor time and memory.
 
-    python -m tests.tools.bench.costs --out DIR [--against COMMIT_OR_DIRECTORY]
+    python -m tests.tools.bench.costs --out DIR [--compiled DIR] [--against TREE ...]
         [--parts PART ...] [--variants NAME ...] [--only WORD,...]
 
-Each workload runs in turn on three nodes of this checkout, three of another, each variant, one
-Redis with `appendfsync always`, and three etcd members if etcd has the operation. Servers that are
-not in turn are idle. Ratios are taken within a round, and the tables have the medians of all
-rounds. Processor time is that of the servers alone. Memory is the growth of one fresh node's
-resident set. `harness.durations` describes the other parts.
+Each workload runs in turn on three nodes of each source tree, each variant, one Redis with
+`appendfsync always`, and three etcd members if etcd has the operation. Variants use the compiled
+tree, if there is one. Servers that are not in turn are idle. Ratios are taken within a round, and
+the tables have the medians of all rounds. Processor time is that of the servers alone. Memory is
+the growth of one fresh node's resident set. `harness.durations` describes the other parts.
 
-Writes costs.json and costs.md to DIR. A round of the workloads takes about three minutes.
+Writes costs.json, costs.md and the plot costs.svg to DIR. A round of the workloads takes about a
+minute for each tree.
 """
 
 from __future__ import annotations
@@ -21,20 +22,29 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
+from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
 
 from tests.support.cluster.wire import Wire
-from tests.support.releases import source_tree
-from tests.tools.bench.harness import durations, report
+from tests.tools.bench.harness import durations, plot, report
 from tests.tools.bench.harness.contenders import Contender, Etcd, RaftKv, Redis, running
-from tests.tools.bench.harness.cost_workloads import SHAPES, WORKS, Shape, Timing, Work, checked
+from tests.tools.bench.harness.cost_workloads import (
+    CORE,
+    GROUPS,
+    SHAPES,
+    WORKS,
+    Shape,
+    Timing,
+    Work,
+    checked,
+)
 from tests.tools.bench.harness.loads import KEYS, TIMEOUT_S
 from tests.tools.bench.harness.report import Spread, number, table
+from tests.tools.bench.harness.trees import COMPILED, PURE, add_tree_options, chosen_trees
 from tests.tools.bench.harness.usage import processor_s, resident_bytes
-from tests.tools.bench.harness.variants import SETTINGS, Variant, all_variants
+from tests.tools.bench.harness.variants import SETTINGS, all_variants
 
-OURS = RaftKv.name
 RESTART_KEYS = (100_000, 1_000_000)
 KILLS = 20
 FOLLOWERS_APPLY_S = 0.1
@@ -149,16 +159,34 @@ def ratio(turns: dict[str, list[Cost]], upper: str, lower: str, metric: str) -> 
     return Spread.of([getattr(left, metric) / getattr(right, metric) for left, right in pairs])
 
 
+def core_mean(costs: Costs, upper: str, lower: str, metric: str) -> float | None:
+    """Return the geometric mean of the core workloads' median ratios; None unless all ran."""
+    spreads = [ratio(costs.get(work, {}), upper, lower, metric) for work in CORE]
+    return statistics.geometric_mean(one.median for one in spreads) if all(spreads) else None
+
+
+def _plot(costs: Costs) -> str:
+    groups: dict[str, dict[str, float]] = {}
+    for work, name in product((*CORE, *GROUPS["jobs"]), (COMPILED, PURE, Etcd.name)):
+        if spread := ratio(costs.get(work, {}), name, Redis.name, "rate"):
+            groups.setdefault(work, {})[name] = spread.median
+    title = "Rate of three nodes beside one Redis, all synced"
+    return plot.bars(title, Redis.name, groups) if groups else ""
+
+
 def _median(turns: Sequence[Cost], metric: str, digits: int = 0) -> str:
     return number(statistics.median(getattr(cost, metric) for cost in turns), digits)
 
 
 def _ratio_table(costs: Costs, upper: str, lower: str) -> str:
+    metrics = ("rate", "p50_ms", "processor_us")
     rows = []
     for work, turns in costs.items():
-        spreads = [ratio(turns, upper, lower, one) for one in ("rate", "p50_ms", "processor_us")]
+        spreads = [ratio(turns, upper, lower, one) for one in metrics]
         if all(spreads):
             rows.append([work, *(spread.text() for spread in spreads)])
+    if all(means := [core_mean(costs, upper, lower, one) for one in metrics]):
+        rows.append([f"geometric mean of the {len(CORE)} core workloads", *map(number, means)])
     return table([f"{upper} beside {lower}", "rate", "p50", "processor time"], rows)
 
 
@@ -193,7 +221,12 @@ def _durations(samples: Sequence[tuple[str, str, float]]) -> Result:
 
 
 def _selected(items: Sequence[Any], only: str) -> list[Any]:
-    return [item for item in items if any(word in item.name for word in only.split(","))]
+    words = only.split(",")
+    return [
+        item
+        for item in items
+        if any(word in item.name or item.name in GROUPS.get(word, ()) for word in words)
+    ]
 
 
 class Benchmark:
@@ -202,12 +235,10 @@ class Benchmark:
     def __init__(self, options: argparse.Namespace, directory: Path) -> None:
         self._options = options
         self._directory = directory
-        self._sources: list[Path | None] = [None]
-        if options.against:
-            self._sources.append(source_tree(options.against, directory / "source"))
+        self._sources = chosen_trees(options, directory)
 
     def _trees(self, nodes: int = 3, settings: Sequence[str] = SETTINGS) -> list[RaftKv]:
-        return [RaftKv(nodes, settings, source) for source in self._sources]
+        return [RaftKv(nodes, settings).of_tree(*tree) for tree in self._sources.items()]
 
     def _scaled(self, count: int) -> int:
         return max(1, int(count * self._options.scale))
@@ -222,7 +253,12 @@ class Benchmark:
                 works.append(work)
         if not works:
             return {}, ""
-        variants = [one for one in all_variants() if one.name in options.variants]
+        builds = [name for name in (COMPILED, PURE) if name in self._sources]
+        variants = [
+            one.of_tree(one.name, self._sources[builds[0]])
+            for one in all_variants()
+            if one.name in options.variants
+        ]
         wanted = [*self._trees(), *variants, Redis()]
         if any(work.etcd for work in works) and not options.quick:
             wanted.append(Etcd())
@@ -230,10 +266,11 @@ class Benchmark:
             for server in servers:
                 server.fill(min(KEYS, self._scaled(KEYS)))
             costs = measure_rounds(servers, works, options.rounds, options.scale)
-        pairs = [
-            (one.name, OURS) if isinstance(one, Variant) else (OURS, one.name)
-            for one in servers[1:]
-        ]
+        if picture := _plot(costs):
+            (options.out / "costs.svg").write_text(picture, encoding="utf-8")
+        others = [one.name for one in servers if one.name not in (*builds, *options.variants)]
+        pairs = [*pairwise(builds), *product(builds, others)]
+        pairs += product(options.variants, (builds[0], Redis.name))
         if {"resume", "gateway"} <= set(options.variants):
             pairs.append(("resume", "gateway"))
         tables = [*(_ratio_table(costs, *pair) for pair in pairs), _figure_table(costs)]
@@ -247,6 +284,9 @@ class Benchmark:
                     server.name: bytes_each(server, shape, self._options.scale)
                     for server in servers
                 }
+        if sizes:
+            with running([*self._trees(1), Redis()], self._directory) as servers:
+                sizes["empty node"] = {one.name: resident_bytes(*one.pids()) for one in servers}
         return _result("bytes", sizes, lambda size: number(size, 0))
 
     def idle(self) -> Result:
@@ -255,8 +295,11 @@ class Benchmark:
         return _result("idle", found, lambda shares: ", ".join(f"{one:.1%}" for one in shares))
 
     def failover(self) -> Result:
-        samples = durations.failovers(self._scaled(KILLS), self._directory)
-        return _durations([(OURS, *sample) for sample in samples])
+        samples = []
+        for name, source in self._sources.items():
+            kills = durations.failovers(self._scaled(KILLS), self._directory, source)
+            samples += [(name, *sample) for sample in kills]
+        return _durations(samples)
 
     def restart(self) -> Result:
         samples = []
@@ -282,10 +325,10 @@ def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add = parser.add_argument
     add("--out", type=Path, required=True, help="for the data and the results")
-    add("--against", help="a commit, or a directory with a raftkv package")
+    add_tree_options(parser)
     add("--parts", nargs="+", choices=PARTS, help="default: all; with --only, the first two")
     add("--variants", nargs="+", choices=[one.name for one in all_variants()], default=[])
-    add("--only", default="", help="parts of the names of workloads and shapes, with commas")
+    add("--only", default="", help="core, jobs, or parts of the names of rows, with commas")
     add("--rounds", type=int, default=5)
     add("--scale", type=float, default=1.0, help="multiplies the requests, keys and kills")
     add("--quick", action="store_true", help="a smoke test, without etcd")
@@ -302,10 +345,9 @@ def main() -> None:
     options = _parse_options()
     options.out.mkdir(parents=True, exist_ok=True)
     facts = {"machine": report.machine(options.out), "against": options.against}
-    other = f" The other tree is {options.against}." if options.against else ""
     page = (
         f"# What work costs\n\n{report.machine_line(facts['machine'])} Fifty clients unless "
-        f"stated; medians of {options.rounds} rounds, with their range.{other}\n"
+        f"stated; medians of {options.rounds} rounds, with their range.\n"
     )
     with tempfile.TemporaryDirectory(dir=options.out.resolve()) as name:
         durations.keep_bytecode(Path(name))

@@ -1,6 +1,6 @@
 """Measures pipelines, failover and restarts on the production profile.
 
-    python -m tests.tools.bench.production [--delay-ms 2] [--against COMMIT_OR_DIRECTORY]
+    python -m tests.tools.bench.production [--delay-ms 2] [--compiled DIR] [--against TREE ...]
 
 Prints a table with a column for each source tree. Each part gets a new cluster for each tree; the
 clients are always those of this tree. Our client finds the leader itself, so --via chooses only the
@@ -36,9 +36,8 @@ from tests.support.cluster.production import (
 )
 from tests.support.cluster.wire import Wire, url_of
 from tests.support.programs import has_node_package, node_path
-from tests.support.releases import source_tree
-from tests.support.repo import ROOT
 from tests.tools.bench.harness import report
+from tests.tools.bench.harness.trees import add_tree_options, chosen_trees
 
 SETS = [("SET", f"key:{number}", "x" * 100) for number in range(1000)]
 PIPELINES = {
@@ -200,8 +199,8 @@ def _options() -> argparse.Namespace:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add_profile_options(parser, delay_ms=2.0)
+    add_tree_options(parser)
     add = parser.add_argument
-    add("--against", help="a commit, or a directory with a raftkv package")
     add("--only", nargs="+", choices=PARTS, default=list(PARTS))
     add("--dir", type=Path, help="parent of the temporary directory, on the disk to measure")
     add("--rounds", type=int, default=3, help="of pipelines and failover (3)")
@@ -219,9 +218,7 @@ def main() -> None:
     found: dict[str, dict[str, list[Sample]]] = defaultdict(lambda: defaultdict(list))
     with tempfile.TemporaryDirectory(dir=options.dir and options.dir.resolve()) as parent:
         print(report.machine_line(report.machine(Path(parent))))
-        sources = {"this tree": ROOT}
-        if options.against:
-            sources[options.against] = source_tree(options.against, Path(parent, "source"))
+        sources = chosen_trees(options, Path(parent))
         for part in options.only:
             for title, source in sources.items():
                 chosen = dataclasses.replace(profile, via=None, source=source)

@@ -18,7 +18,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from tests.support.cluster.processes import Cluster, node_environment
 from tests.support.free_ports import free_port
@@ -27,8 +27,8 @@ from tests.tools.bench.harness.cost_workloads import Work
 from tests.tools.bench.harness.loads import VALUE_BYTES, bench_command, run_program
 
 START_S = 30.0
-# Where Debian's golang-etcd-server-dev puts the sources of etcd's own client.
-GO_PATH = "/usr/share/gocode"
+# Where to look for etcd's own client; Debian's golang-etcd-server-dev puts it in the first.
+GO_PATH = ("/usr/share/gocode", *filter(None, os.environ.get("GOPATH", "").split(":")))
 ETCD_LOAD = ROOT / "tests" / "tools" / "bench" / "harness" / "etcd_load" / "main.go"
 
 
@@ -74,12 +74,12 @@ class Contender(abc.ABC):
         options = f"--in-order --clients 16 --pipeline 32 --requests {keys}"
         run_program(bench_command("set", self.address, keys, options))
 
-    def _spawn(self, command: Sequence[str], log: Path, port: int) -> None:
+    def _spawn(self, command: Sequence[str], log: Path, port: int, source: Path = ROOT) -> None:
         """Start a process, and wait until it accepts connections."""
         with log.open("ab") as output:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
-                env=node_environment(),
+                env=node_environment() | {"PYTHONPATH": str(source)},
             )  # fmt: skip
         self.cleanup.enter_context(process)
         self.cleanup.callback(process.kill)
@@ -98,29 +98,29 @@ def _need(*programs: str) -> str:
 
 
 class RaftKv(Contender):
-    """A cluster that runs this source tree, or the one in `source`."""
+    """A cluster that runs this source tree, unless `of_tree` chooses another."""
 
     name = "raftkv"
 
-    def __init__(
-        self, nodes: int = 3, overrides: Sequence[str] = (), source: Path | None = None
-    ) -> None:
+    def __init__(self, nodes: int = 3, overrides: Sequence[str] = ()) -> None:
         super().__init__()
         self._size = nodes
         self._overrides = overrides
-        self._source = source
-        if source is not None:
-            self.name = "other"
+        self._source = ROOT
+
+    def of_tree(self, name: str, source: Path) -> Self:
+        """Name the cluster, and let it run the package in `source`."""
+        self.name, self._source = name, source
+        return self
 
     def prepare(self, cluster: Cluster) -> None:
         """Customize the cluster before it starts."""
-        if self._source is not None:
-            for node in cluster.nodes:
-                node.environment = {"PYTHONPATH": str(self._source)}
 
     def start(self, directory: Path) -> None:
         self.cluster = Cluster(directory, size=self._size, overrides=self._overrides)
         self.prepare(self.cleanup.enter_context(self.cluster))
+        for node in self.cluster.nodes:
+            node.environment = node.environment | {"PYTHONPATH": str(self._source)}
         self.cluster.start()
 
     @property
@@ -165,7 +165,7 @@ class Etcd(Contender):
     def missing(self) -> str:
         if absent := _need("etcd", "go"):
             return absent
-        if not (Path(GO_PATH) / "src/go.etcd.io/etcd/clientv3").is_dir():
+        if not any(Path(one, "src/go.etcd.io/etcd/clientv3").is_dir() for one in GO_PATH):
             return "not installed: golang-etcd-server-dev, which has etcd's client for Go"
         return ""
 
@@ -209,7 +209,7 @@ def build_etcd_load(directory: Path) -> Path:
     program = directory / "etcd_load"
     done = subprocess.run(
         ["go", "build", "-o", str(program), str(ETCD_LOAD)],
-        env={**os.environ, "GO111MODULE": "off", "GOPATH": GO_PATH, "GOFLAGS": ""},
+        env={**os.environ, "GO111MODULE": "off", "GOPATH": ":".join(GO_PATH), "GOFLAGS": ""},
         capture_output=True, text=True, timeout=600, check=False,
     )  # fmt: skip
     if done.returncode != 0:

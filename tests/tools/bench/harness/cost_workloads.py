@@ -268,6 +268,12 @@ WORKS: tuple[Work, ...] = (
     Job(name="Celery task", count=100, library="celery"),
     Job(name="BullMQ job", count=150, library="bullmq"),
 )  # fmt: skip
+# The workloads whose geometric mean sums up a comparison.
+CORE = (
+    "SET, 1 client", "GET, 1 client", "SET", "GET", "SET, pipeline 16", "GET, pipeline 16",
+    "HSET", "ZADD", "Lua rate limiter",
+)  # fmt: skip
+GROUPS = {"core": CORE, "jobs": tuple(work.name for work in WORKS if isinstance(work, Job))}
 
 
 @dataclass(frozen=True)

@@ -79,11 +79,11 @@ def commands(server: RaftKv) -> Samples:
         yield f"`raftkv {command}`", time.perf_counter() - begin_s
 
 
-def failovers(kills: int, directory: Path) -> Samples:
-    """Kill the leader of this tree under load; the history must be linearizable."""
+def failovers(kills: int, directory: Path, source: Path) -> Samples:
+    """Kill the leader under load; the history must be linearizable."""
     output = run_program([
         sys.executable, "tests/chaos/failover.py", "--kills", str(kills), "--seed", "1",
-        "--median-max", "60", "--gap-max", "60", "--dir", str(directory),
+        "--median-max", "60", "--gap-max", "60", "--dir", str(directory), "--source", str(source),
     ], timeout_s=kills * TIMEOUT_S)  # fmt: skip
     for gap_ms in re.findall(r"in flight: (\d+) ms", output):
         yield "pause of writes after `kill -9` of the leader", int(gap_ms) / 1000

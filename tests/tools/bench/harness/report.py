@@ -9,6 +9,7 @@ import platform
 import shutil
 import statistics
 import subprocess
+import sys
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from importlib import metadata
@@ -45,6 +46,7 @@ def machine(directory: Path) -> dict[str, Any]:
         "processor": _processor(),
         "system": f"{platform.system()} {platform.release()}",
         "python": platform.python_version(),
+        "interpreter": os.path.realpath(sys.executable),
         "file_system": file_system(directory),
         "load_average": os.getloadavg()[0],
         "commit": _first_line("git", "rev-parse", "--short", "HEAD"),
@@ -90,8 +92,8 @@ def machine_line(facts: dict[str, Any]) -> str:
     return (
         f"{facts['when']}, commit {facts['commit']}. {facts['processors']} processors "
         f"({facts['processor']}) shared by servers and load, {facts['system']}, "
-        f"{facts['file_system']}, Python {facts['python']}; load average before: "
-        f"{facts['load_average']:.1f}.{warning}"
+        f"{facts['file_system']}, Python {facts['python']} ({facts['interpreter']}); "
+        f"load average before: {facts['load_average']:.1f}.{warning}"
     )
 
 

@@ -83,7 +83,8 @@ class Gateway(Variant):
         self._entry = f"127.0.0.1:{port}"
         words = ["gateway", "--nodes", ",".join(self.cluster.addresses), "--listen", self._entry]
         words += self.options
-        self._spawn([sys.executable, "-m", "raftkv", *words], directory / "gateway.log", port)
+        command = [sys.executable, "-P", "-m", "raftkv", *words]
+        self._spawn(command, directory / "gateway.log", port, self._source)
 
     def adapt(self, work: Work) -> Work | None:
         return None if work.via_follower else work
