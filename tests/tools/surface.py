@@ -63,6 +63,11 @@ def _python_names() -> Iterator[tuple[str, Any]]:
             yield f"{name}.{attribute}", {"parameters": _parameters(member)}
 
 
+def _text(default: object) -> str:
+    """Describe a default; the `repr` of a sentinel has an address, which differs in each run."""
+    return "<sentinel>" if type(default) is object else repr(default)
+
+
 def _parameters(value: object) -> list[list[str]] | None:
     """Return each parameter's name, kind and default; None if the value is not callable."""
     if not callable(value):
@@ -75,7 +80,7 @@ def _parameters(value: object) -> list[list[str]] | None:
         # Methods generated from builders forwarded all arguments, so use the builder's signature.
         signature = inspect.signature(inspect.getclosurevars(value).nonlocals["build"])  # type: ignore[arg-type]
     return [
-        [one.name, one.kind.name, "" if one.default is one.empty else repr(one.default)]
+        [one.name, one.kind.name, "" if one.default is one.empty else _text(one.default)]
         for one in signature.parameters.values()
         if one.name != "self"
     ]

@@ -30,7 +30,7 @@ def fields(directory: Path, environment: dict[str, str]) -> dict[str, list[str]]
             "INFO": sorted(leader.info("everything")),
             "RAFT STATUS": sorted(leader.status() or {}),
             "CLIENT LIST": sorted(
-                word.split("=")[0] for word in leader.call("CLIENT", "LIST").decode().split()
+                {word.split("=")[0] for word in leader.call("CLIENT", "LIST").decode().split()}
             ),
             "metrics": sorted({line.split()[2] for line in metrics if line.startswith("# TYPE")}),
             "api/status": sorted(status),
