@@ -9,18 +9,19 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec import Struct
 
 from raftkv.encoding.deflate import crc32
 
-MAGIC = b"\xf5RkV"
-_PREFIX = struct.Struct("<4sB3xI")
-_CRC = struct.Struct("<I")
-_HEADER = struct.Struct("<4sB3sII")
-_PADDING = bytes(3)
-_PREFIX_SIZE = _PREFIX.size
-HEADER_SIZE = _HEADER.size
+MAGIC: Final = b"\xf5RkV"
+_PREFIX: Final = struct.Struct("<4sB3xI")
+_CRC: Final = struct.Struct("<I")
+_HEADER: Final = struct.Struct("<4sB3sII")
+_PADDING: Final = bytes(3)
+_PREFIX_SIZE: Final = _PREFIX.size
+HEADER_SIZE: Final = _HEADER.size
 
 
 class FrameHeader(Struct, frozen=True, gc=False):

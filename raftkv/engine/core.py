@@ -206,7 +206,7 @@ class RaftCore:
         removed_members = tuple(member for member, _ in members.removed.values())
         leader = engine.raft.leader_id
         if leader and leader != engine.local.node_id and history.in_force.member(leader) is None:
-            earlier = (one.member(leader) for one in reversed(history.since(Index(0))))
+            earlier = [one.member(leader) for one in reversed(history.since(Index(0)))]
             removed_members += tuple(islice(filter(None, earlier), 1))
         return (
             history.in_force,

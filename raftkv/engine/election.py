@@ -16,6 +16,8 @@ are replaced. See the Raft thesis, sections 4.2.3 and 9.6.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.engine import messages
 from raftkv.engine.failure_detector import FailureDetector
 from raftkv.engine.library import CANDIDATE, FOLLOWER, Raft
@@ -30,7 +32,7 @@ from raftkv.types import Index, NodeId
 # Both the minimum time that a node refuses votes after it starts, and the maximum that it promises
 # to a leader. A node that restarts with shorter timeouts has forgotten its earlier promise, so a
 # leader must not rely on more than every restart guarantees.
-REFUSAL_MS = 300
+REFUSAL_MS: Final = 300
 
 
 class Election:

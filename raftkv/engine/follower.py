@@ -10,6 +10,8 @@ The letters are the findings in docs/internals/engine.md.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.engine.configuration import decode_configuration
 from raftkv.engine.election import Election
 from raftkv.engine.library import FOLLOWER, Raft
@@ -21,7 +23,7 @@ from raftkv.engine.staleness import Staleness
 from raftkv.types import Index, NodeId, WriteSequence
 
 # Index in a reply that only reports a newer term. No follower asks for entries from 0.
-STALE_TERM_INDEX = Index(0)
+STALE_TERM_INDEX: Final = Index(0)
 
 
 class Follower:

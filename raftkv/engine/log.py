@@ -17,7 +17,7 @@ decreases from one entry to the next.
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import overload
+from typing import Final, overload
 
 from raftkv.engine.log_on_disk import ENTRY_OVERHEAD_BYTES, EvictedEntries, excess, memory_bytes
 from raftkv.engine.messages import APPEND_ENTRIES_MAX
@@ -32,7 +32,7 @@ from raftkv.engine.ready import (
 )
 from raftkv.types import HardState, Index, NodeId, Term, WriteSequence
 
-_BASE_COMMAND = bytes((KIND_NOOP,))
+_BASE_COMMAND: Final = bytes((KIND_NOOP,))
 
 
 class RaftLog:

@@ -15,18 +15,19 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from typing import Final
 
 # Same as `engine.ready.LogEntry`; that module imports this one.
 _LogEntry = tuple[bytes, int, int]
 
 # Memory per entry besides its command: the headers of a bytes object, a tuple and two integers, and
 # one element in each of two lists (64-bit CPython).
-ENTRY_OVERHEAD_BYTES = 192
+ENTRY_OVERHEAD_BYTES: Final = 192
 # Command bytes between two size samples: 64 MiB of log need 64 KiB of memory.
-SAMPLE_BYTES = 16 * 1024
+SAMPLE_BYTES: Final = 16 * 1024
 # The distance grows by that much with every this many samples, because a witness may have to keep
 # many gigabytes of log.
-SAMPLES_PER_STEP = 16 * 1024
+SAMPLES_PER_STEP: Final = 16 * 1024
 
 
 def memory_bytes(entries: Sequence[_LogEntry]) -> int:

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.engine.configuration import ConfigurationHistory, decode_configuration
 from raftkv.engine.library import Raft
@@ -27,7 +27,7 @@ from raftkv.engine.ready import PeerHello
 from raftkv.types import Index, Member, MemberRole, NodeId
 
 # How long the leader keeps sending to a removed node after the removal is committed.
-REMOVAL_NOTICE_MS = 10_000
+REMOVAL_NOTICE_MS: Final = 10_000
 
 
 @dataclass(slots=True)

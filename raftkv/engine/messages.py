@@ -12,6 +12,8 @@ N4 in docs/internals/engine.md.
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 from msgspec.structs import replace
 
@@ -20,7 +22,7 @@ from raftkv.errors import ProtocolError
 
 # Limit: entries per message; the receiver spends 6 us on each, in addition to its bytes. Enforced
 # only when sending, because older leaders limit a message by bytes alone.
-APPEND_ENTRIES_MAX = 512
+APPEND_ENTRIES_MAX: Final = 512
 
 # An entry on the wire: term and command. Its position in the message gives its index.
 WireEntry = tuple[int, bytes]
@@ -172,18 +174,18 @@ Message = (
     | DataQuorum
 )
 
-_ENCODER = msgspec.msgpack.Encoder()
+_ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 
 # Decodes the shape of an Append (six integers including the tag, a flag, the entries) without
 # decoding any entry.
-_COUNTER = msgspec.msgpack.Decoder(
+_COUNTER: Final = msgspec.msgpack.Decoder(
     tuple[int, int, int, int, int, int, bool, list[msgspec.Raw]],
 )
 # Minimum size of an entry on the wire: an array, a term, and a command with its length.
-_ENTRY_BYTES_MIN = 5
+_ENTRY_BYTES_MIN: Final = 5
 # Below this size, assuming the maximum number of entries is cheaper than counting them.
-_COUNTED_BYTES_MIN = 1024
+_COUNTED_BYTES_MIN: Final = 1024
 
 # Fields that may differ between two messages when the later one supersedes the earlier.
 _SUPERSEDED_FIELDS: dict[type, dict[str, int]] = {
@@ -195,7 +197,7 @@ _SUPERSEDED_FIELDS: dict[type, dict[str, int]] = {
 }
 
 # Above this size the encoder allocates new memory.
-_LARGE_BYTES = 32 * 1024
+_LARGE_BYTES: Final = 32 * 1024
 
 
 def encode(message: Message) -> bytes:

@@ -12,6 +12,8 @@ findings in docs/internals/engine.md.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.engine.failure_detector import FailureDetector
 from raftkv.engine.library import Raft, Waiter
 from raftkv.engine.local_node import LocalNode, SafetyViolationError
@@ -20,8 +22,8 @@ from raftkv.types import Index
 
 # Added to each entry's size when a step's work is limited. Even a tiny entry may remove hundreds of
 # expired keys, and that is known only after the first such entry is applied.
-APPLY_OVERHEAD_BYTES = 16 * 1024
-_COMMANDS_PREFIX = bytes((KIND_COMMANDS,))
+APPLY_OVERHEAD_BYTES: Final = 16 * 1024
+_COMMANDS_PREFIX: Final = bytes((KIND_COMMANDS,))
 
 
 class Proposals:

@@ -16,6 +16,7 @@ See docs/adr/0023-read-levels.md.
 from __future__ import annotations
 
 from collections import deque
+from typing import Final
 
 from raftkv.engine.election import REFUSAL_MS
 from raftkv.engine.leader_transfer import LeaderTransfer
@@ -28,11 +29,11 @@ from raftkv.engine.rounds import ROUNDS_KEPT, Rounds
 from raftkv.types import Index, NodeId
 
 # The clock rates of two nodes may differ by up to 10 %.
-_LEASE_TENTHS = 9
-_FOREVER_MS = 1 << 62
+_LEASE_TENTHS: Final = 9
+_FOREVER_MS: Final = 1 << 62
 # Tickets start at the node's start time shifted by this many bits, which leaves more tickets per
 # millisecond than can be used.
-_TICKET_BITS = 16
+_TICKET_BITS: Final = 16
 
 
 class ReadIndex:

@@ -19,7 +19,7 @@ are structs, which take a fraction of the time of a named tuple to build.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -41,10 +41,10 @@ from raftkv.types import (
 
 # First byte of every entry. 0 and 1 are PySyncObj's REGULAR and NO_OP, with the same meaning. The
 # library unpickles its kinds 2 (MEMBERSHIP) and 3 (VERSION), so they are always rejected.
-KIND_COMMANDS = 0
-KIND_NOOP = 1
-KIND_CONFIGURATION = 4
-KINDS = frozenset((KIND_COMMANDS, KIND_NOOP, KIND_CONFIGURATION))
+KIND_COMMANDS: Final = 0
+KIND_NOOP: Final = 1
+KIND_CONFIGURATION: Final = 4
+KINDS: Final = frozenset((KIND_COMMANDS, KIND_NOOP, KIND_CONFIGURATION))
 
 # An entry as PySyncObj keeps it: (kind byte + payload, index, term).
 LogEntry = tuple[bytes, int, int]

@@ -19,7 +19,7 @@ from raftkv.engine.messages import RoundReply
 from raftkv.types import NodeId
 
 # Limit: rounds whose start time the leader remembers; a power of two.
-ROUNDS_KEPT = 1024
+ROUNDS_KEPT: Final = 1024
 # How long reads wait for the quickest quorum before a step asks every peer.
 QUICKEST_WAIT_MS: Final = 10
 

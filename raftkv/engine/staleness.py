@@ -10,7 +10,7 @@ See docs/adr/0023-read-levels.md.
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.engine.library import Raft
 from raftkv.engine.local_node import LocalNode
@@ -20,10 +20,10 @@ from raftkv.engine.rounds import Rounds
 from raftkv.types import NodeId, Term
 
 # Limit: rounds whose arrival time a follower remembers, and the minimum time between them.
-_HEARD_KEPT = 256
-_HEARD_EVERY_MS = 8
+_HEARD_KEPT: Final = 256
+_HEARD_EVERY_MS: Final = 8
 # Limit: freshness proofs waiting for the store to catch up; the oldest is dropped first.
-_PROOFS_KEPT = 16
+_PROOFS_KEPT: Final = 16
 
 
 class _ReceivedRound(NamedTuple):

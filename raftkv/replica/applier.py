@@ -6,6 +6,8 @@ new configuration or a new cluster version.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.engine.ready import KIND_COMMANDS, KIND_CONFIGURATION, CommittedEntry, Ready
 from raftkv.errors import StorageError
 from raftkv.kv.store import KvStore
@@ -21,7 +23,7 @@ from raftkv.storage.apply_marker import APPLYING
 from raftkv.types import Term
 
 # The garbage collector is notified when a replica iteration applies at least this many bytes.
-BULK_BYTES_MIN = 1 << 14
+BULK_BYTES_MIN: Final = 1 << 14
 
 
 class Applier:

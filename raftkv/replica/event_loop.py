@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from raftkv.replica.replica import Replica
 
@@ -26,17 +26,17 @@ T = TypeVar("T")
 
 # Longest sleep of the scheduler. Deadlines rarely move, and `wake` is called whenever one moves
 # earlier.
-_SLEEP_MS_MAX = 1000
+_SLEEP_MS_MAX: Final = 1000
 # How long a worker waits after its last job before it calls `when_idle`.
-IDLE_S = 1.0
+IDLE_S: Final = 1.0
 # Longest wait for a running job when the node stops.
-_JOIN_S = 0.5
+_JOIN_S: Final = 0.5
 # Syncs run on the event loop while their recent average is below this ...
-SYNC_FAST_S = 0.002
-_SYNC_SAMPLES = 16
+SYNC_FAST_S: Final = 0.002
+_SYNC_SAMPLES: Final = 16
 # ... and none of the recent ones took longer than this, the most that clients should wait.
-SYNC_SLOW_S = 0.004
-_SYNC_PENALTY = 32
+SYNC_SLOW_S: Final = 0.004
+_SYNC_PENALTY: Final = 32
 
 
 class SystemClock:
@@ -58,7 +58,7 @@ class SystemClock:
             return ""
 
 
-_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class ThreadWorker:

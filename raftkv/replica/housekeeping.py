@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.engine.ready import Ready
 from raftkv.replica.cache_manager import CacheManager
 from raftkv.replica.caches.seed import SeedProposal
@@ -16,7 +18,7 @@ from raftkv.replica.writes.maxmemory import MaxmemoryProposal
 from raftkv.replica.writes.settings import BaselineProposal, SettingsProposal
 
 # Interval between checks for infrequent periodic work. Heartbeats wake the replica often enough.
-UPKEEP_INTERVAL_MS = 20
+UPKEEP_INTERVAL_MS: Final = 20
 
 
 class Housekeeping:

@@ -8,6 +8,7 @@ result is at least as new as the store was at the time of the check.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from typing import Final
 
 from raftkv.engine.ready import Proposal, Ready
 from raftkv.kv.catalog.opcodes import Command, ErrorReply
@@ -21,10 +22,10 @@ from raftkv.replica.reads.linearizable import Read, Reads
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Completion, Failure
 from raftkv.types import Index, Term
 
-_BEHIND_REPLY = ErrorReply(f"NOTAPPLIED {BEHIND.reason}")
-_UNKNOWN_REPLY = ErrorReply("NOTAPPLIED stale unknown")
+_BEHIND_REPLY: Final = ErrorReply(f"NOTAPPLIED {BEHIND.reason}")
+_UNKNOWN_REPLY: Final = ErrorReply("NOTAPPLIED stale unknown")
 # A follower that is staler than this leaves linearizable reads to the leader.
-_KEEPS_UP_MS = 1000
+_KEEPS_UP_MS: Final = 1000
 
 
 class ReadPath:

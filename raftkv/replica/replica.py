@@ -14,6 +14,7 @@ applies. No message is sent before the state that it depends on is durable; see
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from raftkv.config.schema import Config
 from raftkv.engine.ready import DiskSpace, Inbound, Proposal, Ready
@@ -53,7 +54,7 @@ from raftkv.seams import (
 from raftkv.types import Configuration, Member, NodeId, SnapshotMeta, Status, Term
 
 # Reasons for which a proposal definitely failed because another node is now the leader.
-_LEADER_CHANGED = (NOT_LEADER.reason, DISCARDED.reason)
+_LEADER_CHANGED: Final = (NOT_LEADER.reason, DISCARDED.reason)
 
 
 class Replica:

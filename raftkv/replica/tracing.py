@@ -61,13 +61,13 @@ class Tracer:
         for proposal in proposals:
             batch = cast(Batch | None, proposal.token)
             if batch is not None:
-                for trace in self._of(completion for completion, _ in batch.runs):
+                for trace in self._of([completion for completion, _ in batch.runs]):
                     trace.batch, trace.index = batch, None
                     trace.on_stage("batched", str(sum(count for _, count in batch.runs)))
 
     def asked(self, reads: Iterable[Read], ticket: int) -> None:
         """Called when the leader starts a broadcast round to confirm these reads."""
-        for trace in self._of(read.completion for read in reads):
+        for trace in self._of([read.completion for read in reads]):
             trace.ticket = ticket
             trace.on_stage("asked", "")
 

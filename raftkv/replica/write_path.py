@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Final
 
 from raftkv.engine.ready import Proposal
 from raftkv.kv.apply.batch_codec import encode_batch
@@ -28,7 +29,7 @@ from raftkv.replica.writes.proposals import Batches
 from raftkv.replica.writes.script_barrier import ScriptBarrier
 from raftkv.seams import NOT_LEADER, OVERLOADED, SHUTTING_DOWN, Completion, Failure
 
-_ONCE = int(Opcode.ONCE)
+_ONCE: Final = int(Opcode.ONCE)
 
 
 class WritePath:

@@ -14,29 +14,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from operator import length_hint
-from typing import Any
+from typing import Any, Final
 
 from raftkv.types import Decimals, Members, NullArray, PairList, Pairs, Table
 
 # Bulk strings of at least this size are not copied. The threshold is low enough that an MGET which
 # repeats one key as often as allowed cannot cause gigabytes of copies.
-LARGE_BYTES = 2 * 1024
-_ENDLESS = 1 << 62
+LARGE_BYTES: Final = 2 * 1024
+_ENDLESS: Final = 1 << 62
 # Number of elements that `encode_slices` encodes at a time.
-SLICE_ELEMENTS = 2048
+SLICE_ELEMENTS: Final = 2048
 # Limit: elements, including nested ones, that are encoded without a pause; about 2 ms.
-BULKY_ELEMENTS = 8192
+BULKY_ELEMENTS: Final = 8192
 # Elements that `_walk` examines together; even, so that no pair is split.
-_CHUNK_ELEMENTS = 256
+_CHUNK_ELEMENTS: Final = 256
 
-_PAIR = b"*2\r\n"
-_LINE_END = b"\r\n"
-_BULK_HEADERS = [b"$%d\r\n" % size for size in range(LARGE_BYTES)]
+_PAIR: Final = b"*2\r\n"
+_LINE_END: Final = b"\r\n"
+_BULK_HEADERS: Final = [b"$%d\r\n" % size for size in range(LARGE_BYTES)]
 _are_scalars = frozenset((bytes, int, float, str, type(None))).issuperset
 
-OK_BYTES = b"+OK\r\n"
-NULL_2 = b"$-1\r\n"
-NULL_3 = b"_\r\n"
+OK_BYTES: Final = b"+OK\r\n"
+NULL_2: Final = b"$-1\r\n"
+NULL_3: Final = b"_\r\n"
 
 
 class Verbatim(bytes):
@@ -63,7 +63,7 @@ class _NullArray:
     __slots__ = ()
 
 
-NULL_ARRAY = _NullArray()
+NULL_ARRAY: Final = _NullArray()
 
 
 class ReplyTooLargeError(Exception):
@@ -78,7 +78,7 @@ def copied_bytes(value: object) -> int:
     size = 0
     if isinstance(value, list):
         for element in value:
-            if element.__class__ is bytes:
+            if type(element) is bytes:
                 if len(element) < LARGE_BYTES:
                     size += len(element)
             elif isinstance(element, list):
@@ -114,12 +114,12 @@ def encode_bulk(value: bytes) -> bytes:
 
 def encode_small(value: object, protocol: int) -> bytes | None:
     """Encode a short string, an integer or a null; return None for any other value."""
-    if value.__class__ is bytes:
+    if type(value) is bytes:
         size = len(value)
         return _BULK_HEADERS[size] + value + _LINE_END if size < LARGE_BYTES else None
-    if value.__class__ is int:
+    if type(value) is int:
         return b":%d\r\n" % value
-    if value.__class__ is str:
+    if type(value) is str:
         return OK_BYTES if value == "OK" else b"+%b\r\n" % value.encode("utf-8", "surrogateescape")
     if value is None:
         return NULL_2 if protocol == 2 else NULL_3
@@ -149,7 +149,7 @@ def encode_results(
     Raises:
         ReplyTooLargeError: A reply exceeds `bytes_max`.
     """
-    if results and results[0].__class__ is str and results.count("OK") == len(results):
+    if results and type(results[0]) is str and results.count("OK") == len(results):
         parts.append(OK_BYTES * len(results))
         return len(results), room
     small: list[bytes] = []  # pieces of replies that are not yet in `parts`
@@ -158,7 +158,7 @@ def encode_results(
     remaining = iter(results)
     for value in remaining:
         # Frequent types are tested by exact class, which avoids a call.
-        if value.__class__ is bytes:
+        if type(value) is bytes:
             size = len(value)
             if size < LARGE_BYTES:
                 append(_BULK_HEADERS[size])
@@ -174,7 +174,7 @@ def encode_results(
             append(null)
         elif value == "OK":
             append(OK_BYTES)
-        elif value.__class__ is int:
+        elif type(value) is int:
             append(b":%d\r\n" % value)
         else:
             _join_into(small, parts)
@@ -206,11 +206,11 @@ def encode_into(value: object, protocol: int, parts: list[bytes]) -> None:
     Raises:
         TypeError: The value's type has no encoding.
     """
-    if value.__class__ is list or value.__class__ is tuple:
+    if type(value) is list or type(value) is tuple:
         _encode_elements(b"*%d\r\n" % len(value), value, protocol, parts)
     elif (small := encode_small(value, protocol)) is not None:
         parts.append(small)
-    elif value.__class__ is bytes:
+    elif type(value) is bytes:
         _encode_bulk_into(value, parts)
     else:
         _encode_rare_into(value, protocol, parts)
@@ -286,9 +286,9 @@ def _encode_elements(
     append(header)
     for element in elements:
         # The most frequent types are encoded inline, which avoids a call per element.
-        if element.__class__ is bytes and (size := len(element)) < LARGE_BYTES:
+        if type(element) is bytes and (size := len(element)) < LARGE_BYTES:
             append(_BULK_HEADERS[size] + element + _LINE_END)
-        elif element.__class__ is int:
+        elif type(element) is int:
             append(b":%d\r\n" % element)
         elif element is None:
             append(NULL_2 if protocol == 2 else NULL_3)

@@ -16,6 +16,7 @@ closes the connection after the requests returned before it.
 from __future__ import annotations
 
 import re
+from typing import Final
 
 import hiredis
 
@@ -25,19 +26,19 @@ from raftkv.resp.inline import UnbalancedQuotesError, split_inline
 Request = list[bytes]
 
 # Limit: Redis' PROTO_INLINE_MAX_SIZE; a longer unterminated line is rejected.
-LINE_BYTES_MAX = 64 * 1024
+LINE_BYTES_MAX: Final = 64 * 1024
 
 # Memory overhead per argument.
-_ARGUMENT_BYTES = 41
-_ASTERISK = 0x2A
-_DOLLAR = 0x24
+_ARGUMENT_BYTES: Final = 41
+_ASTERISK: Final = 0x2A
+_DOLLAR: Final = 0x24
 # A sentinel appended to the input; the scan below keeps empty arrays out of the input itself. If
 # the reader returns it, the input ended on a request boundary.
-_END = b"*0\r\n"
+_END: Final = b"*0\r\n"
 # The first bytes of every TLS handshake, and of no valid request.
-_TLS_RECORD = b"\x16\x03"
-TLS_PROBLEM = "this port does not accept TLS"
-_INTEGER = re.compile(rb"-?(?:0|[1-9][0-9]{0,18})\Z")
+_TLS_RECORD: Final = b"\x16\x03"
+TLS_PROBLEM: Final = "this port does not accept TLS"
+_INTEGER: Final = re.compile(rb"-?(?:0|[1-9][0-9]{0,18})\Z")
 _join = b"".join
 
 
@@ -151,7 +152,7 @@ class RequestParser:
         gets = reader.gets
         requests: list[Request] = []
         try:
-            while (request := gets()).__class__ is list and request:
+            while type(request := gets()) is list and request:
                 # Anything but byte strings raises TypeError here.
                 _join(request)
                 requests.append(request)

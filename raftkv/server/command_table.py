@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from copy import copy
 from operator import attrgetter
-from typing import Any
+from typing import Any, Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.audited_commands import nested_audited_commands
@@ -27,10 +27,10 @@ from raftkv.kv.catalog.table import ROWS, Row
 # Takes a `commands.context.CommandContext` (a higher layer) and the request's arguments.
 Handler = Callable[[Any, list[bytes]], object]
 
-_ARGUMENTS_MAX = 1 << 62
-_TRANSACTIONS = frozenset(("kv|exec", "kv|txn"))
+_ARGUMENTS_MAX: Final = 1 << 62
+_TRANSACTIONS: Final = frozenset(("kv|exec", "kv|txn"))
 # Limit: Redis shows this much of an unknown command and of its arguments.
-_SHOWN_BYTES_MAX = 128
+_SHOWN_BYTES_MAX: Final = 128
 
 
 class Kind(enum.IntEnum):
@@ -46,11 +46,11 @@ class Kind(enum.IntEnum):
 
 
 # Plain integers, like `CommandSpec.kind`: looking up an enum member is slow.
-_BLOCKING = int(Kind.BLOCKING)
-_DATA_KINDS = (int(Kind.READ), int(Kind.WRITE), _BLOCKING)
+_BLOCKING: Final = int(Kind.BLOCKING)
+_DATA_KINDS: Final = (int(Kind.READ), int(Kind.WRITE), _BLOCKING)
 # These are checked against maxmemory when applied: growth depends on inner commands or options.
-_GROWING_PERHAPS = frozenset(("outside", "may_grow"))
-_KINDS = {
+_GROWING_PERHAPS: Final = frozenset(("outside", "may_grow"))
+_KINDS: Final = {
     "sliced": Kind.SLICED,
     "alone": Kind.ALONE,
     "watch": Kind.WATCH,
@@ -239,7 +239,7 @@ def check_allowed_in_transaction(spec: CommandSpec) -> None:
 
 
 # Sentinel for an invalid request, used where raising an error would be inconvenient.
-INVALID_SPEC = CommandSpec(ROWS[0]._replace(name="WRONG", flags=(), logged=(), arity=-1))
+INVALID_SPEC: Final = CommandSpec(ROWS[0]._replace(name="WRONG", flags=(), logged=(), arity=-1))
 
 
 class ErrorCounts:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
+from typing import Final
 
 # Help texts for /metrics, one per key of `ClientListener.counters`.
-MEANINGS = {
+MEANINGS: Final = {
     "connections": "Open client connections.",
     "connections_blocked": "Clients blocked on a key on this node (leader only).",
     "held_bytes": "Bytes of incomplete requests and unread replies buffered for clients.",
@@ -47,7 +48,7 @@ MEANINGS = {
     "bytes_received": "Bytes received from clients.",
     "bytes_sent": "Bytes sent to clients.",
 }
-_GAUGES = frozenset(
+_GAUGES: Final = frozenset(
     (
         "connections",
         "connections_blocked",
@@ -58,7 +59,7 @@ _GAUGES = frozenset(
     )
 )
 # Release 0.2.0 exported these counters as gauges, without `_total`. Those names remain.
-CLIENT_ALIASES = frozenset((
+CLIENT_ALIASES: Final = frozenset((
     "bytes_received", "bytes_sent", "commands", "connections_accepted", "connections_closed_idle",
     "connections_closed_slow", "connections_evicted", "connections_limited", "connections_refused",
     "denied_channels", "denied_commands", "denied_keys", "denied_logins", "error_replies",
@@ -76,7 +77,9 @@ def _metric_name(name: str) -> str:
     return name if name in _GAUGES else f"{name}_total"
 
 
-CLIENT_METRICS = {_metric_name(name): text.removesuffix(".") for name, text in MEANINGS.items()}
+CLIENT_METRICS: Final = {
+    _metric_name(name): text.removesuffix(".") for name, text in MEANINGS.items()
+}
 
 
 @dataclass(slots=True)
@@ -126,7 +129,7 @@ class Rates:
         before, self._before = self._before, now
         if before[0]:
             span_ms = max(1, now_ms - before[0])
-            self.commands, self.bytes_received, self.bytes_sent = (
+            self.commands, self.bytes_received, self.bytes_sent = [
                 max(0, value - old) * 1000 // span_ms
                 for value, old in zip(now[1:], before[1:], strict=True)
-            )
+            ]

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from typing import Final
 
 from raftkv.encoding.framing import encode_frame_header
 from raftkv.engine.ready import LogEntry, RecoveredLog, SnapshotRecord, WalRecord
@@ -59,11 +60,11 @@ from raftkv.types import Index, Term, WriteSequence
 
 # Space in each segment that entries may not use. It is kept for hard state, configurations and sync
 # marks, so that a node with a full disk can still vote and step down.
-RESERVE_BYTES = 64 * 1024
+RESERVE_BYTES: Final = 64 * 1024
 # A segment must fit a header, a few small batches and sync marks.
-SEGMENT_BYTES_MIN = 4096
+SEGMENT_BYTES_MIN: Final = 4096
 # Overhead of a record beyond its payload.
-RECORD_OVERHEAD_BYTES = RECORD_OVERHEAD
+RECORD_OVERHEAD_BYTES: Final = RECORD_OVERHEAD
 
 
 class Wal:

@@ -14,7 +14,7 @@ import hashlib
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.encoding.framing import HEADER_SIZE, decode_frame_header, encode_frame, verify_frame
 from raftkv.engine.ready import (
@@ -29,40 +29,40 @@ from raftkv.storage.damage import UnknownVersionError
 from raftkv.storage.encryption_keys import LABEL_BYTES
 from raftkv.types import HardState, Index, NodeId, Term
 
-VERSION = 2
+VERSION: Final = 2
 # The version of an unencrypted segment.
-VERSION_PLAIN = 1
-KIND_SEGMENT = 32
-KIND_BATCH = 33
-KIND_MARK = 34
+VERSION_PLAIN: Final = 1
+KIND_SEGMENT: Final = 32
+KIND_BATCH: Final = 33
+KIND_MARK: Final = 34
 
-DIRECTORY = "wal"
-NEXT_NAME = "wal/next"
-URGENT_NAME = "wal/urgent"
-_SUFFIX = ".segment"
-_NUMBER_DIGITS = 20
+DIRECTORY: Final = "wal"
+NEXT_NAME: Final = "wal/next"
+URGENT_NAME: Final = "wal/urgent"
+_SUFFIX: Final = ".segment"
+_NUMBER_DIGITS: Final = 20
 
-RECORD_ENTRY = 1
-RECORD_HARD_STATE = 2
-RECORD_TRUNCATE = 3
-RECORD_SNAPSHOT = 4
+RECORD_ENTRY: Final = 1
+RECORD_HARD_STATE: Final = 2
+RECORD_TRUNCATE: Final = 3
+RECORD_SNAPSHOT: Final = 4
 
 # kind, flag (hard state: a vote follows), two zeros, payload length, index, term
-RECORD_HEAD = struct.Struct("<BB2xIQQ")
+RECORD_HEAD: Final = struct.Struct("<BB2xIQQ")
 # tag, own position, sequence, synced segment, synced end, commit hint, records, zero
-BATCH_HEAD = struct.Struct("<8sQQQQQII")
-_TAG_AND_POSITION = struct.Struct("<8sQ")
+BATCH_HEAD: Final = struct.Struct("<8sQQQQQII")
+_TAG_AND_POSITION: Final = struct.Struct("<8sQ")
 # version, flags, number, size, sequence, base index, base term, commit hint,
 # hard state term, synced segment, synced end, previous end, previous digest,
 # lengths of cluster id, disk id and vote, and whether there is a vote
-_SEGMENT = struct.Struct("<HH4xQQQQQQQQQQ16sBBBB4x")
+_SEGMENT: Final = struct.Struct("<HH4xQQQQQQQQQQ16sBBBB4x")
 
-MARK_SIZE = HEADER_SIZE + BATCH_HEAD.size
-RECORD_OVERHEAD = RECORD_HEAD.size
+MARK_SIZE: Final = HEADER_SIZE + BATCH_HEAD.size
+RECORD_OVERHEAD: Final = RECORD_HEAD.size
 # Three strings of at most 255 bytes. A key label fits too, since the two ids have only 32 bytes.
-SEGMENT_HEADER_SIZE_MAX = HEADER_SIZE + _SEGMENT.size + 3 * 255
-DIGEST_SIZE = 16
-NO_DIGEST = bytes(DIGEST_SIZE)
+SEGMENT_HEADER_SIZE_MAX: Final = HEADER_SIZE + _SEGMENT.size + 3 * 255
+DIGEST_SIZE: Final = 16
+NO_DIGEST: Final = bytes(DIGEST_SIZE)
 
 
 class SyncedEnd(NamedTuple):

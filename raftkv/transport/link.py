@@ -17,7 +17,7 @@ import contextlib
 import socket
 import struct
 from collections.abc import Callable, Collection
-from typing import Any, Protocol, cast
+from typing import Any, Final, Protocol, cast
 
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame, encode_frame_header
 from raftkv.transport.frames import Frame, FrameDecoder
@@ -32,22 +32,22 @@ from raftkv.transport.handshake import (
 from raftkv.transport.link_timers import LinkTimers, LinkTimes
 from raftkv.types import NodeId
 
-KIND_PING = 243
-KIND_PONG = 244
+KIND_PING: Final = 243
+KIND_PONG: Final = 244
 # Token of pings that measure the round trip. Probe tokens count up from 1.
-_TIMED_TOKEN = 1 << 62
+_TIMED_TOKEN: Final = 1 << 62
 # Whole frames are reported as `link_receiving` once per this many bytes: with TLS, even the reads
 # from a long backlog may all end between two frames.
-REPORT_BYTES = 4096
+REPORT_BYTES: Final = 4096
 # This kind and those above are handled by the link; lower kinds go to the replica.
-KIND_LINK_FIRST = 240
+KIND_LINK_FIRST: Final = 240
 
-_TOKEN = struct.Struct("<Q")
+_TOKEN: Final = struct.Struct("<Q")
 # The first bytes of a TLS connection.
-_TLS_RECORD = b"\x16\x03"
-_SPEAKS_TLS = "it speaks TLS, but this node's peer port does not (tls.peers)"
-_QUEUE_FULL = "more unsent bytes than limits.peer_queue_bytes_max"
-HANDSHAKE_TIMED_OUT = "handshake took too long"
+_TLS_RECORD: Final = b"\x16\x03"
+_SPEAKS_TLS: Final = "it speaks TLS, but this node's peer port does not (tls.peers)"
+_QUEUE_FULL: Final = "more unsent bytes than limits.peer_queue_bytes_max"
+HANDSHAKE_TIMED_OUT: Final = "handshake took too long"
 
 
 class LinkOwner(Protocol):

@@ -102,7 +102,8 @@ def _of_transaction(args: Sequence[bytes], depth: int) -> Iterator[Named]:
         return
     conditions, branches = transaction_parts(name, args)
     if not is_exec:
-        yield from ((b"KV|GET", (b"KV", b"GET", args[at])) for at in conditions)
+        for at in conditions:
+            yield b"KV|GET", (b"KV", b"GET", args[at])
     elif conditions:
         yield b"WATCH", (b"WATCH", *(args[at] for at in conditions))
     for branch in branches:

@@ -130,7 +130,7 @@ def _cost_by_operands(command: Command) -> int:
 
 def stay_small(commands: list[Command]) -> bool:
     """Whether commands with megabytes of arguments need no dry run to reveal an irregular map."""
-    opcodes = (one[ONCE_HEAD if one[0] == _ONCE else 0] for one in commands)
+    opcodes = [one[ONCE_HEAD if one[0] == _ONCE else 0] for one in commands]
     return _ALWAYS_SMALL.issuperset(opcodes) and cost_of(commands) == SMALL
 
 
@@ -171,7 +171,8 @@ def _linear_in(command: Command) -> Iterator[Command]:
         return
     if command[0] == _TXN:
         # A comparison costs what that of DELEX does.
-        yield from ((_DELEX, key) for key in compared_keys(command))
+        for key in compared_keys(command):
+            yield _DELEX, key
     for inner in commands_inside(command) if command[0] in _TRANSACTIONS else (command,):
         if inner[0] in KEY_POSITIONS and (inner[0] != _XADD or inner[3] != TrimKind.NONE):
             yield inner

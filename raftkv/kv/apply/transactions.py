@@ -372,7 +372,7 @@ def _remove_revoked(keyspace: Keyspace, lease_id: int, names: frozenset[bytes]) 
 def _names(commands: list[Command]) -> Iterator[bytes]:
     """Yield every argument that could be a key."""
     for command in commands:
-        yield from (arg for arg in command[1:] if type(arg) is bytes)
+        yield from [arg for arg in command[1:] if type(arg) is bytes]
 
 
 def _opcode_error(opcode: object) -> Exception:

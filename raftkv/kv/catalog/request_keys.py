@@ -38,7 +38,7 @@ SCRIPTS_IN_DATABASE: Final = frozenset((b"KV|EVAL", b"KV|EVAL_RO"))
 # The common case: the first argument is the only key. Holds upper-case and lower-case names.
 ONE_KEY: Final = frozenset(
     spelling
-    for name in (row.name.encode() for row in ROWS)
+    for name in [row.name.encode() for row in ROWS]
     if has_one_key(name) and name != b"SORT_RO"
     for spelling in (name, name.lower())
 )

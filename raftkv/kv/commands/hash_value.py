@@ -475,7 +475,7 @@ def with_times(value: Hash, deadlines: Mapping[bytes, int]) -> Changed:
         return value, UNCHANGED
     count = persistent_list.size_of(order)
     times = persistent_map.updated(
-        persistent_map.without(times, (field for field in before if field not in after)), after
+        persistent_map.without(times, [field for field in before if field not in after]), after
     )
     order = persistent_list.updated(
         order,

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from math import isnan
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
@@ -53,7 +53,7 @@ from raftkv.kv.state.entries import VALUE, Entry
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray, PairList
 
-Ranked = tuple[float, bytes]
+Ranked: TypeAlias = tuple[float, bytes]
 
 NAN_SCORE: Final = "ERR resulting score is not a number (NaN)"
 NX_XX_CONFLICT: Final = "ERR XX and NX options at the same time are not compatible"
@@ -229,7 +229,7 @@ def sorted_set_of(entry: Entry | None) -> SortedSet:
 
 def couples(ranked: Iterable[Ranked]) -> PairList:
     """Return a result of alternating members and scores."""
-    return PairList(item for score, member in ranked for item in (member, score))
+    return PairList([item for score, member in ranked for item in (member, score)])
 
 
 def _parse_zadd(preset: int) -> Parser:

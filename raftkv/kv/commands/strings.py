@@ -148,7 +148,7 @@ def _condition(option: bytes, operand: list[bytes], limits: Limits) -> tuple[int
 def set_plain(keyspace: Keyspace, command: Command) -> object:
     """Execute a SET without options. Operands: key, value."""
     _, key, value = command
-    if value.__class__ is not bytes:
+    if type(value) is not bytes:
         raise TypeError("the value of a SET is not bytes")
     keyspace.find_for_write(key)
     if keyspace.leases.bound:
@@ -399,7 +399,7 @@ def parse_lcs(arguments: list[bytes], limits: Limits) -> Command:
     except CommandError as error:
         # Redis validates the options only if the keys hold strings.
         return (int(Opcode.LCS), *keys, 0, 0, 0, 0, error.message.encode())
-    flags = (int(option in given) for option in (b"LEN", b"IDX", b"WITHMATCHLEN"))
+    flags = [int(option in given) for option in (b"LEN", b"IDX", b"WITHMATCHLEN")]
     return (int(Opcode.LCS), *keys, *flags, max(min_length, 0), None)
 
 
@@ -413,7 +413,7 @@ def lcs(keyspace: Keyspace, command: Command) -> object:
         command
     )
     try:
-        first, second = (string_of(keyspace.find(key)) or b"" for key in (first_key, second_key))
+        first, second = [string_of(keyspace.find(key)) or b"" for key in (first_key, second_key)]
     except CommandError:
         raise CommandError(NOT_TWO_STRINGS) from None
     if error_text is not None:

@@ -107,7 +107,7 @@ def change_bytes(change: Change) -> int:
     if before is None:
         return CHANGE_BYTES + len(key)
     value = before[VALUE]
-    if value.__class__ is bytes:
+    if type(value) is bytes:
         return CHANGE_BYTES + len(key) + len(value)
     if isinstance(value, Edits):
         return EDITED_BYTES + len(key) + len(value)
@@ -223,7 +223,7 @@ class History:
         """
         if before is None:
             size = CHANGE_BYTES + len(key)
-        elif (value := before[VALUE]).__class__ is bytes:
+        elif type(value := before[VALUE]) is bytes:
             size = CHANGE_BYTES + len(key) + len(value)
         else:
             size = change_bytes((revision, kind, key, before, None))
@@ -233,7 +233,7 @@ class History:
                 after = without_value(after)
             if isinstance(value, Moved):
                 self._release_strings(before[MODIFY_REVISION])
-        if after is not None and after[VALUE].__class__ not in _WHOLE_OR_NAME:
+        if after is not None and type(after[VALUE]) not in _WHOLE_OR_NAME:
             after = without_value(after)
         recent = self.recent
         recent.append((revision, kind, key, before, after))
@@ -249,13 +249,13 @@ class History:
     ) -> None:
         """Like `add`, but faster, for a write whose `edits` lead back to the value `before`."""
         value, deadline_ms, create_revision, modify_revision, version = before
-        if value.__class__ is bytes:
+        if type(value) is bytes:
             if self._edited.get(key) != modify_revision:
                 self._release_strings(modify_revision)
             self._edited[key] = revision
         before = (edits, deadline_ms, create_revision, modify_revision, version)
         value, deadline_ms, _, modify_revision, version = after
-        name = "string" if value.__class__ is bytes else value.type_name
+        name = "string" if type(value) is bytes else value.type_name
         after = (name, deadline_ms, create_revision, modify_revision, version)
         self.recent.append((revision, PUT, key, before, after))
         self.extended(1, EDITED_BYTES + len(key) + len(edits), revision)

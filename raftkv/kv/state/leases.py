@@ -223,7 +223,7 @@ class Leases:
     def ids_after(self, lease_id: int, count: int, lease_time_ms: int) -> list[int]:
         """Return up to `count` ids of live leases above `lease_id`, in ascending order."""
         above = self.ids.irange(lease_id, inclusive=(False, True))
-        living = (one for one in above if self.held[one].deadline_ms > lease_time_ms)
+        living = filter(lambda one: self.held[one].deadline_ms > lease_time_ms, above)
         return list(islice(living, count))
 
     def view(self, lease_time_ms: int) -> LeaseView:

@@ -24,7 +24,7 @@ UNLIMITED: Final = 1 << 62
 
 def bytes_of(key: bytes, value: Any, deadline_ms: int) -> int:
     """Return the accounted size of a key; `deadline_ms` is 0 if it does not expire."""
-    if value.__class__ is bytes:
+    if type(value) is bytes:
         size = len(key) + len(value) + ENTRY_BYTES
     else:
         size = len(key) + value.content_bytes + value.size * value.overhead_bytes + ENTRY_BYTES

@@ -90,7 +90,7 @@ class UndoLog:
         """
         if version < cluster_version.HISTORY_EDITS or -grown > EDITS_BYTES_MAX:
             return None
-        if before.__class__ is bytes and len(before) <= SHORT_BYTES:
+        if type(before) is bytes and len(before) <= SHORT_BYTES:
             return None
         packed = pack(edit)
         if len(packed) > SHORT_BYTES:

@@ -8,6 +8,8 @@ leader's last stamp is lost with that leader, which lengthens every lease.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.log_time import LogTime
@@ -15,15 +17,15 @@ from raftkv.seams import Clock
 from raftkv.types import Term
 
 # Limit: minimum time between two empty batches.
-TICK_INTERVAL_MS = 20
+TICK_INTERVAL_MS: Final = 20
 # Maximum age of log time on an idle cluster while any key has a TTL.
-FRESH_MS = 1000
+FRESH_MS: Final = 1000
 # Maximum age of lease time while leases exist. An election may lengthen leases by this much extra.
-LEASE_FRESH_MS = 200
+LEASE_FRESH_MS: Final = 200
 # How often the leader samples the voters' wall clocks.
-STEERING_INTERVAL_MS = 1000
+STEERING_INTERVAL_MS: Final = 1000
 # How long a cluster's first leader waits for the wall clocks of all voters.
-WALL_CLOCKS_WAIT_MS = 1000
+WALL_CLOCKS_WAIT_MS: Final = 1000
 
 
 class BatchClock:

@@ -12,9 +12,11 @@ The caller passes in all clock readings.
 
 from __future__ import annotations
 
+from typing import Final
+
 # Maximum rate at which log time runs faster or slower than the boot clock while it approaches the
 # wall clocks: a ten-minute lock is off by at most three seconds.
-SLEW_RATE = 0.005
+SLEW_RATE: Final = 0.005
 
 
 class LogTime:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from raftkv.errors import DiskFullError, StorageError
 from raftkv.kv.store import KvStore
@@ -25,10 +26,10 @@ from raftkv.types import CLOCK_ERROR_MS_MAX
 # Stamps arrive after a varying delay, so the estimate follows the fastest ones. It may fall back by
 # this fraction of the elapsed time, because leaders slew log time (`replica.clock.log_time`) and
 # boot clocks drift.
-DECAY = 0.01
+DECAY: Final = 0.01
 # How often the anchor is saved. A crash loses only the slewing since the last save.
-SAVE_INTERVAL_MS = 30_000
-WATCH_INTERVAL_MS = 1000
+SAVE_INTERVAL_MS: Final = 30_000
+WATCH_INTERVAL_MS: Final = 1000
 
 
 class TimeKeeper:

@@ -10,6 +10,7 @@ on older releases cannot join, and there is no downgrade.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 from raftkv.config.schema import MIB, Limits
 from raftkv.engine.ready import PeerHello
@@ -23,16 +24,16 @@ from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.seams import Observer
 from raftkv.types import Configuration, NodeId
 
-_NOT_EXECUTED = ErrorReply(
+_NOT_EXECUTED: Final = ErrorReply(
     "ERR not executed: another command in the same pipeline is not available before all members "
     "of the cluster have been upgraded"
 )
 # Default request size limit of releases before 0.2.0.
-_OLD_REQUEST_BYTES_MAX = 8 * MIB
-_COMPOUND = frozenset((int(Opcode.EXEC), int(Opcode.TXN)))
+_OLD_REQUEST_BYTES_MAX: Final = 8 * MIB
+_COMPOUND: Final = frozenset((int(Opcode.EXEC), int(Opcode.TXN)))
 
 
-_TOO_LARGE = (
+_TOO_LARGE: Final = (
     "ERR not executed: until all members of the cluster have been upgraded, a request must not "
     "exceed {} bytes; see raft_upgrade_waits_for in RAFT STATUS"
 )
@@ -157,7 +158,7 @@ class VersionUpgrade(LeaderProposal):
         """Return a command that raises the cluster version, if all members support a newer one."""
         if store.cluster_version >= self.newest:
             return None
-        others = (self._known_by(m.id) for m in configuration.members if m.id != self._node_id)
+        others = [self._known_by(m.id) for m in configuration.members if m.id != self._node_id]
         common = min((self.newest, *others))
         if common < cluster_version.EXPLICIT_UPGRADES or common <= store.cluster_version:
             return None

@@ -12,7 +12,7 @@ witness cannot free space by itself.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from raftkv.engine.messages import entry_count
 from raftkv.engine.ready import Inbound, PeerMessage, Proposal
@@ -23,11 +23,11 @@ from raftkv.storage.wal import RECORD_OVERHEAD_BYTES
 if TYPE_CHECKING:
     from raftkv.storage.wal import Wal
 
-RETRY_MS = 500
+RETRY_MS: Final = 500
 
 # Room for what a step writes besides the given entries: the frame itself, hard state, a truncation,
 # a no-op and configurations.
-_FRAME_SLACK_BYTES = 64 * 1024
+_FRAME_SLACK_BYTES: Final = 64 * 1024
 
 
 def needed_bytes(inbox: Iterable[Inbound], proposals: Iterable[Proposal]) -> int:

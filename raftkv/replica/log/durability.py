@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from raftkv.config.schema import DurabilityConfig
 from raftkv.engine.core import RaftCore
@@ -21,7 +22,7 @@ from raftkv.storage.wal_segments import SyncJob
 from raftkv.types import WriteSequence
 
 # Time without writes after which a sync mark is written.
-QUIET_MS = 200
+QUIET_MS: Final = 200
 
 
 class Durability:

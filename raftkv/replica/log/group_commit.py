@@ -13,16 +13,18 @@ This only changes when a command enters a step, never its outcome.
 
 from __future__ import annotations
 
+from typing import Final
+
 # New requests wait only if at least this many clients are in flight. A pipelining client counts as
 # one, however many commands it has sent.
-GROUP_COMMIT_CLIENTS_MIN = 8
+GROUP_COMMIT_CLIENTS_MIN: Final = 8
 # Longest wait of a new request: about one commit on fast disks, and negligible on slow ones.
-GROUP_COMMIT_MS = 2
+GROUP_COMMIT_MS: Final = 2
 # Longest wait for clients that just got a reply.
-RETURN_MS = 1
+RETURN_MS: Final = 1
 # The same limit before scripts run. A request that misses the script barrier waits for a whole
 # commit, and this time counts from the start of the iteration that writes the replies.
-BARRIER_RETURN_MS = 5
+BARRIER_RETURN_MS: Final = 5
 
 
 class GroupCommit:

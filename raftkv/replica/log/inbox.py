@@ -6,11 +6,13 @@ all at once would mean one long write and one long iteration, during which even 
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.engine.ready import Inbound, PeerMessage
 
 # Limit: bytes of messages per replica iteration, not counting the last message, which can hold
 # `limits.append_bytes_max` and take 3 ms by itself.
-INBOX_BYTES_MAX = 1 << 15
+INBOX_BYTES_MAX: Final = 1 << 15
 
 
 class Inbox:

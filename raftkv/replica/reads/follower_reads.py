@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.engine.ready import Ready
 from raftkv.replica.reads.linearizable import Read, Reads
@@ -18,7 +18,7 @@ from raftkv.seams import NOT_LEADER, Completion, Failure
 from raftkv.types import Index
 
 # Failure of a read whose token is not applied in time.
-BEHIND = Failure("behind the token", definite=True)
+BEHIND: Final = Failure("behind the token", definite=True)
 
 
 class _Awaited(NamedTuple):
@@ -104,8 +104,10 @@ class FollowerReads:
         """Extend all deadlines by the time that this node was blocked."""
         self._reads.postpone(stalled_ms)
         self._awaited = deque(
-            awaited._replace(deadline_ms=awaited.deadline_ms + stalled_ms)
-            for awaited in self._awaited
+            [
+                awaited._replace(deadline_ms=awaited.deadline_ms + stalled_ms)
+                for awaited in self._awaited
+            ]
         )
 
     def next_deadline_ms(self) -> int | None:

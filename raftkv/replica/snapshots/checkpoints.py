@@ -14,6 +14,7 @@ checkpoint.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.snapshot.writer import StateSnapshot
@@ -24,7 +25,7 @@ from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, Index
 
 # Pause between two increments of hashing. The check may take long, but must not slow down clients.
-SLICE_PAUSE_MS = 5
+SLICE_PAUSE_MS: Final = 5
 
 
 class Checkpoints(LeaderProposal):

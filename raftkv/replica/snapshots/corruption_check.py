@@ -15,6 +15,7 @@ from __future__ import annotations
 import enum
 import json
 from collections.abc import Mapping
+from typing import Final
 
 import msgspec
 
@@ -25,17 +26,17 @@ from raftkv.seams import PEER_STATE, Disk, Network, Observer
 from raftkv.storage.damage import diverged
 from raftkv.types import Configuration, NodeId
 
-REPORT_MS = 1000
+REPORT_MS: Final = 1000
 # Limits: own state and snapshot hashes kept, indexes for which peers' reports are kept, and
 # differences remembered so that they are logged once.
-STATES_MAX = 4096
+STATES_MAX: Final = 4096
 # Limit: state hashes kept, at 24 bytes each. A log archive may be further behind than a peer.
-_STATES_KEPT = 65_536
-SNAPSHOT_HASHES_MAX = 8
-REPORTS_MAX = 64
-ALARMS_MAX = 1000
-REPORT_NAME = "diverged.json"
-_HASH_BYTES = 16
+_STATES_KEPT: Final = 65_536
+SNAPSHOT_HASHES_MAX: Final = 8
+REPORTS_MAX: Final = 64
+ALARMS_MAX: Final = 1000
+REPORT_NAME: Final = "diverged.json"
+_HASH_BYTES: Final = 16
 
 
 class StateReport(
@@ -69,7 +70,7 @@ class StateReport(
         return self.index or self.commit_index
 
 
-_ENCODER = msgspec.msgpack.Encoder()
+_ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[StateReport] = msgspec.msgpack.Decoder(StateReport)
 
 

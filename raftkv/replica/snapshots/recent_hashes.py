@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Mapping
+from typing import Final
 
-_SLOT = struct.Struct("<Q16s")
+_SLOT: Final = struct.Struct("<Q16s")
 
 
 class RecentHashes(Mapping[int, bytes]):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.kv.store import KvStore
@@ -13,9 +14,9 @@ from raftkv.storage.snapshots import SnapshotStore
 from raftkv.types import Index, SnapshotMeta, SnapshotStats
 
 # How often the interval is adapted to the size of the store and to the free disk space.
-MEASURE_MS = 100
+MEASURE_MS: Final = 100
 # Log bytes to wait for after a failed attempt.
-RETRY_BYTES = 1 << 20
+RETRY_BYTES: Final = 1 << 20
 
 
 class SnapshotSchedule:

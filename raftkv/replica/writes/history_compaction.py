@@ -8,6 +8,8 @@ at run time override those of its config file.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.config.schema import Limits
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.state.settings import HISTORY_BYTES, HISTORY_REVISIONS, limit_in_force
@@ -17,7 +19,7 @@ from raftkv.types import Configuration
 
 # Extra revisions allowed on top of that quarter, so that a small limit does not cause a compaction
 # every few writes.
-SLACK_REVISIONS = 100
+SLACK_REVISIONS: Final = 100
 
 
 class HistoryCompaction(LeaderProposal):

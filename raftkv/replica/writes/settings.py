@@ -68,7 +68,7 @@ def settings_warning(settings: Settings, config: Config) -> str:
     for name, (_, override, baseline) in sorted(settings.items()):
         value, parameter = _file_value(config, name), name.decode()
         if override is not None and baseline is not None and value not in (override, baseline):
-            ignored, in_force = (one.decode() or '""' for one in (value, override))
+            ignored, in_force = [one.decode() or '""' for one in (value, override)]
             texts.append(
                 f"the configured {CHANGEABLE[parameter].key} = {ignored} is ignored, because "
                 f"CONFIG SET {parameter} {in_force} overrides it: configure that value, or run "

@@ -15,7 +15,7 @@ import contextlib
 import copy
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from raftkv.kv.catalog.opcodes import RESULT_LOST, ErrorReply
 from raftkv.resp.encoder import (
@@ -39,20 +39,20 @@ from raftkv.server.clients.runs import Run
 from raftkv.server.command_table import ErrorCounts
 
 # Limit: bytes of immediate replies that may wait for earlier requests.
-_WAITING_BYTES_MAX = 1024 * 1024
+_WAITING_BYTES_MAX: Final = 1024 * 1024
 # Limit: bytes of immediate replies produced before yielding to other clients and to the socket. A
 # request of a few bytes can ask for megabytes.
-_READY_BYTES_MAX = 1024 * 1024
+_READY_BYTES_MAX: Final = 1024 * 1024
 # Limit: bytes returned by one `take`; the rest follows as the client reads.
-_PIECE_BYTES_MAX = 1024 * 1024
+_PIECE_BYTES_MAX: Final = 1024 * 1024
 # Fixed cost added to each immediate reply, for the time it takes to produce.
-_READY_REPLY_BYTES = 1024
+_READY_REPLY_BYTES: Final = 1024
 # Estimated memory of an element of a result, besides its bytes.
-_ELEMENT_BYTES = 16
+_ELEMENT_BYTES: Final = 16
 
-_PONG = b"+PONG\r\n"
-NO_LEADER_REPLY = encode_error("CLUSTERDOWN no leader elected")
-NOT_LEADER_REPLY = encode_error("NOTAPPLIED not leader")
+_PONG: Final = b"+PONG\r\n"
+NO_LEADER_REPLY: Final = encode_error("CLUSTERDOWN no leader elected")
+NOT_LEADER_REPLY: Final = encode_error("NOTAPPLIED not leader")
 
 
 class ReplyQueue:
@@ -226,7 +226,7 @@ class ReplyQueue:
         ready, self.ready = self.ready, []
         self._ready_bytes = 0
         self.goes_on = self.is_ready_deferred = False
-        if len(queue) == 1 and (head := queue[0]).__class__ is Run:
+        if len(queue) == 1 and type(head := queue[0]) is Run:
             # A client that sends one request at a time.
             results = head.results
             if results and len(results) == 1 and (reply := encode_small(results[0], head.protocol)):
@@ -237,7 +237,7 @@ class ReplyQueue:
         room, self.has_paused = _PIECE_BYTES_MAX, False
         while queue and room > 0:
             head = queue[0]
-            if head.__class__ is bytes:
+            if type(head) is bytes:
                 ready.append(head)
                 self.unanswered -= 1
                 self.waiting_bytes -= len(head)
@@ -346,13 +346,13 @@ class ReplyQueue:
     def is_amid_reply(self) -> bool:
         """Whether a large reply has been only partly encoded and sent."""
         head = self.queue[0] if self.queue else None
-        return head is not None and head.__class__ is not bytes and head.slices is not None
+        return head is not None and type(head) is not bytes and head.slices is not None
 
     def finished_bytes(self) -> int:
         """Return the total size of the replies before the first pending request."""
         size = 0
         for head in self.queue:
-            if head.__class__ is bytes:
+            if type(head) is bytes:
                 size += len(head)
             elif not head.finished:
                 break
@@ -363,7 +363,7 @@ class ReplyQueue:
 
     def results_bytes(self) -> int:
         """Estimate the memory of the results and relayed replies that wait to be sent."""
-        runs = [head for head in self.queue if head.__class__ is not bytes]
+        runs = [head for head in self.queue if type(head) is not bytes]
         relayed = sum(len(reply) for run in runs if run.end for reply in run.replies or ())
         return relayed + sum(held for run in runs for _, held in _unsent_sizes(run))
 
@@ -388,7 +388,7 @@ class ReplyQueue:
         messages: list[bytes] = []
         answers: list[bytes] = []
         for later in self.queue:
-            if later.__class__ is bytes:
+            if type(later) is bytes:
                 if later == _PONG and not answers:
                     requests.append(AnsweredRequest(later))
                 else:
@@ -454,7 +454,7 @@ def _measure(result: list[object]) -> tuple[int, int, int]:
         items = lists.pop()
         count += len(items)
         for one in items:
-            if one.__class__ is bytes:
+            if type(one) is bytes:
                 if len(one) < LARGE_BYTES:
                     copied += len(one)
                 else:

@@ -179,7 +179,7 @@ class AclCheckedRun(Run):
         self.asker.refresh_permissions()
         acl_checker = self.asker.session.acl_checker
         if acl_checker is not None:
-            refusals = (acl_checker.refusal(args) for args in self.requests[self.first : self.end])
+            refusals = [acl_checker.refusal(args) for args in self.requests[self.first : self.end]]
             results = [
                 result if refusal is None else CommandError(refusal.message)
                 for result, refusal in zip(results, refusals, strict=True)

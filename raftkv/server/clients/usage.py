@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 # Assumed size of a client's requests until it has sent some.
-_REQUEST_BYTES_MIN = 24
-_SCRIPT_COMMANDS = (b"eval", b"fcall")  # the beginnings of their names
+_REQUEST_BYTES_MIN: Final = 24
+_SCRIPT_COMMANDS: Final = (b"eval", b"fcall")  # the beginnings of their names
 
 
 class ClientUsage:

@@ -10,6 +10,8 @@ Does no I/O; called only on the event loop thread.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.seams import Clock
 from raftkv.server.cluster.addresses import ClientAddresses
 from raftkv.server.ports import Replica
@@ -17,7 +19,7 @@ from raftkv.types import Member, NodeId
 
 # For this many election timeouts, a leader whose link broke counts as gone, and a new leader may
 # not be known to every node.
-_ELECTIONS = 2
+_ELECTIONS: Final = 2
 
 
 class LeaderTracker:

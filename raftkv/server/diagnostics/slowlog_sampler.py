@@ -14,6 +14,8 @@ too, as taking no time, and gives each command of a run or transaction its own e
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.kv.catalog.request_keys import without_prefixes
 from raftkv.seams import NOT_LEADER, Clock
 from raftkv.server.blocking.blocked_clients import BlockedRun
@@ -24,7 +26,7 @@ from raftkv.server.diagnostics.latency_monitor import LatencyMonitor
 from raftkv.server.diagnostics.slowlog import SlowLog
 
 # Redis' default.
-_LOG_SLOWER_THAN_US = 10_000
+_LOG_SLOWER_THAN_US: Final = 10_000
 
 
 class SlowlogSampler:
@@ -93,7 +95,7 @@ class SlowlogSampler:
                 continue
             head = queue[0]
             # The head is already encoded if the client has not yet read a large reply.
-            if head.__class__ is bytes or head.arrived_ms <= suspect_ms:
+            if type(head) is bytes or head.arrived_ms <= suspect_ms:
                 before_ms = now_ms - self.slow_ms
                 for each in writers:
                     self._note_slow(each, before_ms)
@@ -104,7 +106,7 @@ class SlowlogSampler:
         if session.is_relayed:
             return  # The client's own node measures it.
         for run in writer.replies.queue:
-            if run.__class__ is bytes:
+            if type(run) is bytes:
                 continue
             if not run.finished:
                 break

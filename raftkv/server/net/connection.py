@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TypeAlias, cast
+from typing import Final, TypeAlias, cast
 
 from raftkv.kv.catalog.databases import MARK
 from raftkv.resp.encoder import encode_error
@@ -43,25 +43,27 @@ from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
 
-CLIENTS_MAX_REPLY = encode_error("ERR max number of clients reached")
-_EVICTED = "ERR client evicted: client buffers exceed {}; the incomplete request was not executed"
+CLIENTS_MAX_REPLY: Final = encode_error("ERR max number of clients reached")
+_EVICTED: Final = (
+    "ERR client evicted: client buffers exceed {}; the incomplete request was not executed"
+)
 
 # While requests wait for a leader or a key, reading continues so that a disconnect is noticed, but
 # only up to this much input.
-_HELD_BYTES_MAX = 256 * 1024
+_HELD_BYTES_MAX: Final = 256 * 1024
 # Bytes of the last command name kept for CLIENT LIST.
-_SHOWN_BYTES = 64
+_SHOWN_BYTES: Final = 64
 # Once an incomplete request reaches this size, the replica is warned of it.
-_LARGE_REQUEST_BYTES = 512 * 1024
+_LARGE_REQUEST_BYTES: Final = 512 * 1024
 # Reading pauses when a client has this many unread reply bytes.
-_HIGH_WATER_BYTES = 64 * 1024
+_HIGH_WATER_BYTES: Final = 64 * 1024
 # Larger output is written as separate parts instead of being joined.
-_JOINED_BYTES_MAX = 128 * 1024
+_JOINED_BYTES_MAX: Final = 128 * 1024
 # More parts than this are joined in groups: uvloop drops a connection given millions.
-_PARTS_MAX = 4096
+_PARTS_MAX: Final = 4096
 # Input with neither byte cannot start a reserved key name, and single bytes are fastest to find.
-_MARK_START = MARK[0]
-_BACKSLASH = ord("\\")
+_MARK_START: Final = MARK[0]
+_BACKSLASH: Final = ord("\\")
 
 
 class ClientConnection(asyncio.Protocol):

@@ -51,18 +51,18 @@ from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import Route, looks, route
 from raftkv.types import Member, NodeId
 
-_LOCAL = int(Kind.LOCAL)
-_READ = int(Kind.READ)
-_SLICED = int(Kind.SLICED)
-_ALONE = int(Kind.ALONE)
-_WATCH = int(Kind.WATCH)
-_BLOCKING = int(Kind.BLOCKING)
+_LOCAL: Final = int(Kind.LOCAL)
+_READ: Final = int(Kind.READ)
+_SLICED: Final = int(Kind.SLICED)
+_ALONE: Final = int(Kind.ALONE)
+_WATCH: Final = int(Kind.WATCH)
+_BLOCKING: Final = int(Kind.BLOCKING)
 # Commands whose result affects all later requests are forwarded alone.
-_FORWARDED_ALONE = (_WATCH, _BLOCKING)
-_NEVER_APPENDED = (_LOCAL, _WATCH)
+_FORWARDED_ALONE: Final = (_WATCH, _BLOCKING)
+_NEVER_APPENDED: Final = (_LOCAL, _WATCH)
 
-SHUTTING_DOWN_REPLY = encode_error("NOTAPPLIED shutting down")
-OVERLOADED_REPLY = encode_error(OVERLOADED)
+SHUTTING_DOWN_REPLY: Final = encode_error("NOTAPPLIED shutting down")
+OVERLOADED_REPLY: Final = encode_error(OVERLOADED)
 # Commands that a RESP2 connection may send while it has subscriptions.
 _SUBSCRIBER_COMMANDS: Final = frozenset(
     (
@@ -365,7 +365,7 @@ class RequestDispatcher:
             pipeline.begin(Run(pipeline, requests, position, position + 1)).resolve([value])
             pipeline.flush_soon()
             return 1
-        if value.__class__ is ErrorReply:
+        if type(value) is ErrorReply:
             spec.failed += 1
         if self._slow_requests.logs_all:
             self._slow_requests.note_immediate(pipeline, requests[position])

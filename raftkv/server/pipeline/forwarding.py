@@ -21,6 +21,8 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv.config.limits import OLD_REQUEST_ARGUMENTS_MAX, Limits
 from raftkv.errors import ProtocolError
 from raftkv.kv.catalog import cluster_version
@@ -58,17 +60,17 @@ from raftkv.server.pipeline.forward_groups import MALFORMED, JoinedRun, forward_
 from raftkv.server.pipeline.forward_recovery import LostForwards, Sent
 from raftkv.types import NodeId
 
-_WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
-_RECOVERABLE = (Run, JoinedRun)
-_TOO_LARGE_REASON = "reply too large to be proxied"
-_TOO_MANY_ARGUMENTS = Failure(
+_WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
+_RECOVERABLE: Final = (Run, JoinedRun)
+_TOO_LARGE_REASON: Final = "reply too large to be proxied"
+_TOO_MANY_ARGUMENTS: Final = Failure(
     f"more than {OLD_REQUEST_ARGUMENTS_MAX} arguments cannot be proxied until all members have "
     "been upgraded",
     definite=True,
 )
-_LINK_LOST = "link to the leader lost"
+_LINK_LOST: Final = "link to the leader lost"
 # The reply of a leader that stepped down while the commands were in flight.
-_DEPOSED = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
+_DEPOSED: Final = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
 
 
 class Forwarder:

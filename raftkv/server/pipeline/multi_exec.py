@@ -29,8 +29,8 @@ from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.types import Member
 
-_LOCAL = int(Kind.LOCAL)
-_WATCH = int(Kind.WATCH)
+_LOCAL: Final = int(Kind.LOCAL)
+_WATCH: Final = int(Kind.WATCH)
 # Limit: commands that are queued together. This bounds the work that is repeated when a group
 # exceeds a size limit and its commands are queued one by one.
 _QUEUED_TOGETHER_MAX: Final = 32

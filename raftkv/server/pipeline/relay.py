@@ -12,6 +12,7 @@ Runs only on the event loop thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 import msgspec
 
@@ -52,17 +53,17 @@ from raftkv.server.ports import PeerLinks
 from raftkv.types import NodeId
 
 # Limit: encoded replies that are sent together.
-REPLIES_BYTES_MAX = 16 * 1024 * 1024
+REPLIES_BYTES_MAX: Final = 16 * 1024 * 1024
 # Replies are sent before their forward ends if they reach this size, or after this part of the
 # request timeout. Until then, they wait while this part of the peer queue is in use.
-_EARLY_BYTES = 512 * 1024
-_EARLY_SHARE = 8
+_EARLY_BYTES: Final = 512 * 1024
+_EARLY_SHARE: Final = 8
 # Limit: pipelines kept for later forwards, of about 2 KB each.
-IDLE_PIPELINES_MAX = 1024
+IDLE_PIPELINES_MAX: Final = 1024
 # Longer replies must leave an eighth of the peer queue to the log. An overflow closes the link.
-_SHORT_REPLY_BYTES = 4096
-_LOG_SHARE = 8
-_MARK = int(Opcode.MARK)
+_SHORT_REPLY_BYTES: Final = 4096
+_LOG_SHARE: Final = 8
+_MARK: Final = int(Opcode.MARK)
 
 OpenPipeline = Callable[[ReplySink, ClientSession], RequestPipeline]
 

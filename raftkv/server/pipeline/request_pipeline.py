@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftkv.errors import CommandError, format_traceback
 from raftkv.kv.catalog import cluster_version
@@ -43,9 +43,9 @@ from raftkv.server.pipeline.router import Route
 
 # A web page can send an HTTP request to this port, and each line would be executed as a command.
 # Like Redis, close the connection on these names.
-_HTTP_NAMES = (b"post", b"host:")
+_HTTP_NAMES: Final = (b"post", b"host:")
 
-EARLIER_UNKNOWN_REPLY = encode_error("NOTAPPLIED earlier command unknown")
+EARLIER_UNKNOWN_REPLY: Final = encode_error("NOTAPPLIED earlier command unknown")
 # One request: the list it arrived in, its position there, its command spec, and the parsed command
 # (empty for a local command).
 Single = tuple[list[list[bytes]], int, CommandSpec, Command]

@@ -8,18 +8,18 @@ leader bypass the router: the pipeline groups them into runs.
 from __future__ import annotations
 
 import enum
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.types import Member
 
-_LOCAL = int(Kind.LOCAL)
-_READ = int(Kind.READ)
+_LOCAL: Final = int(Kind.LOCAL)
+_READ: Final = int(Kind.READ)
 # Commands whose result may be as stale as the client allows.
-_READS = (_READ, int(Kind.ALONE), int(Kind.SLICED))
-_WRITES = (int(Kind.WRITE), int(Kind.BLOCKING))
-_READ_ONLY_SCRIPTS = frozenset(("eval_ro", "evalsha_ro", "fcall_ro", "kv|eval_ro"))
+_READS: Final = (_READ, int(Kind.ALONE), int(Kind.SLICED))
+_WRITES: Final = (int(Kind.WRITE), int(Kind.BLOCKING))
+_READ_ONLY_SCRIPTS: Final = frozenset(("eval_ro", "evalsha_ro", "fcall_ro", "kv|eval_ro"))
 
 
 class Route(enum.IntEnum):

@@ -21,17 +21,17 @@ from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.ownership import restrict_scripts
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 
-_READ = int(Kind.READ)
-_WRITE = int(Kind.WRITE)
-_ALONE = int(Kind.ALONE)
-_BLOCKING = int(Kind.BLOCKING)
+_READ: Final = int(Kind.READ)
+_WRITE: Final = int(Kind.WRITE)
+_ALONE: Final = int(Kind.ALONE)
+_BLOCKING: Final = int(Kind.BLOCKING)
 
 # Command groups in which some commands need their user recorded in the log.
 _KV_GROUPS: Final = frozenset(("kv", "sessions"))
 
 # Up to this many reads before a write in the same input go through the log with it, instead of
 # delaying it by a read round. For more reads, the round is cheaper.
-_READS_LOGGED_MAX = 64
+_READS_LOGGED_MAX: Final = 64
 
 
 class RunBuilder:
