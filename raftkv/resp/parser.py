@@ -7,7 +7,7 @@ error texts, and rejects an excessive declared length before buffering anything.
 hiredis is a fast path for input that consists only of complete, plain requests. In any doubtful
 case (trailing bytes, large counts, nesting, other types) the state machine gets the input instead.
 The fast path is more lenient in one respect: it accepts simple strings as arguments and sets as
-arrays, which Redis rejects.
+arrays, which Redis rejects. The compiled build tries `scanner` before both.
 
 After a protocol error the parser returns nothing more. `error` holds the message, and the caller
 closes the connection after the requests returned before it.
@@ -22,6 +22,8 @@ import hiredis
 
 from raftkv.encoding.byte_buffer import ByteAssembler
 from raftkv.resp.inline import UnbalancedQuotesError, split_inline
+from raftkv.resp.scanner import scan_requests
+from raftkv.types.build import IS_COMPILED
 
 Request = list[bytes]
 
@@ -140,6 +142,9 @@ class RequestParser:
         Returns:
             The requests in order; none once `error` is set.
         """
+        if IS_COMPILED and not self.carried and len(data) <= self._bytes_max:
+            if (whole := scan_requests(data, self._arguments_max)) is not None:
+                return whole
         if (
             self.carried
             or data[0] != _ASTERISK
@@ -186,7 +191,7 @@ class RequestParser:
 
     def _parse_slowly(self, data: bytes) -> list[Request]:
         requests: list[Request] = []
-        if self.error is not None:
+        if self._has_failed():
             return requests
         position = self._continue_value(data)
         if position < 0:
@@ -196,7 +201,7 @@ class RequestParser:
             data, position, self._tail = self._tail + data[position:], 0, b""
         carried, self.carried = self.carried, False
         size = len(data)
-        while position < size and self.error is None:
+        while position < size and not self._has_failed():
             if self._missing == 0:
                 if carried and requests and data[position] == _ASTERISK:
                     # The partial request is complete; the rest may take the fast path.
@@ -211,6 +216,9 @@ class RequestParser:
         # After an error, all input takes the slow path, which ignores it.
         self.carried = bool(self._missing or self._tail or self.error)
         return requests
+
+    def _has_failed(self) -> bool:
+        return self.error is not None
 
     def _take_finished(self, requests: list[Request]) -> None:
         if self._missing == 0 and self._arguments:
