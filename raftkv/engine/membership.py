@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Final, NamedTuple
 
 from raftkv.engine.configuration import ConfigurationHistory, decode_configuration
@@ -116,6 +115,7 @@ class Membership:
         self.removed: dict[NodeId, tuple[Member, int]] = {}
         self.has_witnesses = False
         self.version = 0
+        self._quorum_view: QuorumView | None = None
         self.refresh()
 
     @property
@@ -143,7 +143,7 @@ class Membership:
         Call this whenever that set may have changed: a membership change is appended or committed,
         a node gains or loses the right to vote, a peer connects or disconnects, or a vote arrives.
         """
-        self.__dict__.pop("quorum_view", None)
+        self._quorum_view = None
         self.version += 1
 
     def refresh(self) -> None:
@@ -317,9 +317,14 @@ class Membership:
             state.admitted = committed is not None and committed.disk_id == state.hello.disk_id
         return state.admitted
 
-    @cached_property
+    @property
     def quorum_view(self) -> QuorumView:
         """The nodes that count towards a quorum; cached until `invalidate`."""
+        if self._quorum_view is None:
+            self._quorum_view = self._count_quorum()
+        return self._quorum_view
+
+    def _count_quorum(self) -> QuorumView:
         return QuorumView(
             [state for node_id, state in self.peers.items() if self.counts(node_id, state)],
             self.may_vote,

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from typing import Final
 
 # Upper bucket bounds in milliseconds; one more bucket holds everything slower.
-BOUNDS_MS: Final = (
+BOUNDS_MS: Final[tuple[float, ...]] = (
     0.2, 0.3, 0.5, 0.7, 1.0, 1.5, 2.0, 3.0, 5.0, 7.0, 10.0, 15.0, 20.0, 30.0, 50.0, 70.0,
     100.0, 150.0, 200.0, 300.0, 500.0, 700.0, 1000.0, 2000.0, 5000.0,
 )  # fmt: skip
@@ -34,7 +34,8 @@ class Latencies:
         self.sum_s = 0.0
 
     # Returns the start time to pass to `end`.
-    begin = staticmethod(time.perf_counter)
+    def begin(self) -> float:
+        return time.perf_counter()
 
     def end(self, begun_s: float, clients: int) -> None:
         """Record the time elapsed since `begun_s`, as one sample for each client that waited."""

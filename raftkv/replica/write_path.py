@@ -205,11 +205,12 @@ class _Refusal:
         answers: list[object] = []
         for command, refusal in zip(self._commands, self._refusals, strict=True):
             outcome = next(outcomes) if _may_have_copies(command) else None
-            is_kept = isinstance(outcome, list) and len(outcome) == len(("applied", None))
             if isinstance(outcome, ErrorReply):
                 answers.append(outcome)
+            elif isinstance(outcome, list) and len(outcome) == len(("applied", None)):
+                answers.append(outcome[1])
             else:
-                answers.append(outcome[1] if is_kept else refusal)  # type: ignore[index]
+                answers.append(refusal)
         self._completion.resolve(answers)
 
     def fail(self, failure: Failure) -> None:

@@ -153,7 +153,6 @@ def encode_results(
         parts.append(OK_BYTES * len(results))
         return len(results), room
     small: list[bytes] = []  # pieces of replies that are not yet in `parts`
-    append = small.append
     null = NULL_2 if protocol == 2 else NULL_3
     remaining = iter(results)
     for value in remaining:
@@ -161,9 +160,9 @@ def encode_results(
         if type(value) is bytes:
             size = len(value)
             if size < LARGE_BYTES:
-                append(_BULK_HEADERS[size])
-                append(value)
-                append(_LINE_END)
+                small.append(_BULK_HEADERS[size])
+                small.append(value)
+                small.append(_LINE_END)
             else:
                 _join_into(small, parts)
                 parts += (b"$%d\r\n" % size, value, _LINE_END)
@@ -171,11 +170,11 @@ def encode_results(
                 if room <= 0:
                     break
         elif value is None:
-            append(null)
+            small.append(null)
         elif value == "OK":
-            append(OK_BYTES)
+            small.append(OK_BYTES)
         elif type(value) is int:
-            append(b":%d\r\n" % value)
+            small.append(b":%d\r\n" % value)
         else:
             _join_into(small, parts)
             if is_bulky(value):
@@ -239,7 +238,7 @@ def encode_bulky(value: list[object], protocol: int) -> Iterator[list[bytes]]:
     """Like `encode_slices`, for any kind of list, which may be nested and is left unchanged."""
     parts: list[bytes] = []
     steps = _walk(value, protocol, parts)
-    del value
+    value = []  # Leaves the list to `_walk`.
     for _ in steps:
         if len(parts) >= BULKY_ELEMENTS:
             yield parts.copy()
@@ -282,16 +281,15 @@ def encode(value: object, protocol: int) -> bytes:
 def _encode_elements(
     header: bytes, elements: Sequence[object], protocol: int, parts: list[bytes]
 ) -> None:
-    append = parts.append
-    append(header)
+    parts.append(header)
     for element in elements:
         # The most frequent types are encoded inline, which avoids a call per element.
         if type(element) is bytes and (size := len(element)) < LARGE_BYTES:
-            append(_BULK_HEADERS[size] + element + _LINE_END)
+            parts.append(_BULK_HEADERS[size] + element + _LINE_END)
         elif type(element) is int:
-            append(b":%d\r\n" % element)
+            parts.append(b":%d\r\n" % element)
         elif element is None:
-            append(NULL_2 if protocol == 2 else NULL_3)
+            parts.append(NULL_2 if protocol == 2 else NULL_3)
         else:
             encode_into(element, protocol, parts)
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from copy import copy
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.acl.audited_commands import nested_audited_commands
@@ -248,8 +248,8 @@ class ErrorCounts:
     Scripts choose their own codes, so odd ones and those beyond a limit count as `ERR`.
     """
 
-    CODES_MAX = 128
-    _CODE = re.compile(r"[A-Za-z][\w-]{0,31}(?=\s|$)", re.ASCII)
+    CODES_MAX: ClassVar[int] = 128
+    _CODE: Final = re.compile(r"[A-Za-z][\w-]{0,31}(?=\s|$)", re.ASCII)
 
     def __init__(self) -> None:
         self.by_code: dict[str, int] = {}

@@ -19,7 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast, final
 
 from raftkv.kv.algorithms.interruptible import in_order
 
@@ -28,9 +28,8 @@ FAN_MAX: Final = 64
 
 Leaf: TypeAlias = list[Any]
 
-_allocate: Final = object.__new__
 
-
+@final
 class Branch:
     """A node that has too many elements for one leaf.
 
@@ -52,6 +51,8 @@ class Branch:
         self.separators = list(map(_first_of, children[1:]))
 
 
+_allocate: Final = Branch.__new__
+
 Node: TypeAlias = "Leaf | Branch"
 # `updated`, or one of its equivalents in `legacy_persistent_list`.
 Update: TypeAlias = Callable[[Node, Sequence[Any], Sequence[Any]], Node]
@@ -59,13 +60,13 @@ Update: TypeAlias = Callable[[Node, Sequence[Any], Sequence[Any]], Node]
 
 def size_of(node: Node) -> int:
     """Return the number of elements."""
-    return len(node) if type(node) is list else node.size  # type: ignore[union-attr]
+    return node.size if type(node) is Branch else len(node)
 
 
 def _first_of(node: Node) -> Any:
     while type(node) is Branch:
         node = node.children[0]
-    return node[0]  # type: ignore[index]
+    return node[0]
 
 
 def _start_of(node: Branch, number: int) -> int:
@@ -80,7 +81,7 @@ def element_at(node: Node, position: int) -> Any:
         if number:
             position -= node.starts[number - 1] + node.shift
         node = node.children[number]
-    return node[position]  # type: ignore[index]
+    return node[position]
 
 
 def leaves(node: Node) -> Iterator[Leaf]:
@@ -89,7 +90,7 @@ def leaves(node: Node) -> Iterator[Leaf]:
         for child in node.children:
             yield from leaves(child)
     else:
-        yield node  # type: ignore[misc]
+        yield node
 
 
 def leaves_backward(node: Node) -> Iterator[Leaf]:
@@ -98,13 +99,13 @@ def leaves_backward(node: Node) -> Iterator[Leaf]:
         for child in reversed(node.children):
             yield from leaves_backward(child)
     else:
-        yield node  # type: ignore[misc]
+        yield node
 
 
 def part(node: Node, first: int, end: int) -> list[Any]:
     """Return the elements from `first` to `end - 1`, which must be in range."""
     if type(node) is not Branch:
-        return node[first:end]  # type: ignore[index]
+        return node[first:end]
     number = bisect_right(node.starts, first - node.shift)
     start = _start_of(node, number)
     found = part(node.children[number], first - start, end - start)
@@ -116,12 +117,12 @@ def part(node: Node, first: int, end: int) -> list[Any]:
 def replaced(node: Node, first: int, end: int, elements: list[Any]) -> Node:
     """Return the sequence with positions `first` to `end - 1` replaced by `elements`."""
     grown = len(elements) - (end - first)
-    if type(node) is list:
+    if type(node) is not Branch:
         if len(node) + grown <= LEAF_MAX:
             leaf = node.copy()
             leaf[first:end] = elements
             return leaf
-    elif grown < LEAF_MAX and (root := _spliced(node, first, end, elements, grown)):  # type: ignore[arg-type]
+    elif grown < LEAF_MAX and (root := _spliced(node, first, end, elements, grown)):
         return root
     return _root_of(_replaced(node, first, end, elements))
 
@@ -194,7 +195,7 @@ def _root_of(parts: list[Node]) -> Node:
 def _replaced(node: Node, first: int, end: int, elements: list[Any]) -> list[Node]:
     """Replace a range in a subtree; return the resulting non-empty nodes, of the same height."""
     if type(node) is not Branch:
-        return _cut(node[:first] + elements + node[end:])  # type: ignore[index]
+        return _cut(node[:first] + elements + node[end:])
     children = node.children
     left = bisect_right(node.starts, first - node.shift)
     right = max(left, bisect_left(node.starts, end - node.shift))
@@ -240,14 +241,14 @@ def _rebalanced(left: list[Node], parts: list[Node], right: list[Node]) -> list[
 
 
 def _is_small(node: Node) -> bool:
-    return len(node.children) < FAN_MAX // 4 if type(node) is Branch else len(node) < LEAF_MAX // 4  # type: ignore[arg-type]
+    return len(node.children) < FAN_MAX // 4 if type(node) is Branch else len(node) < LEAF_MAX // 4
 
 
 def _joined(first: Node, second: Node) -> list[Node]:
     """Merge two neighbors of equal height into one or two nodes."""
     if type(first) is Branch and type(second) is Branch:
         return _branches(first.children + second.children)
-    return _cut(first + second)  # type: ignore[operator]
+    return _cut(cast(Leaf, first) + cast(Leaf, second))
 
 
 # --------------------------------------------------------------- sorted sequences
@@ -264,7 +265,7 @@ def rank_of(node: Node, bound: Any, key: Callable[[Any], Any] | None = None) -> 
         if number:
             rank += node.starts[number - 1] + node.shift
         node = node.children[number]
-    return rank + bisect_left(node, bound, key=key)  # type: ignore[arg-type]
+    return rank + bisect_left(node, bound, key=key)
 
 
 def first_from(node: Node, bound: Any) -> Any:
@@ -275,8 +276,8 @@ def first_from(node: Node, bound: Any) -> Any:
         if number < len(node.separators):
             following = node.separators[number]
         node = node.children[number]
-    position = bisect_left(node, bound)  # type: ignore[arg-type]
-    return node[position] if position < len(node) else following  # type: ignore[arg-type, index]
+    position = bisect_left(node, bound)
+    return node[position] if position < len(node) else following
 
 
 def starting_with(node: Node, prefixes: Iterable[Sequence[Any]]) -> dict[Any, Any]:
@@ -314,7 +315,7 @@ def _leaf_at(node: Node, position: int) -> Leaf:
         number = bisect_right(node.starts, position - node.shift)
         position -= _start_of(node, number)
         node = node.children[number]
-    return node  # type: ignore[return-value]
+    return node
 
 
 def inserted(node: Node, element: Any) -> Node:
@@ -390,7 +391,7 @@ def _updated(node: Node, gone: list[Any], added: list[Any]) -> list[Node]:
     Consumes both lists, which must be sorted.
     """
     if type(node) is not Branch:
-        return _cut(_updated_leaf(node, gone, added))  # type: ignore[arg-type]
+        return _cut(_updated_leaf(node, gone, added))
     children = node.children
     parts: list[Node] = []
     passed = gone_first = added_first = 0

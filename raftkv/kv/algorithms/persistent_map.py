@@ -21,7 +21,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from sys import getsizeof
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, final
 from zlib import crc32
 
 from raftkv.kv.algorithms.interruptible import dict_from_keys
@@ -63,6 +63,7 @@ class Irregularities:
 IRREGULAR: Final = Irregularities()
 
 
+@final
 class Branch:
     """A node that has too many entries for one leaf.
 
@@ -83,7 +84,7 @@ Node: TypeAlias = "Leaf | Branch"
 
 def size_of(node: Node) -> int:
     """Return the number of entries."""
-    return node.size if type(node) is Branch else len(node)  # type: ignore[arg-type]
+    return node.size if type(node) is Branch else len(node)
 
 
 def leaf_of(node: Node, key: bytes) -> Leaf:
@@ -94,7 +95,7 @@ def leaf_of(node: Node, key: bytes) -> Leaf:
         while type(node) is Branch:
             node = node.children[position >> shift & _FAN_MASK]
             shift -= _FAN_BITS
-    return node  # type: ignore[return-value]
+    return node
 
 
 def values_of(node: Node, keys: Iterable[bytes]) -> Leaf:
@@ -115,7 +116,7 @@ def with_entry(node: Node, key: bytes, value: Any) -> tuple[Node, Any]:
             path.append((node, number))
             node = node.children[number]
             shift -= _FAN_BITS
-    leaf: Leaf = node.copy()  # type: ignore[union-attr]
+    leaf: Leaf = node.copy()
     before = leaf.get(key)
     added = 0 if key in leaf else 1
     leaf[key] = value
@@ -144,7 +145,7 @@ def _updated(node: Node, entries: Leaf, shift: int) -> Node:
         return Branch(children, size)
     if not node and len(entries) > LEAF_MAX and shift >= 0:
         return _split(entries, shift)
-    leaf = node | entries  # type: ignore[operator]
+    leaf = node | entries
     return _settled(leaf, entries, shift)
 
 
@@ -162,7 +163,7 @@ def _grown(node: Node, entries: Leaf, shift: int) -> Node:
             children[number] = child = _grown(child, share, shift - _FAN_BITS)
             node.size += size_of(child) - before
         return node
-    leaf: Leaf = node  # type: ignore[assignment]
+    leaf: Leaf = node
     leaf.update(entries)
     return _settled(leaf, entries, shift)
 
@@ -210,7 +211,7 @@ def without_key(node: Node, key: bytes) -> Node:
             path.append((node, number))
             node = node.children[number]
             shift -= _FAN_BITS
-    leaf: Leaf = node.copy()  # type: ignore[union-attr]
+    leaf: Leaf = node.copy()
     del leaf[key]
     node = leaf
     while path:
@@ -233,7 +234,7 @@ def _without(node: Node, keys: Leaf, shift: int) -> Node:
             children[number] = _without(children[number], share, shift - _FAN_BITS)
         branch = Branch(children, node.size - len(keys))
         return branch if branch.size > LEAF_MAX else _merged(branch)
-    leaf: Leaf = node.copy()  # type: ignore[union-attr]
+    leaf: Leaf = node.copy()
     for key in keys:
         del leaf[key]
     return leaf
@@ -253,7 +254,7 @@ def leaves(node: Node) -> Iterator[Leaf]:
         for child in node.children:
             yield from leaves(child)
     else:
-        yield node  # type: ignore[misc]
+        yield node
 
 
 def items(node: Node) -> Iterator[tuple[bytes, Any]]:
@@ -265,7 +266,7 @@ def items(node: Node) -> Iterator[tuple[bytes, Any]]:
 def keys(node: Node) -> list[bytes]:
     """Return the keys in order."""
     if type(node) is not Branch:
-        return list(node)  # type: ignore[arg-type]
+        return list(node)
     return [key for leaf in leaves(node) for key in leaf]
 
 
@@ -296,12 +297,12 @@ def _leaf_at(node: Node, position: int) -> tuple[Leaf, int]:
     """Return the leaf that holds a position, and the position within that leaf."""
     while type(node) is Branch:
         for child in node.children:
-            size = child.size if type(child) is Branch else len(child)  # type: ignore[arg-type]
+            size = child.size if type(child) is Branch else len(child)
             if position < size:
                 break
             position -= size
         node = child
-    return node, position  # type: ignore[return-value]
+    return node, position
 
 
 def page(node: Node, cursor: int, count: int) -> tuple[int, list[bytes]]:
@@ -316,7 +317,7 @@ def page(node: Node, cursor: int, count: int) -> tuple[int, list[bytes]]:
         count: Minimum number of keys, if that many remain.
     """
     if type(node) is not Branch:
-        return 0, list(node)  # type: ignore[arg-type]
+        return 0, list(node)
     found: list[bytes] = []
     for leaf in _leaves_from(node, cursor, 0, _TOP_SHIFT):
         pairs = sorted((crc32(key), key) for key in leaf)
@@ -339,4 +340,4 @@ def _leaves_from(node: Node, cursor: int, lowest: int, shift: int) -> Iterator[L
             if low + (1 << shift) > cursor:
                 yield from _leaves_from(child, cursor, low, shift - _FAN_BITS)
     else:
-        yield node  # type: ignore[misc]
+        yield node

@@ -24,12 +24,11 @@ def parse_set_run(
     key_max, value_max = limits.key_bytes_max, limits.value_bytes_max
     first_name = requests[first][0]
     commands: list[Command] = []
-    append = commands.append
     try:
         for name, key, value in islice(requests, first, end):
             if name != first_name or len(key) > key_max or len(value) > value_max:
                 break
-            append((_SET, key, value))
+            commands.append((_SET, key, value))
     except ValueError:
         pass  # Wrong number of arguments.
     return commands
@@ -42,12 +41,11 @@ def parse_get_run(
     key_max = limits.key_bytes_max
     first_name = requests[first][0]
     commands: list[Command] = []
-    append = commands.append
     try:
         for name, key in islice(requests, first, end):
             if name != first_name or len(key) > key_max:
                 break
-            append((_GET, key))
+            commands.append((_GET, key))
     except ValueError:
         pass  # Wrong number of arguments.
     return commands

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from raftkv.kv.algorithms import map_order, packed_map, persistent_list, persistent_map
 from raftkv.kv.algorithms.interruptible import dict_from_keys, dict_from_pairs, in_order
@@ -59,8 +59,6 @@ class Hash(Collection):
     type_code = 2
     width = 2
     overhead_bytes = 170
-
-    size: int
 
     def __init__(self, root: bytes | persistent_map.Node, content_bytes: int, size: int) -> None:
         self.root = root
@@ -177,8 +175,11 @@ class Hash(Collection):
         return changed, (_VALUES, {field: before}, order)
 
     # Like the two above, but the fields keep their deadlines.
-    updated_keeping_ttl = updated
-    with_field_keeping_ttl = with_field
+    def updated_keeping_ttl(self, fields: dict[bytes, bytes]) -> Changed:
+        return self.updated(fields)
+
+    def with_field_keeping_ttl(self, field: bytes, value: bytes) -> Changed:
+        return self.with_field(field, value)
 
     def without(self, fields: dict[bytes, bytes]) -> Changed:
         """Remove `fields`, which maps existing fields to their values."""
@@ -232,7 +233,10 @@ class Hash(Collection):
     # ------------------------------------------------------------ in the store
 
     # Stores the hash that a command has produced.
-    change = staticmethod(change)
+    def change(
+        self, keyspace: Keyspace, key: bytes, entry: Entry | None, value: Hash, *, edit: Edit | None
+    ) -> None:
+        change(keyspace, key, entry, value, None, edit)
 
     def elements(self) -> Iterator[Part]:
         if type(self.root) is bytes:
@@ -307,7 +311,10 @@ class ExpiringHash(Hash):
         self.now_ms = now_ms
         self.due_ms = persistent_list.element_at(order, 0)[0] if order else 0
 
-    change = staticmethod(change_expiring)
+    def change(
+        self, keyspace: Keyspace, key: bytes, entry: Entry | None, value: Hash, *, edit: Edit | None
+    ) -> None:
+        change_expiring(keyspace, key, entry, value, None, edit)
 
     @classmethod
     def empty(cls) -> ExpiringHash:
@@ -415,7 +422,7 @@ class ExpiringHash(Hash):
     def with_deadline(self, deadline_ms: int) -> tuple[ExpiringHash, int]:
         order = self.order
         if not self.due_ms:
-            order = persistent_list.replaced([], 0, 0, in_order(order))  # type: ignore[arg-type]
+            order = persistent_list.replaced([], 0, 0, in_order(cast(list[Any], order)))
             if not order:
                 raise ValueError("a hash stored with field deadlines has no field with a deadline")
         held = ExpiringHash(self.root, self.content_bytes, self.times, order, deadline_ms)
@@ -446,7 +453,7 @@ class ExpiringHash(Hash):
         longer = ExpiringHash(
             whole.root, content_bytes, persistent_map.grown(self.times, times), []
         )
-        self.order += [(ms, name) for name, ms in times.items()]  # type: ignore[operator]
+        cast(list[Any], self.order).extend([(ms, name) for name, ms in times.items()])
         longer.order = self.order
         return longer
 

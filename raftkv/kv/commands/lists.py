@@ -69,8 +69,6 @@ class List(Collection):
     width = 1
     overhead_bytes = 42
 
-    size: int
-
     def __init__(self, root: persistent_list.Node, content_bytes: int, size: int) -> None:
         self.root = root
         self.content_bytes = content_bytes

@@ -68,8 +68,6 @@ class Set(Collection):
     width = 1
     overhead_bytes = 100
 
-    size: int
-
     def __init__(self, root: persistent_map.Node, content_bytes: int, size: int) -> None:
         self.root = root
         self.content_bytes = content_bytes

@@ -89,13 +89,11 @@ class SortedSet(Collection):
     width = 2
     overhead_bytes = 220
 
-    size: int
-
     def __init__(self, root: Any, order: persistent_list.Node, content_bytes: int) -> None:
         self.root = root
         self.order = order
         self.content_bytes = content_bytes
-        self.size = len(order) if type(order) is list else order.size  # type: ignore[union-attr]
+        self.size = len(order) if isinstance(order, list) else order.size
 
     @classmethod
     def empty(cls) -> SortedSet:

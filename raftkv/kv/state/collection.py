@@ -48,6 +48,7 @@ class Collection(ABC):
     Attributes:
         content_bytes: Total bytes of the elements.
         root: The type's own data structure.
+        size: Number of elements; the subclass sets it.
         due_ms: Log time at which the earliest element expires; 0 for never.
     """
 
@@ -61,6 +62,7 @@ class Collection(ABC):
     width: ClassVar[int]
     # Estimated memory overhead per element.
     overhead_bytes: ClassVar[int]
+    size: int
     due_ms: int = 0
 
     def __init__(self, root: Any, content_bytes: int) -> None:
@@ -71,12 +73,6 @@ class Collection(ABC):
     @abstractmethod
     def empty(cls) -> Collection:
         """Return an empty value, which `extended` then fills from a snapshot."""
-        ...
-
-    @property
-    @abstractmethod
-    def size(self) -> int:
-        """Number of elements."""
         ...
 
     @property

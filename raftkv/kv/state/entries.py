@@ -18,6 +18,9 @@ CREATE_REVISION: Final = 2
 MODIFY_REVISION: Final = 3
 VERSION: Final = 4
 
+# An int whose object is stored in several places. Compiled code would copy an `int` for each.
+Shared: TypeAlias = Any
+
 Bucket: TypeAlias = dict[bytes, Entry]
 
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"

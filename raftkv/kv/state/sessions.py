@@ -175,9 +175,9 @@ class Sessions:
 
     # ------------------------------------------------------------ reading
 
-    def find(self, session_id: object, lease_time_ms: int) -> OnceSession | None:
+    def find(self, session_id: Any, lease_time_ms: int) -> OnceSession | None:
         """Return the session unless it is unknown or expired."""
-        session = self.by_id.get(session_id)  # type: ignore[call-overload]
+        session = self.by_id.get(session_id)
         return None if session is None or session.deadline_ms <= lease_time_ms else session
 
     @property

@@ -214,7 +214,7 @@ class TimedCompletion:
     def __init__(self, run: Run, deadline_ms: int) -> None:
         self.asker = run.asker
         self._run: Run | None = run
-        self._deadline_ms: float = deadline_ms
+        self._deadline_ms = float(deadline_ms)
 
     def resolve(self, results: Sequence[object]) -> None:
         """Pass on the results, unless the requests have timed out."""

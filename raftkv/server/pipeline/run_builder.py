@@ -60,7 +60,6 @@ class RunBuilder:
         logged = replies.writes_pending > 0 or (numbering is not None and numbering.logs_reads)
         needs_user = False
         commands: list[Command] = []
-        append = commands.append
         while position < end:
             arguments = requests[position]
             spec = specs.get(arguments[0])
@@ -95,7 +94,7 @@ class RunBuilder:
                     position += count - 1
                     continue
             try:
-                append(spec.parse(arguments, limits))
+                commands.append(spec.parse(arguments, limits))
             except CommandError:
                 break
             spec.calls += 1

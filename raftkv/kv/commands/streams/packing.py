@@ -39,7 +39,7 @@ class _Large(bytes):
     entry: StreamEntry
 
 
-def bytes_of(fields: tuple[bytes, ...]) -> int:
+def bytes_of(fields: tuple[bytes, ...] | list[bytes]) -> int:
     """Return the accounted memory of an entry's fields and values."""
     return sum(map(len, fields)) + _ITEM_BYTES * len(fields)
 

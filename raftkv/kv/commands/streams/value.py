@@ -95,7 +95,6 @@ class Stream(Collection):
     type_code = 6
     width = 1
     overhead_bytes = _ENTRY_BYTES
-    size: int
     # Name of the group that `extended` added last.
     _loaded_group: bytes
 
