@@ -16,17 +16,22 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Final
 
-from raftkv.kv.guard import GUARD, CommandStopped
+from raftkv import safe_point
+from raftkv.kv.guard import GUARD, CommandStopped, uninterruptible
 from raftkv.replica import event_loop
 from raftkv.replica.runtime import stalls
 from raftkv.replica.runtime.command_meter import CommandMeter
 from raftkv.storage.apply_marker import APPLYING
+from raftkv.types.build import IS_COMPILED
 
 TICK_S: Final = 0.01
 
 # The innermost stack frame in one of these modules decides. Other modules count as part of their
 # caller.
-_INTERRUPTIBLE: Final = ("raftkv.kv.", "raftkv.resp.", "raftkv.server.", "raftkv.replica.")
+_NEVER_SENDING: Final = ("raftkv.kv.", "raftkv.resp.", safe_point.__name__)
+_INTERRUPTIBLE: Final = (*_NEVER_SENDING, "raftkv.server.", "raftkv.replica.")
+# Compiled code has no frames, so an outer frame of the server or replica may hide a protected call.
+_INTERRUPTIBLE_CALLERS: Final = _NEVER_SENDING if IS_COMPILED else _INTERRUPTIBLE
 _PROTECTED: Final = (
     "raftkv.engine.",
     "raftkv.storage.",
@@ -52,17 +57,32 @@ def ticking(
         announcer.end()
         meter.loop_ran()
 
+    def announce() -> None:
+        if announcer.current is None:
+            loop.call_soon(loop_ran)
+        announcer.tick()
+
+    @uninterruptible
+    def announce_late() -> None:
+        with contextlib.suppress(Exception):
+            if threading.current_thread() is threading.main_thread():
+                safe_point.DEFERRED.discard(announce_late)
+                announce()
+
     def interrupted(_number: int, frame: FrameType | None) -> None:
         # A second signal must not abandon this handler in the middle of a busy frame.
         may_stop, GUARD.may_stop = GUARD.may_stop, False
         try:
             if APPLYING.entry[0]:
                 APPLYING.cpu_ms += round(TICK_S * 1000)
-            if may_interrupt(frame):
-                if announcer.current is None:
-                    loop.call_soon(loop_ran)
-                announcer.tick()
+            # The meter has safe points, but may be interrupting protected code.
+            safe_point.DEFERRED.discard(announce_late)
+            is_safe = may_interrupt(frame) or (IS_COMPILED and may_stop)
+            if is_safe:
+                announce()
             meter.tick()
+            if IS_COMPILED and not is_safe:
+                safe_point.DEFERRED.add(announce_late)
         except Exception:
             # Out of memory or stack. The command must not see it; the next tick tries again.
             pass
@@ -81,16 +101,18 @@ def ticking(
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         # A signal may still be pending, and its default action terminates the process.
         signal.signal(signal.SIGVTALRM, signal.SIG_IGN)
+        safe_point.DEFERRED.discard(announce_late)
 
 
 def may_interrupt(frame: FrameType | None) -> bool:
     """Whether a busy frame may be sent to peers from a signal that interrupted this code."""
+    interruptible: tuple[str, ...] = _INTERRUPTIBLE
     while frame is not None:
         module = frame.f_globals.get("__name__", "")
         if module.startswith(_PROTECTED):
             return False
         # `event_loop` contains the clock, which protected code also reads.
-        if module.startswith(_INTERRUPTIBLE) and module != event_loop.__name__:
+        if module.startswith(interruptible) and module != event_loop.__name__:
             return True
-        frame = frame.f_back
+        frame, interruptible = frame.f_back, _INTERRUPTIBLE_CALLERS
     return False

@@ -1,0 +1,106 @@
+"""The modules that are compiled, and the names in them that `rewrite` treats specially."""
+
+from __future__ import annotations
+
+from typing import Final
+
+
+def _names(text: str) -> tuple[str, ...]:
+    """Expand lines of the form `package: name name`."""
+    lines = [line.split(":") for line in text.strip().splitlines()]
+    return tuple(f"raftkv.{head.strip()}.{name}" for head, names in lines for name in names.split())
+
+
+COMPILED: Final = _names("""
+    encoding: framing
+    engine: core election engine failure_detector follower leader_transfer local_node log
+    engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
+    kv: guard store
+    kv.acl: checker checker_cache legacy_checker requests
+    kv.algorithms: numbers packed_map persistent_list persistent_map
+    kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions small_commands
+    kv.apply: state_hash tentative transactions
+    kv.catalog: arguments cluster_version databases key_specs request_keys
+    kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
+    kv.commands: strings
+    kv.commands.streams: entries packing value
+    kv.lua: calls dry_run effects interpreter runner script_state
+    kv.scripts: eval
+    kv.snapshot: strings
+    kv.state: batch buckets caches collection database_counts deadline_index edits entries
+    kv.state: entry_memory event_queue history hot_loops keyspace leases memory_accounting
+    kv.state: node_local savepoints sessions system tombstones undo
+    observe: latencies
+    replica: applier durable_log event_loop housekeeping incremental_work peer_input read_path
+    replica: read_turns replica tracing write_path
+    replica.caches: seed
+    replica.clock: batch_clock log_time time_keeper
+    replica.cluster: catch_up version_upgrade
+    replica.log: disk_space durability group_commit inbox outbox
+    replica.reads: follower_reads linearizable
+    replica.runtime: guarded_worker
+    replica.snapshots: checkpoints corruption_check recent_hashes schedule
+    replica.writes: apply chunked_proposals delivery in_flight leader_proposals proposals
+    replica.writes: history_compaction maxmemory script_barrier settings witness_store write_turns
+    resp: encoder parser scanner
+    server: command_table service statistics
+    server.auth: accounts provisional
+    server.blocking: blocked_clients wait_queues
+    server.clients: client_reply flush_queue multi reply_queue runs session throttle usage
+    server.cluster: leader_tracker
+    server.diagnostics: slowlog_sampler
+    server.net: connection tls_connection websocket_connection
+    server.pipeline: acl_check backlog dispatch forward_frames forward_groups forwarding multi_exec
+    server.pipeline: audit relay request_pipeline router run_builder
+    storage: wal wal_format wal_segments wal_state
+    transport: frames link mesh
+    types: build
+""")
+
+SAFE_POINT: Final = "raftkv.safe_point"
+
+# Why these must stay interpreted.
+NEVER_COMPILED: Final = {
+    "raftkv.kv.algorithms.interruptible": "the stall timer looks for its frames",
+    "raftkv.kv.algorithms.long_string": "reads reference counts",
+    "raftkv.kv.lua.replies": "relies on RecursionError",
+    "raftkv.kv.state.lazyfree": "reads reference counts",
+    "raftkv.replica.runtime.stalls": "the stall timer looks for its frames",
+    "raftkv.replica.stall_timer": "looks for its own frames",
+    SAFE_POINT: "exists to enter the interpreter",
+    "raftkv.storage.disk": "the disk watchdog looks for its frames",
+}
+
+# Classes whose instances are also made without `__init__`, as `copy.copy` does.
+COPIED: Final = _names("""
+    kv: algorithms.persistent_list.Branch
+    server: clients.runs.Run clients.session.ClientSession command_table.CommandSpec
+""")
+
+# Classes with interpreted subclasses.
+EXTENDED: Final = ("raftkv.kv.guard.Meter", "raftkv.replica.event_loop.SystemClock")
+
+# Aliases of the tuples that the store keeps. mypyc would unpack and rebuild them at each call, but
+# undo and the history rely on their identity.
+STORED_TUPLES: Final = frozenset({"Change", "Entry", "Id", "Ranked", "StreamEntry", "UndoRecord"})
+
+# Methods that the simulator observes by replacing them on an instance.
+REPLACEABLE: Final = _names("""
+    engine.core.RaftCore: step
+    engine.failure_detector.FailureDetector: excuse_stall on_busy
+    replica.clock.batch_clock.BatchClock: stamp
+    replica.replica.Replica: _notify_listener _turn
+    replica.snapshots.corruption_check.CorruptionCheck: note_applied
+    replica.writes.leader_proposals.LeaderProposal: take
+    storage.wal.Wal: append
+""")
+
+
+def has_safe_points(module: str) -> bool:
+    """Whether the stall timer may interrupt a module; see `replica.stall_timer`."""
+    packages = ("raftkv.kv.", "raftkv.resp.", "raftkv.server.", "raftkv.replica.")
+    return module.startswith(packages) and not module.endswith((".event_loop", ".scanner"))
+
+
+def path_of(module: str) -> str:
+    return module.replace(".", "/") + ".py"
