@@ -88,7 +88,9 @@ STORED_TUPLES: Final = frozenset({"Change", "Entry", "Id", "Ranked", "StreamEntr
 REPLACEABLE: Final = _names("""
     engine.core.RaftCore: step
     engine.failure_detector.FailureDetector: excuse_stall on_busy
+    kv.guard.Guard: run
     replica.clock.batch_clock.BatchClock: stamp
+    replica.read_turns.ReadTurns: _execute
     replica.replica.Replica: _notify_listener _turn
     replica.snapshots.corruption_check.CorruptionCheck: note_applied
     replica.writes.leader_proposals.LeaderProposal: take

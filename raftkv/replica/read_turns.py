@@ -98,11 +98,14 @@ class ReadTurns:
             self._incremental.add(store.sliced(read.commands[0]), read.completion)
             self._wake()
             return True
-        results = store.execute_all(read.commands, progress)
+        results = self._execute(store, read, progress)
         if len(results) < len(read.commands):
             return False
         deliver(read.completion, results)
         return True
+
+    def _execute(self, store: KvStore, read: Read, progress: ReadProgress) -> list[object]:
+        return store.execute_all(read.commands, progress)
 
     def close(self, failure: Failure) -> None:
         """Fail the unfinished reads."""

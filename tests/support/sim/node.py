@@ -26,9 +26,11 @@ from raftkv.replica.replica import Replica
 from raftkv.seams import PEER_FORWARD, Failure
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import Configuration, Index, NodeId, WriteSequence
+from tests.support.builds import replace_method
 from tests.support.sim.checks.invariants import Violation
 from tests.support.sim.disk import SimDisk
 from tests.support.sim.faults.encryption_keys import KeyKeeper
+from tests.support.sim.faults.guard import watch_reads
 from tests.support.sim.faults.timeouts import with_other_timeouts
 from tests.support.sim.network import NodeNetwork
 from tests.support.sim.workers import Crash, SimSyncer, SimWorker
@@ -276,15 +278,7 @@ class SimNode:
     def _watch(self) -> None:
         """Hook the invariant checks into this replica."""
         invariants, replica = self.cluster.invariants, self.replica
-        step, append = replica._core.step, replica.context.wal.append
-        note_applied = replica.cluster.corruption_check.note_applied
-        switch, hand_over = (
-            replica.cluster.version_upgrade.take,
-            replica.cluster.leader_transfer.begin,
-        )
-        batch_clock = replica.writes.clock
-        stamp = batch_clock.stamp
-        turn, notify = replica._turn, replica._notify_listener
+        manager, batch_clock = replica.cluster, replica.writes.clock
         told_index = replica.store.applied_index
 
         def watched_turn() -> None:
@@ -345,14 +339,17 @@ class SimNode:
             note_applied(index, state_hash)
             self.effect("apply")
 
-        replica._turn = watched_turn  # type: ignore[method-assign]
-        replica._notify_listener = watched_notify  # type: ignore[method-assign]
-        replica.cluster.leader_transfer.begin = watched_handover  # type: ignore[method-assign]
-        replica.cluster.version_upgrade.take = watched_switch  # type: ignore[method-assign]
-        replica._core.step = watched_step  # type: ignore[method-assign]
-        replica.context.wal.append = watched_append  # type: ignore[method-assign]
-        batch_clock.stamp = watched_stamp  # type: ignore[method-assign]
-        replica.cluster.corruption_check.note_applied = watched_note_applied  # type: ignore[method-assign]
+        turn = replace_method(replica, "_turn", watched_turn)
+        notify = replace_method(replica, "_notify_listener", watched_notify)
+        hand_over = replace_method(manager.leader_transfer, "begin", watched_handover)
+        switch = replace_method(manager.version_upgrade, "take", watched_switch)
+        step = replace_method(replica._core, "step", watched_step)
+        append = replace_method(replica.context.wal, "append", watched_append)
+        stamp = replace_method(batch_clock, "stamp", watched_stamp)
+        note_applied = replace_method(
+            manager.corruption_check, "note_applied", watched_note_applied
+        )
+        watch_reads(replica.reads._turns)
         invariants.restarted(self)
 
     def has_other_store(self) -> bool:

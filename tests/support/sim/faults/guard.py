@@ -13,10 +13,12 @@ from collections.abc import Iterator
 
 from raftkv.kv.apply.small_commands import UNKNOWN, cost_of
 from raftkv.kv.catalog.opcodes import ErrorReply, Opcode
-from raftkv.kv.guard import GUARD, CommandStopped, Guard
+from raftkv.kv.guard import GUARD, CommandStopped
 from raftkv.kv.lua import dry_run
-from raftkv.kv.store import KvStore
+from raftkv.replica.read_turns import ReadTurns
 from raftkv.replica.writes import proposals
+from raftkv.replica.writes.witness_store import WitnessStore
+from tests.support.builds import replace_method, restore_method
 
 KINDS = WRITE, READ, YIELD = ("guard_stops_write", "guard_stops_read", "reads_yield")
 STOPPED = ErrorReply("ERR not executed: simulated limit")
@@ -26,11 +28,14 @@ SHARE = 0.03
 class RandomGuard:
     """Fires inside `installed`, until `stop`."""
 
+    is_client_read = False
+    # Has no effect on compiled code, which calls `cost_of` directly.
+    tries_small_commands = True
+
     def __init__(self, seed: int) -> None:
         self.fired: Counter[str] = Counter()
         self._random = random.Random(f"guard of seed {seed}")
         self._share = SHARE
-        self._is_client_read = False
 
     def stop(self) -> None:
         self._share = 0.0
@@ -43,7 +48,7 @@ class RandomGuard:
     def _tick(self, keyspace, command) -> None:
         if not GUARD.is_active or type(command) is not tuple:
             return
-        if self._is_client_read:
+        if self.is_client_read:
             # The workload compares SCAN with the DBSIZE after it.
             GUARD.must_yield |= command[0] != Opcode.SCAN and self._fires(YIELD)
             stops = command[0] != Opcode.GET and self._fires(READ)
@@ -55,28 +60,35 @@ class RandomGuard:
 
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
-        run, execute_all = Guard.run, KvStore.execute_all
-
-        def ticking(guard, handler, first, second):
+        def ticking(handler, first, second):
             self._tick(first, second)
-            result = run(guard, handler, first, second)
+            result = run(handler, first, second)
             self._tick(first, second)
             return result
-
-        def reading(store, commands, progress=None):
-            self._is_client_read = progress is not None
-            results = execute_all(store, commands, progress)
-            self._is_client_read = False
-            return results
 
         def doubting(commands):
             is_wrapped = commands and commands[0][0] in (Opcode.EXEC, Opcode.ONCE)
             return UNKNOWN if is_wrapped and len(commands[0]) % 3 == 0 else cost_of(commands)
 
-        Guard.run, KvStore.execute_all = ticking, reading
-        dry_run.cost_of = proposals.cost_of = doubting
+        run = replace_method(GUARD, "run", ticking)
+        if self.tries_small_commands:
+            dry_run.cost_of = proposals.cost_of = doubting
         try:
             yield
         finally:
-            Guard.run, KvStore.execute_all, GUARD.must_yield = run, execute_all, False
+            restore_method(GUARD, "run")
+            GUARD.must_yield = False
             dry_run.cost_of = proposals.cost_of = cost_of
+
+
+def watch_reads(turns: ReadTurns) -> None:
+    """Tell the guard which of a node's reads are those of clients."""
+
+    def reading(store, read, progress):
+        RandomGuard.is_client_read = not isinstance(store, WitnessStore)
+        try:
+            return execute(store, read, progress)
+        finally:
+            RandomGuard.is_client_read = False
+
+    execute = replace_method(turns, "_execute", reading)

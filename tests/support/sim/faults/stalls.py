@@ -15,6 +15,7 @@ from typing import Any
 
 from raftkv.engine.ready import PeerBusy
 from raftkv.replica.runtime.stalls import HOLD_MS_MAX, OTHER_MS_MAX
+from tests.support.builds import replace_method
 from tests.support.sim.clients.read_levels import read_at_every_level
 from tests.support.sim.cluster import Cluster, SimNode, Violation
 from tests.support.sim.faults import scenarios
@@ -101,7 +102,6 @@ def _a_tick_changes_nothing(node: SimNode) -> None:
 def _watch_busy_frames(node: SimNode) -> None:
     """Check how each busy frame affects the receiver's timers."""
     engine, invariant = node.replica._core._engine, "a_busy_frame_only_postpones"
-    on_busy = engine.detector.on_busy
 
     def timers() -> object:
         return engine.election.due_ms(), [
@@ -119,13 +119,12 @@ def _watch_busy_frames(node: SimNode) -> None:
         if was_sticky and not engine.election.is_sticky():
             raise Violation(f"{node.name} would vote at once after {item}", invariant=invariant)
 
-    engine.detector.on_busy = watched
+    on_busy = replace_method(engine.detector, "on_busy", watched)
 
 
 def _watch_own_stalls(node: SimNode) -> None:
     """Check the read lease directly, because reads rarely hit an overlong one."""
     engine, invariant = node.replica._core._engine, "a_stall_extends_no_read_lease"
-    excuse_stall = engine.detector.excuse_stall
 
     def watched(stalled_ms: int) -> None:
         node.cluster.invariants.checks[invariant] += 1
@@ -134,7 +133,7 @@ def _watch_own_stalls(node: SimNode) -> None:
         if engine.reads.lease_end_ms() > before_ms:
             raise Violation(f"{node.name} keeps its lease for {stalled_ms} ms", invariant=invariant)
 
-    engine.detector.excuse_stall = watched
+    excuse_stall = replace_method(engine.detector, "excuse_stall", watched)
 
 
 class StallNemesis:
