@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
+from typing import Any
 
 import msgspec
 
@@ -182,7 +183,7 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         dataset_full=status.dataset_full,
         evictable_bytes=status.evictable_bytes,
         caches=[
-            CacheReport(**asdict(rule) | {"prefix": prefix_label(rule.prefix)})
+            CacheReport(**dict[str, Any](asdict(rule), prefix=prefix_label(rule.prefix)))
             for rule in status.caches
         ],
         disk_full=status.disk_full,

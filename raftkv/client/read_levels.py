@@ -231,7 +231,7 @@ def _with_token(session: ReadSession, conversation: Conversation) -> Conversatio
     # A cluster that was restored to an earlier moment may not reach the known token for a long
     # time, and each read that waited for it would time out.
     session.uncertain = not is_noted or _index_of(token) < _index_of(known)
-    return replies
+    return list(replies)
 
 
 def _index_of(token: object) -> int:

@@ -315,7 +315,8 @@ class SnapshotLoader:
         if value.size == size:
             self._unfinished = None
             value, deadline_ms = value.with_deadline(rest[0])
-            self._take_section(number, {key: (value, deadline_ms, *rest[1:])})
+            entry: Any = (value, deadline_ms, *rest[1:])
+            self._take_section(number, {key: entry})
         else:
             self._unfinished = (number, type_code, key, size, (value, *rest))
 

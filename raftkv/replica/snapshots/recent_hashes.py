@@ -31,11 +31,10 @@ class RecentHashes(Mapping[int, bytes]):
         self._newest = 0
 
     def __getitem__(self, index: int) -> bytes:
-        value: bytes
         found, value = _SLOT.unpack_from(self._slots, index % self._size * _SLOT.size)
         if found != index or index <= max(0, self._newest - self._size):
             raise KeyError(index)
-        return value
+        return bytes(value)
 
     def __iter__(self) -> Iterator[int]:
         return filter(self.__contains__, range(self._newest - self._size + 1, self._newest + 1))
