@@ -31,9 +31,17 @@ follow_imports = skip
 
 _MODULE_NAME: Final = re.compile(r'PyModuleDef_HEAD_INIT,\s+"([\w.]+)"')
 _TRACEBACK_LINE: Final = re.compile(r'(CPy_\w+\("raftkv/[\w/]+\.py"(?:, "[^"]*")+, )(\d+)')
-_CONSTANT_ATTRIBUTE: Final = re.compile(
-    r"((\w+) = CPyStatics\[\d+\];.*\n\s*\w+ = )CPyObject_GetAttr(\(\w+, \2\))"
-)
+_FUNCTION_BODY: Final = re.compile(r"(?<=\) \{\n)(?:(?!\}).*\n)+")
+_CONSTANT: Final = re.compile(r"(cpy_r_r\d+) = CPyStatics\[")
+_GLOBALS: Final = re.compile(r"(cpy_r_r\d+) = CPyStatic_\w+___globals;")
+# The replacements in lookups.h.
+_CACHED: Final = {
+    "CPyDict_GetItem": "RaftKv_GetGlobal",
+    "CPyObject_GetAttr": "RaftKv_GetAttr",
+    "PyObject_SetAttr": "RaftKv_SetAttr",
+    "PyObject_VectorcallMethod": "RaftKv_CallMethod",
+}
+_LOOKUP: Final = re.compile(rf"= ({'|'.join(_CACHED)})\((\w+), (\w+)")
 _ENTRY_FROM_PYTHON: Final = re.compile(r"^PyObject \*CPyPy_\w+\(.*\) \{$", re.MULTILINE)
 
 
@@ -101,8 +109,22 @@ def _write_copy(root: Path, work: Path, names: tuple[str, ...]) -> dict[str, dic
 def _complete(code: str, module: str, lines: dict[int, int]) -> str:
     """Put the source's line numbers and the calls of runtime.h into a module's C code."""
     code = _TRACEBACK_LINE.sub(lambda found: f"{found[1]}{lines.get(int(found[2]), 1)}", code)
-    code = _CONSTANT_ATTRIBUTE.sub(r"\1RaftKv_CachedGetAttr\3", code)
+    code = _FUNCTION_BODY.sub(lambda body: _cache_lookups(body[0]), code)
     if module.startswith("raftkv.kv."):
         # The caller may be a loop in C, such as `map` or a Lua script.
         code = _ENTRY_FROM_PYTHON.sub(r"\g<0> if (!RaftKv_SafePoint()) return NULL;", code)
     return code
+
+
+def _cache_lookups(body: str) -> str:
+    """Cache a C function's lookups of constant names. mypyc assigns each temporary once."""
+    constants, namespaces = set(_CONSTANT.findall(body)), set(_GLOBALS.findall(body))
+
+    def cached(call: re.Match[str]) -> str:
+        function, first, second = call.groups()
+        name = first if function == "PyObject_VectorcallMethod" else second
+        if name not in constants or (function == "CPyDict_GetItem" and first not in namespaces):
+            return call[0]
+        return f"= RAFTKV_CACHED({_CACHED[function]}, {first}, {second}"
+
+    return _LOOKUP.sub(cached, body)
