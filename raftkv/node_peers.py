@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
+from typing import Final
 
 from raftkv import __version__
 from raftkv.config.schema import Config
@@ -28,7 +29,7 @@ from raftkv.transport.tls_certificates import client_address
 from raftkv.types import Configuration, NodeId
 
 # After a larger socket read, an immediate replica iteration would block the event loop too long.
-_HURRY_BYTES_MAX = 1 << 14
+_HURRY_BYTES_MAX: Final = 1 << 14
 
 
 class PeerRouter:

@@ -6,12 +6,15 @@ from typing import Final
 
 
 def _names(text: str) -> tuple[str, ...]:
-    """Expand lines of the form `package: name name`."""
+    """Expand lines of the form `package: name name`; the top package has no name."""
     lines = [line.split(":") for line in text.strip().splitlines()]
-    return tuple(f"raftkv.{head.strip()}.{name}" for head, names in lines for name in names.split())
+    return tuple(
+        ".".join(["raftkv", *head.split(), name]) for head, names in lines for name in names.split()
+    )
 
 
 COMPILED: Final = _names("""
+    : node_peers
     encoding: framing
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
@@ -24,36 +27,38 @@ COMPILED: Final = _names("""
     kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
     kv.commands: strings
     kv.commands.streams: entries packing value
-    kv.lua: calls dry_run effects interpreter runner script_state
+    kv.lua: calls dry_run effects interpreter runner runtime script_state
     kv.scripts: eval
-    kv.snapshot: strings
     kv.state: batch buckets caches collection database_counts deadline_index edits entries
     kv.state: entry_memory event_queue history hot_loops keyspace leases memory_accounting
-    kv.state: node_local savepoints sessions system tombstones undo
+    kv.state: node_local savepoints script_cache sessions system tombstones undo
     observe: latencies
-    replica: applier durable_log event_loop housekeeping incremental_work peer_input read_path
-    replica: read_turns replica tracing write_path
+    replica: applier cache_manager cluster_manager context durable_log event_loop housekeeping
+    replica: incremental_work peer_input read_path read_turns replica snapshot_manager tracing
+    replica: write_path
     replica.caches: seed
     replica.clock: batch_clock log_time time_keeper
-    replica.cluster: catch_up version_upgrade
+    replica.cluster: admission catch_up membership version_upgrade
     replica.log: disk_space durability group_commit inbox outbox
     replica.reads: follower_reads linearizable
-    replica.runtime: guarded_worker
-    replica.snapshots: checkpoints corruption_check recent_hashes schedule
-    replica.writes: apply chunked_proposals delivery in_flight leader_proposals proposals
-    replica.writes: history_compaction maxmemory script_barrier settings witness_store write_turns
+    replica.runtime: guarded_worker stalls
+    replica.snapshots: checkpoints corruption_check schedule snapshotter
+    replica.writes: apply chunked_proposals delivery headroom history_compaction in_flight
+    replica.writes: leader_proposals maxmemory proposals script_barrier settings witness_store
+    replica.writes: write_turns
     resp: encoder parser scanner
-    server: command_table service statistics
-    server.auth: accounts provisional
+    server: command_table peer_services service statistics
+    server.auth: accounts initial_password provisional
     server.blocking: blocked_clients wait_queues
-    server.clients: client_reply flush_queue multi reply_queue runs session throttle usage
+    server.clients: client_reply flush_queue multi redaction reply_queue runs session throttle usage
     server.cluster: leader_tracker
-    server.diagnostics: slowlog_sampler
+    server.diagnostics: slowlog slowlog_sampler
     server.net: connection tls_connection websocket_connection
-    server.pipeline: acl_check backlog dispatch forward_frames forward_groups forwarding multi_exec
-    server.pipeline: audit relay request_pipeline router run_builder
-    storage: wal wal_format wal_segments wal_state
-    transport: frames link mesh
+    server.pipeline: acl_check audit backlog dispatch forward_frames forward_groups forward_recovery
+    server.pipeline: forwarding multi_exec relay request_pipeline router run_builder
+    server.push: delivery
+    storage: wal wal_format wal_reader wal_segments wal_state
+    transport: frames link link_timers mesh
     types: build
 """)
 
@@ -65,7 +70,6 @@ NEVER_COMPILED: Final = {
     "raftkv.kv.algorithms.long_string": "reads reference counts",
     "raftkv.kv.lua.replies": "relies on RecursionError",
     "raftkv.kv.state.lazyfree": "reads reference counts",
-    "raftkv.replica.runtime.stalls": "the stall timer looks for its frames",
     "raftkv.replica.stall_timer": "looks for its own frames",
     SAFE_POINT: "exists to enter the interpreter",
     "raftkv.storage.disk": "the disk watchdog looks for its frames",
@@ -101,7 +105,9 @@ REPLACEABLE: Final = _names("""
 def has_safe_points(module: str) -> bool:
     """Whether the stall timer may interrupt a module; see `replica.stall_timer`."""
     packages = ("raftkv.kv.", "raftkv.resp.", "raftkv.server.", "raftkv.replica.")
-    return module.startswith(packages) and not module.endswith((".event_loop", ".scanner"))
+    return module.startswith(packages) and not module.endswith(
+        (".event_loop", ".scanner", ".stalls")
+    )
 
 
 def path_of(module: str) -> str:

@@ -34,7 +34,10 @@ class FrameHeader(Struct, frozen=True, gc=False):
 
 def encode_frame_header(kind: int, body_parts: Sequence[bytes | bytearray | memoryview]) -> bytes:
     """Return the 16-byte header for a body given in parts, for vectored writes."""
-    prefix = _PREFIX.pack(MAGIC, kind, sum(map(len, body_parts)))
+    length = 0
+    for part in body_parts:
+        length += len(part)
+    prefix = _PREFIX.pack(MAGIC, kind, length)
     crc = crc32(prefix)
     for part in body_parts:
         crc = crc32(part, crc)

@@ -165,7 +165,7 @@ class Raft(_LIBRARY.SyncObj):  # type: ignore[misc, name-defined]
         broadcast_requested: Every peer must be sent a message at the end of this step.
     """
 
-    __slots__ = tuple(_ALIASES.values())
+    __slots__ = (*_ALIASES.values(), "_local", "_replies", "broadcast_requested", "is_leader")
 
     role: int
     term: Term

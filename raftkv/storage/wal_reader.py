@@ -13,7 +13,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.engine.ready import EntryRecord, LogEntry, SnapshotRecord, TruncateRecord, WalRecord
 from raftkv.seams import Cipher, Disk
@@ -22,10 +22,10 @@ from raftkv.storage.wal_format import decode_frame, decode_records, segment_name
 
 # Distance between samples. A read starts at most this far ahead of its first entry, and 32 MiB of
 # log need a few hundred samples.
-SAMPLE_BYTES = 128 * 1024
+SAMPLE_BYTES: Final = 128 * 1024
 # The distance grows by that much with every this many samples, because a witness may have to keep
 # many gigabytes of log.
-SAMPLES_PER_STEP = 1024
+SAMPLES_PER_STEP: Final = 1024
 
 
 class Extent(NamedTuple):

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from typing import Protocol
+from typing import Final, Protocol
 
-_MEASURE_TICKS = 20
+_MEASURE_TICKS: Final = 20
 
 
 class LinkTimes(Protocol):

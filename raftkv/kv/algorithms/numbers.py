@@ -16,6 +16,8 @@ INFINITY: Final = float("inf")
 INT64_MAX: Final = 2**63 - 1
 INT64_MIN: Final = -(2**63)
 
+_ZERO: Final = 0x30
+_SHORT_DIGITS_MAX: Final = 18  # Always within 64 bits.
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _DECIMAL: Final = re.compile(rb"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _HEXADECIMAL: Final = re.compile(
@@ -42,6 +44,8 @@ def parse_integer(text: bytes) -> int | None:
 
     No plus sign, no whitespace, no leading zeros, no `-0`.
     """
+    if len(text) <= _SHORT_DIGITS_MAX and text.isdigit() and text[0] != _ZERO:
+        return int(text)
     if _INTEGER.fullmatch(text) is None:
         return None
     number = int(text)

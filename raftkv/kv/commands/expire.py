@@ -90,9 +90,8 @@ def expire(keyspace: Keyspace, command: Command) -> object:
     elif deadline_ms == current_ms:
         return 1
     else:
-        keyspace.put(
-            key, *with_deadline(entry[VALUE], deadline_ms), revision, shares=True, edit=UNCHANGED
-        )
+        value, deadline_ms = with_deadline(entry[VALUE], deadline_ms)
+        keyspace.put(key, value, deadline_ms, revision, shares=True, edit=UNCHANGED)
     keyspace.revision = revision
     return 1
 

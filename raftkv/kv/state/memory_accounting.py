@@ -19,7 +19,7 @@ from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
 ENTRY_BYTES: Final = 290
 DEADLINE_BYTES: Final = 112
 # Stands for "no limit": larger than any dataset.
-UNLIMITED: Final = 1 << 62
+UNLIMITED: Final = 1 << 61  # Compiled code keeps this in a register, unlike 1 << 62.
 
 
 def bytes_of(key: bytes, value: Any, deadline_ms: int) -> int:

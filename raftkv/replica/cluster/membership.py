@@ -12,6 +12,7 @@ if it had been admitted. A node that was never added waits.
 from __future__ import annotations
 
 from collections import deque
+from typing import Final
 
 from raftkv.config.schema import MEMBERS_MAX
 from raftkv.engine.core import RaftCore
@@ -24,7 +25,9 @@ from raftkv.seams import NOT_LEADER, TIMEOUT, Completion, Failure, Observer
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import OBSERVER_AND_WITNESS, Configuration, MembershipChange, NodeId
 
-_ADVICE = "To let it join again, move its data directory away and add it with `raftkv member add`."
+_ADVICE: Final = (
+    "To let it join again, move its data directory away and add it with `raftkv member add`."
+)
 
 
 def new_role_refusal(change: MembershipChange, configuration: Configuration, version: int) -> str:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import SnapshotTaken
@@ -39,25 +39,25 @@ T = TypeVar("T")
 # Minimum time between the starts of two pieces. A piece takes about 2 ms across two threads, so a
 # snapshot leaves three quarters of the time to clients, and takes about 1.5 s per 100,000 small
 # keys.
-PIECE_INTERVAL_MS = 8
+PIECE_INTERVAL_MS: Final = 8
 # Pieces taken at once, without a pause, while writes make the snapshot retain too much memory or
 # the next snapshot is overdue.
-PRESSED_PIECES = 3
+PRESSED_PIECES: Final = 3
 # A snapshot is overdue at this multiple of the interval. A single large value would reach a
 # multiple of 1.
-OVERDUE_SHARE = 2
+OVERDUE_SHARE: Final = 2
 # How long a due snapshot waits for a checkpoint before it is taken without one.
-CHECKPOINT_WAIT_MS = 1000
+CHECKPOINT_WAIT_MS: Final = 1000
 # An unconfirmed snapshot requests another checkpoint after this time, because some nodes may have
 # missed the last one.
-RECHECK_MS = 2000
+RECHECK_MS: Final = 2000
 # Limit: how long a snapshot waits for confirmation, plus twice the time it took to write.
-PATIENCE_MS = 30_000
+PATIENCE_MS: Final = 30_000
 # The same limit while the disk is full, when no checkpoint can be appended.
-PATIENCE_FULL_MS = 5000
+PATIENCE_FULL_MS: Final = 5000
 # While the nodes differ and no quorum agrees, snapshots are discarded until the log reaches this
 # multiple of the interval.
-DIFFERENCE_SHARE = 8
+DIFFERENCE_SHARE: Final = 8
 
 
 class _Attempt:

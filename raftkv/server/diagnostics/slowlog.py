@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import islice
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -16,13 +16,13 @@ from raftkv.server.clients.redaction import HIDDEN, inside, summary, without_sec
 from raftkv.server.clients.visibility import may_see
 
 # Default of `slowlog-max-len`, as in Redis.
-_LENGTH_MAX = 128
+_LENGTH_MAX: Final = 128
 # Limits: a request up to this size is kept whole, for the ACL check when it is shown.
-_KEPT_ARGS_MAX = 256
-_KEPT_BYTES_MAX = 4096
+_KEPT_ARGS_MAX: Final = 256
+_KEPT_BYTES_MAX: Final = 4096
 # Entries are stored encoded, and above the 512 bytes up to which Python allocates from its arenas.
 # As small objects among the keys, they would keep hundreds of megabytes after a flush.
-_PADDING = bytes(512)
+_PADDING: Final = bytes(512)
 
 
 class SlowEntry(NamedTuple):
@@ -59,7 +59,7 @@ class _StoredEntry(NamedTuple):
         return self.entry._replace(args=[self.entry.args[0], HIDDEN])
 
 
-_DECODER = msgspec.msgpack.Decoder(_StoredEntry)
+_DECODER: Final = msgspec.msgpack.Decoder(_StoredEntry)
 
 
 class SlowLog:
