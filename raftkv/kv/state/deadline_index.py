@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
-from raftkv.kv.state.entries import VALUE, Entry, Value
+from raftkv.kv.state.entries import VALUE, Entry, Shared, Value
 
 # Later than any deadline and any log time.
 NEVER: Final = 1 << 64
@@ -34,7 +34,7 @@ class DeadlineIndex:
     __slots__ = ("_bounds", "_keys", "_times", "count", "first_ms")
 
     def __init__(self, ordered: Iterable[tuple[int, bytes]] = ()) -> None:
-        self._times: list[list[int]] = []
+        self._times: list[list[Shared]] = []
         self._keys: list[list[bytes]] = []
         # One fewer than there are chunks: the last has no bound.
         self._bounds: list[tuple[int, bytes]] = []
@@ -62,7 +62,7 @@ class DeadlineIndex:
         """The earliest deadline and its key; the index must not be empty."""
         return self.first_ms, self._keys[0][0]
 
-    def add(self, deadline_ms: int, key: bytes) -> int:
+    def add(self, deadline_ms: Shared, key: bytes) -> Shared:
         """Add a new item.
 
         Returns:
