@@ -224,8 +224,9 @@ class Interpreter:
 
     def _check_fits(self, text: bytes) -> None:
         """Raise `ScriptStoppedError` unless Lua has room for a string, or holds it already."""
-        _held = self._lua.table(text)
+        held = [self._lua.table(text)]
         self.check_memory()
+        held.clear()  # Compiled code frees a variable after its last use.
 
     def message_of(self, thrown: object) -> bytes:
         """Return the error text for a Python object that Lua has caught."""

@@ -10,7 +10,8 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.scripts.shebang import REDIS_VERSION
-from tests.support.kv.commands import command
+from tests.support.kv.commands import command, set_to
+from tests.support.kv.driver import apply, scripting, store_at
 from tests.support.kv.leader import Leader
 from tests.support.server.databases import Session, cluster_at
 
@@ -77,6 +78,16 @@ def test_a_call_with_very_many_arguments_is_bounded_and_leaves_nothing_behind():
     assert leader.run(script, 0) == 7800
     assert leader.run("\n\nreturn redis.call('NOPE')").message.endswith("user_script:3.")
     assert "more than 64 MiB of memory" in leader.run(script, 9).message
+
+
+@pytest.mark.slow
+def test_a_returned_string_counts_towards_the_memory_of_a_script():
+    store, scripts = store_at(), scripting()
+    store.run_scripts_with(scripts)
+    apply(store, [set_to(key * (40 << 20), key) for key in (b"a", b"b")])
+    script = "local a = redis.call('GET', 'a') return #redis.call('GET', KEYS[1])"
+    assert store.execute(command("EVAL_RO", script, 1, "a")) == 40 << 20
+    assert "more than 64 MiB" in store.execute(command("EVAL_RO", script, 1, "b")).message
 
 
 def test_without_lupa_scripts_are_refused_with_the_reason(monkeypatch):
