@@ -331,11 +331,12 @@ class _TimeCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         bounds = [*(f"{bound / 1000:g}" for bound in BOUNDS_MS), "+Inf"]
-        for kind, latencies in vars(self._timings).items():
-            name = f"raftkv_{kind}_seconds"
+        for name, description in HISTOGRAMS.items():
+            kind = name.removeprefix("raftkv_").removesuffix("_seconds")
+            latencies = getattr(self._timings, kind)
             yield HistogramMetricFamily(
                 name,
-                HISTOGRAMS[name],
+                description,
                 buckets=list(zip(bounds, map(float, accumulate(latencies.counts)), strict=True)),
                 sum_value=latencies.sum_s,
             )
