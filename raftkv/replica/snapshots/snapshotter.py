@@ -214,7 +214,8 @@ class Snapshotter:
         self._schedule.measure(store, now_ms)
         is_due = self._requests or 2 * self._schedule.intervals >= 1
         is_due = is_due or self._due_ms is not None
-        if self._attempt is None and not self._compactor.is_clearing and is_due:
+        is_idle = self._attempt is None and not self._compactor.is_clearing
+        if is_idle and is_due:
             self._start(store, now_ms, at_checkpoint=True)
             return self._attempt is not None
         return False
