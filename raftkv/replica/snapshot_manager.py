@@ -224,6 +224,9 @@ class SnapshotManager:
         """Offer a received snapshot, now durable and loaded, to the engine."""
         self._loaded = (meta, WitnessStore.of(store) if self._core.is_witness else store)
         self._step_now(SnapshotReceived(node, meta))
+        self._forget_loaded()
+
+    def _forget_loaded(self) -> None:
         if self._loaded is not None:
             self._discard(self._loaded[1])
             self._loaded = None
