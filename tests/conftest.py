@@ -81,4 +81,4 @@ def node() -> str:
 @pytest.fixture(autouse=True)
 def _regular_maps():
     """Keep one test's irregular map from changing which commands later tests try."""
-    IRREGULAR.__init__()
+    IRREGULAR.exist, IRREGULAR.copied_bytes = False, 0

@@ -16,8 +16,11 @@ from typing import TypeVar
 
 import pytest
 
+from raftkv.types.build import IS_COMPILED
+
 # Processor time above which a test should be marked `slow`.
 SLOW_S = 0.25
+NEEDS_PURE = "needs the pure source"
 _LISTED_MAX = 10
 _CPU_S = "cpu_s"
 
@@ -36,6 +39,8 @@ def expected_skips() -> set[str]:
         reasons.add("VALKEY_OF_TESTS does not name a valkey-server 9 or later")
     if platform.machine() != "x86_64" or sys.version_info >= (3, 14):
         reasons.add("atheris is not installed")
+    if IS_COMPILED:
+        reasons.add(NEEDS_PURE)
     return reasons
 
 

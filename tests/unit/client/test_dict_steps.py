@@ -92,6 +92,7 @@ def test_modify_is_not_repeated_after_an_unknown_outcome(world, steps):
     assert world.execute("HGET", "d", "n") == b"1"
 
 
+@pytest.mark.pure
 def test_modify_works_on_a_node_without_lua(world, steps, monkeypatch):
     monkeypatch.setitem(sys.modules, "raftkv.kv.lua.runner", None)
     world.drive(increments(world, steps, 2))

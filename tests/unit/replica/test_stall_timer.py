@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.replica.stall_timer import may_interrupt, ticking
+from raftkv.types.build import IS_COMPILED
 
 NO_METER = SimpleNamespace(installed=nullcontext, tick=int, loop_ran=int)
 
@@ -28,7 +29,7 @@ def called_through(modules: str, action):
         ("raftkv.replica.replica raftkv.kv.store", True),
         ("raftkv.replica.replica raftkv.kv.store sortedcontainers.sortedlist", True),
         ("raftkv.server.net.connection raftkv.resp.parser raftkv.encoding.byte_buffer", True),
-        ("raftkv.transport.link raftkv.node raftkv.server.pipeline.forwarding", True),
+        ("raftkv.transport.link raftkv.node raftkv.server.pipeline.forwarding", not IS_COMPILED),
         ("raftkv.replica.replica raftkv.engine.core pysyncobj.syncobj", False),
         ("raftkv.replica.log.durability raftkv.storage.wal raftkv.encoding.framing", False),
         ("raftkv.replica.log.outbox raftkv.transport.link raftkv.encoding.framing", False),

@@ -41,6 +41,7 @@ def test_every_failure_has_its_row(failure: seams.Failure) -> None:
     assert f"| `{failure.reason}` |" in _section(title)
 
 
+@pytest.mark.pure
 def test_every_reason_in_the_code_has_its_row() -> None:
     for module in (memory_budget, dispatch, forwarding, multi_exec, reply_queue, request_pipeline):
         source = Path(module.__file__).read_text()
@@ -51,6 +52,7 @@ def test_every_reason_in_the_code_has_its_row() -> None:
             assert f"| `{reason}` |" in _section("Reasons for UNKNOWN")
 
 
+@pytest.mark.pure
 def test_every_error_of_the_protocol_is_named() -> None:
     source = Path(parser.__file__).read_text()
     texts = re.findall(r'_fail\(f?"([^"{]+)', source)

@@ -162,6 +162,7 @@ def test_removing_most_of_a_value_keeps_it_whole():
 
 
 @pytest.mark.parametrize("seed", first_short(range(6)))
+@pytest.mark.pure
 def test_packing_changes_no_result_or_snapshot(seed, monkeypatch):
     def run():
         chooser, store, packed, trace = random.Random(seed), filled(new_store(), 6), 0, []

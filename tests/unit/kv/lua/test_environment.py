@@ -90,6 +90,7 @@ def test_a_returned_string_counts_towards_the_memory_of_a_script():
     assert "more than 64 MiB" in store.execute(command("EVAL_RO", script, 1, "b")).message
 
 
+@pytest.mark.pure
 def test_without_lupa_scripts_are_refused_with_the_reason(monkeypatch):
     for name in ("runner", "runtime", "calls", "replies"):
         monkeypatch.delitem(sys.modules, f"raftkv.kv.lua.{name}", raising=False)

@@ -10,6 +10,7 @@ import pytest
 from raftkv.config.schema import TimingConfig
 from raftkv.engine.ready import Ready
 from raftkv.kv.catalog.opcodes import ErrorReply
+from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.group_commit import GROUP_COMMIT_CLIENTS_MIN
 from raftkv.replica.read_path import ReadPath
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN
@@ -70,7 +71,7 @@ def read_path() -> ReadPath:
         wake=lambda: None,
         stopped=None,
     )
-    return ReadPath(context, None, GROUP_COMMIT_CLIENTS_MIN, None)
+    return ReadPath(context, IncrementalWork(), GROUP_COMMIT_CLIENTS_MIN, None)
 
 
 def test_a_read_under_a_lease_is_answered_at_once() -> None:
