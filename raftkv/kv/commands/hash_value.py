@@ -31,7 +31,7 @@ from raftkv.kv.state.collection import (
     change,
 )
 from raftkv.kv.state.edits import UNCHANGED, Edit, is_worth_an_edit
-from raftkv.kv.state.entries import Entry, own_deadline
+from raftkv.kv.state.entries import Entry, Shared, own_deadline
 from raftkv.kv.state.keyspace import Keyspace
 
 # Memory accounted per deadline, for its items in `times` and `order`.
@@ -461,7 +461,7 @@ class ExpiringHash(Hash):
         return (self.root, self.times, self.order)
 
 
-def with_times(value: Hash, deadlines: Mapping[bytes, int]) -> Changed:
+def with_times(value: Hash, deadlines: Mapping[bytes, Shared]) -> Changed:
     """Give some fields new deadlines; 0 removes a deadline.
 
     Every field that gets a deadline must exist in `value`.

@@ -49,7 +49,7 @@ from raftkv.kv.state.collection import (
     scan_page,
 )
 from raftkv.kv.state.edits import Edit, is_worth_an_edit
-from raftkv.kv.state.entries import VALUE, Entry
+from raftkv.kv.state.entries import VALUE, Entry, Shared
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.types import NullArray, PairList
 
@@ -166,7 +166,7 @@ class SortedSet(Collection):
 
     def updated(
         self,
-        scores: dict[bytes, float],
+        scores: dict[bytes, Shared],
         gone: list[Ranked],
         new_bytes: int,
         update: persistent_list.Update = persistent_list.updated,

@@ -30,7 +30,7 @@ from raftkv.kv.catalog.arguments import (
 )
 from raftkv.kv.catalog.opcodes import OK, Command, GetexFlag, Opcode, SetFlag, ValueCondition
 from raftkv.kv.state.edits import UNCHANGED, Edit
-from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
+from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, Shared, own_deadline
 from raftkv.kv.state.entries import WRONG_TYPE as WRONG_TYPE
 from raftkv.kv.state.hot_loops import get, mget
 from raftkv.kv.state.keyspace import Keyspace
@@ -223,7 +223,7 @@ def mset(keyspace: Keyspace, command: Command) -> object:
     if keyspace.has_due():
         for key in keys:
             keyspace.find_for_write(key)
-    revision = keyspace.revision + 1
+    revision: Shared = keyspace.revision + 1
     for key, value in zip(keys, command[2::2], strict=True):
         if keyspace.leases.bound:
             keyspace.release(key)

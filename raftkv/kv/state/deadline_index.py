@@ -33,7 +33,7 @@ class DeadlineIndex:
 
     __slots__ = ("_bounds", "_keys", "_times", "count", "first_ms")
 
-    def __init__(self, ordered: Iterable[tuple[int, bytes]] = ()) -> None:
+    def __init__(self, ordered: Iterable[tuple[Shared, bytes]] = ()) -> None:
         self._times: list[list[Shared]] = []
         self._keys: list[list[bytes]] = []
         # One fewer than there are chunks: the last has no bound.
@@ -45,7 +45,7 @@ class DeadlineIndex:
             self._bounds.append(chunk[-1])
         del self._bounds[-1:]
         self.count = sum(map(len, self._times))
-        self.first_ms = self._times[0][0] if self._times else NEVER
+        self.first_ms: int = self._times[0][0] if self._times else NEVER
 
     def __len__(self) -> int:
         return self.count

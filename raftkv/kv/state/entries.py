@@ -18,7 +18,7 @@ CREATE_REVISION: Final = 2
 MODIFY_REVISION: Final = 3
 VERSION: Final = 4
 
-# An int whose object is stored in several places. Compiled code would copy an `int` for each.
+# A number whose object is stored in several places. Compiled code would copy an `int` or a `float`.
 Shared: TypeAlias = Any
 
 Bucket: TypeAlias = dict[bytes, Entry]
