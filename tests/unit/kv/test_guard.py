@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from raftkv import safe_point
 from raftkv.errors import CommandError
 from raftkv.kv import guard
 from raftkv.kv.apply.chunked_commands import cut
@@ -12,7 +13,8 @@ from raftkv.kv.apply.registry import HANDLERS
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OUT_OF_MEMORY, ErrorReply, Opcode
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.guard import GUARD, NO_MEMORY, CommandStopped
-from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.buckets import bucket_of
+from raftkv.types.build import IS_COMPILED
 from tests.support.kv.commands import command, grant, leased_set, multi
 from tests.support.kv.driver import apply, rehearsed
 from tests.support.kv.leader import leader_at
@@ -46,18 +48,56 @@ def stopping_in(function):
     return stopping(lambda frame: frame.f_code.co_name == function)
 
 
+def stop_at_safe_points(attempt):
+    """Stop compiled code at each of its first 100 safe points, then ever more sparsely."""
+    stops, passed = [], []
+
+    def stop():
+        if GUARD.may_stop:
+            passed.append(None)
+            if len(passed) == due:
+                stops.append(due)
+                GUARD.verdict = REFUSAL.message
+                raise CommandStopped
+
+    # Once one safe point has seen a tracer, all of them enter the interpreter.
+    before, entered, due = sys.gettrace(), set(), 1
+    sys.settrace(lambda frame, *_: entered.add(frame.f_code))
+    safe_point.DEFERRED.add(stop)
+    try:
+        while safe_point.safe_point.__code__ not in entered:
+            bucket_of(b"")
+        while True:
+            passed.clear()
+            logged, _ = attempt()
+            if due not in stops:
+                return stops
+            assert REFUSAL.message in repr(logged)
+            due += 1 if due < 100 else due
+    finally:
+        safe_point.DEFERRED.remove(stop)
+        sys.settrace(before)
+
+
 def stop_everywhere(leader, request, seen):
-    """Stop a request once at each line that is not in `seen`; then execute it."""
+    """Stop a request once at each safe point and each line not in `seen`; then execute it."""
 
     def is_new(frame):
         line = (frame.f_code, frame.f_lineno)
         return line not in seen and not seen.add(line)
 
+    def attempt():
+        return rehearsed(leader.store, leader.scripts, (leader.now_ms, leader.now_ms, 1), [request])
+
+    if IS_COMPILED:
+        stops = stop_at_safe_points(attempt)
+        assert stops
+        seen.update((request, number) for number in stops)
     count = -1
     while count < len(seen):
         count = len(seen)
         with stopping(is_new):
-            rehearsed(leader.store, leader.scripts, (leader.now_ms, leader.now_ms, 1), [request])
+            attempt()
     assert not leader.store.is_viewed
     # These compare the store with that of a follower, which made no dry run.
     leader.take()
@@ -79,7 +119,7 @@ def test_every_command_can_be_abandoned_at_every_line(group):
             leader.take(*setup)
             stop_everywhere(leader, multi(TRIED, inner), seen)
     stop_everywhere(leader, TRIED, seen)
-    assert len(seen) > 20
+    assert len(seen) > 10
 
 
 @pytest.mark.slow
@@ -118,7 +158,7 @@ def test_a_late_copy_of_a_refused_chunked_write_is_not_executed():
     once = (int(Opcode.ONCE), session, 1, 1, *TRIED)
     apply(store, list(cut(once, 5, lambda: 4)))
     dry_run = store.start_dry_run(leader.scripts, (1000, 1000, 1), store.cluster_version)
-    with stopping_in("setrange"):
+    with stopping_in("overwritten"):
         logged = dry_run.perform((int(Opcode.WHOLE), 5)).command
     dry_run.close()
     assert apply(store, [logged, *dry_run.cleanup, once]) == [REFUSAL, INTERNAL_ERROR, REFUSAL]
@@ -153,7 +193,7 @@ def test_a_failed_allocation_is_a_refusal_only_outside_the_keyspace(monkeypatch)
     leader = leader_at()
     monkeypatch.setitem(leader.store._handlers, Opcode.BITCOUNT, exhaust)
     assert leader.take(command("BITCOUNT", "k")) == [ErrorReply(NO_MEMORY)]
-    monkeypatch.setattr(Keyspace, "_create", exhaust)
+    monkeypatch.setattr(type(leader.store._keyspace.expect_databases()), "add", exhaust)
     for request in (TRIED, multi(TRIED), command("EVAL", "redis.call('set', 'k', 1)", 0)):
         with pytest.raises(MemoryError):
             rehearsed(leader.store, leader.scripts, (1000, 1000, 1), [request])

@@ -6,10 +6,14 @@ import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from itertools import repeat
 from types import SimpleNamespace
 
 import pytest
 
+from raftkv.errors import CommandError
+from raftkv.kv.commands.sets import Set
+from raftkv.kv.guard import GUARD, guarded
 from raftkv.replica.stall_timer import may_interrupt, ticking
 from raftkv.types.build import IS_COMPILED
 
@@ -38,6 +42,8 @@ def called_through(modules: str, action):
         ("raftkv.replica.replica raftkv.observe.logs logging", False),
         ("raftkv.replica.replica raftkv.replica.runtime.stalls raftkv.replica.event_loop", False),
         ("raftkv.kv.store raftkv.replica.stall_timer", False),
+        ("asyncio.runners raftkv.safe_point", True),
+        ("raftkv.replica.replica raftkv.encoding.framing", not IS_COMPILED),
         ("asyncio.runners", False),
         ("raftkv.admin.server", False),
     ],
@@ -79,6 +85,33 @@ def test_a_command_is_interrupted_and_does_not_notice() -> None:
     loop_ran()
     assert announcer.current is None
     assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
+
+
+def long_loop(members, _command=()) -> None:
+    """Run a loop of the store that, when compiled, calls no interpreted code."""
+    Set.empty().select(members, present=True)
+
+
+def test_a_long_loop_is_announced() -> None:
+    announcer = Announcer()
+    rounds = repeat(b"", 10**9)
+    # Made of C functions, and ends with the first announcement.
+    members = map(bytes.__mul__, rounds, iter(announcer.soon.__len__, 1))
+    with ticking(announcer, announcer, NO_METER):
+        long_loop(members)
+    assert announcer.ticks
+    assert b"" in rounds
+
+
+def test_a_long_loop_is_stopped() -> None:
+    def tick() -> None:
+        GUARD.verdict = "ERR stopped" if GUARD.is_active else None
+
+    announcer = SimpleNamespace(current=1, tick=int)
+    meter, rounds = SimpleNamespace(installed=nullcontext, tick=tick), repeat(b"", 10**9)
+    with ticking(None, announcer, meter), pytest.raises(CommandError, match="stopped"):
+        guarded(long_loop, rounds, [0])
+    assert b"" in rounds
 
 
 def test_off_the_main_thread_there_is_no_timer() -> None:
