@@ -18,6 +18,7 @@ from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
+from raftkv.resp.scanner import scan_requests
 from raftkv.seams import (
     PEER_FORWARD,
     PEER_FORWARD_REPLIES,
@@ -63,9 +64,20 @@ def _parse(data: bytes, size: int) -> tuple[list[list[bytes]], str | None]:
     return requests, parser.error
 
 
+def check_scanner(text: bytes) -> None:
+    """What the scanner accepts, the state machine must read alike and completely."""
+    requests = scan_requests(text, ARGUMENTS_MAX)
+    if requests is not None:
+        parser = RequestParser(request_bytes_max=len(text), request_arguments_max=ARGUMENTS_MAX)
+        # Single bytes never take a fast path.
+        assert [one for byte in text for one in parser.parse(bytes([byte]))] == requests
+        assert not parser.carried
+
+
 def run_requests(data: bytes) -> None:
     """Arbitrary client bytes must parse alike whole and in chunks, and respect the limits."""
     size, text = (data[0], data[1:]) if data else (0, b"")
+    check_scanner(text)
     requests, error = _parse(text, size)
     for request in requests:
         assert request
