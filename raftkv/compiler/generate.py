@@ -14,7 +14,7 @@ from mypyc.ir.ops import ERR_FALSE
 from mypyc.ir.rtypes import bool_rprimitive
 from mypyc.primitives.registry import function_op
 
-from raftkv.compiler import modules
+from raftkv.compiler import modules, narrowing
 from raftkv.compiler.rewrite import STUB_SUFFIX, native_classes, rewrite
 
 # Without site packages, the result does not depend on what else is installed. Code that mypy finds
@@ -71,6 +71,7 @@ def generate(root: Path, work: Path, names: tuple[str, ...] = modules.COMPILED) 
     with contextlib.chdir(work):
         paths = [modules.path_of(name) for name in names]
         extensions: list[Any] = mypycify(paths, multi_file=True, group_name="raftkv.compiled")
+    narrowing.check((work / "build/ops.txt").read_text(encoding="utf-8"))
     library, *shims = extensions
     bodies, support = {}, []
     for path in library.sources:
