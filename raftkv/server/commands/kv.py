@@ -289,7 +289,8 @@ class KvParser:
     ) -> Command:
         spec = self.table.resolve(args)
         check_allowed_in_transaction(spec)
-        if spec.group == "scripting" and not errors_as_results:
+        is_script = spec.group == "scripting" or spec.name.startswith("kv|eval")
+        if is_script and not errors_as_results:
             # Whether the script runs would depend on the branch taken.
             raise CommandError("ERR scripts are not allowed in KV TXN; use MULTI or KV EXEC")
         try:

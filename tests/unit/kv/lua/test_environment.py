@@ -105,3 +105,8 @@ def test_without_lupa_scripts_are_refused_with_the_reason(monkeypatch):
     assert set(refusals) == {inside}
     assert inside.startswith("ERR scripts need the Python package lupa, which this node cannot")
     assert "import of lupa.lua51 halted" in inside
+
+
+@pytest.mark.parametrize("words", ["3 EVAL 'return 1' 0", "6 KV EVAL 0 EVAL 'return 1' 0"])
+def test_kv_txn_refuses_scripts_in_any_database(session, words):
+    assert "scripts are not allowed in KV TXN" in str(session.ask(f"KV TXN 0 1 {words} 0"))
