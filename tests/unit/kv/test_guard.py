@@ -151,7 +151,6 @@ def test_a_script_cannot_catch_the_stop_and_publishes_nothing():
     assert (leader.get("k"), leader.scripts.messages, leader.run("return 1")) == (None, [], 1)
 
 
-@pytest.mark.pure
 def test_a_late_copy_of_a_refused_chunked_write_is_not_executed():
     leader = leader_at()
     store, (session,) = leader.store, leader.take((int(Opcode.SESSION_OPEN), 9000))
