@@ -15,7 +15,7 @@ from typing import Final
 
 from raftkv.compiler.rewrite import UnsupportedError
 
-# Functions with attributes that no call in them changes.
+# Attributes that no call in the function changes, unless the interpreter would raise too.
 REVIEWED: Final = frozenset({
     "BatchClock._advance: _time",
     "Batches.take_tried: spent",
