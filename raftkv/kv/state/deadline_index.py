@@ -70,7 +70,10 @@ class DeadlineIndex:
         """
         if not self.count:
             self._times, self._keys = [[]], [[]]
-        number = bisect_left(self._bounds, (deadline_ms, key))
+        # Keys with the same TTL arrive in the order of their deadlines.
+        number = len(self._bounds)
+        if number and deadline_ms <= self._bounds[-1][0]:
+            number = bisect_left(self._bounds, (deadline_ms, key))
         times, keys = self._times[number], self._keys[number]
         position = bisect_right(times, deadline_ms)
         if position and times[position - 1] == deadline_ms:
@@ -92,7 +95,9 @@ class DeadlineIndex:
         """Remove an item if it is there."""
         if not self.count:
             return
-        number = bisect_left(self._bounds, (deadline_ms, key))
+        number = len(self._bounds)
+        if number and deadline_ms <= self._bounds[-1][0]:
+            number = bisect_left(self._bounds, (deadline_ms, key))
         times, keys = self._times[number], self._keys[number]
         end = bisect_right(times, deadline_ms)
         position = bisect_left(keys, key, bisect_left(times, deadline_ms, 0, end), end)
