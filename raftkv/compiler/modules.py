@@ -52,6 +52,7 @@ COMPILED: Final = _names("""
     server.blocking: blocked_clients wait_queues
     server.clients: client_reply flush_queue multi redaction reply_queue runs session throttle usage
     server.cluster: leader_tracker
+    server.commands: kv
     server.diagnostics: slowlog slowlog_sampler
     server.net: connection tls_connection websocket_connection
     server.pipeline: acl_check audit backlog dispatch forward_frames forward_groups forward_recovery

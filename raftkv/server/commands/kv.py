@@ -67,7 +67,7 @@ _COMPARISONS: Final = {
     b">": Comparison.GREATER,
 }
 
-HELP = f"""KV <subcommand> [<arg> ...]. Subcommands are:
+HELP: Final = f"""KV <subcommand> [<arg> ...]. Subcommands are:
 GET <key> [REV <revision> | SINCE <revision>]
     Return a key's value, create revision, modify revision, version and type, now or as of
     <revision>. With SINCE, a hash may return only the fields changed after that modify revision.
@@ -415,4 +415,4 @@ def handle_help(context: CommandContext, arguments: list[bytes]) -> object:
     return HELP.split("\n")
 
 
-HANDLERS = {"kv|help": handle_help}
+HANDLERS: Final = {"kv|help": handle_help}
