@@ -15,6 +15,10 @@ from raftkv.compiler import modules
 STUB_SUFFIX: Final = "__interpreted"
 
 _FUTURE: Final = "from __future__ import annotations"
+# mypyc expects the library beside the package, not inside it.
+_CORRECT_FILE: Final = (
+    "globals()['__file__'] = 'raftkv/'.join(__file__.rsplit('raftkv/raftkv/', 1))"
+)
 _PLAIN_BASES: Final = frozenset({"ABC", "Generic", "asyncio.Protocol"})
 # These exhaust a generator at once, or mypyc compiles them to a loop that can end early.
 _CONSUMERS: Final = frozenset({
@@ -61,7 +65,7 @@ def rewrite(source: str, module: str, native: set[str]) -> Rewritten:
             node.value = _expression("tuple[_Any, ...]")
     head = f"{_FUTURE}\nfrom typing import TYPE_CHECKING, Any as _Any\n"
     head += "if TYPE_CHECKING: from mypy_extensions import mypyc_attr\n"
-    body, stub, has_stub = _statements(head, 1), [head], False
+    body, stub, has_stub = _statements(head + _CORRECT_FILE, 1), [head], False
     for node in tree.body:
         if isinstance(node, ast.ImportFrom) and node.module == "__future__":
             continue

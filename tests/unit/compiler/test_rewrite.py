@@ -15,7 +15,7 @@ def rewritten(source, module="raftkv.engine.sample"):
 
 
 def executed(source, module="raftkv.engine.sample"):
-    namespace = {"__name__": module}
+    namespace = {"__name__": module, "__file__": "sample.so"}
     exec(rewritten(source, module).text, namespace)
     return namespace
 
