@@ -27,7 +27,7 @@ from raftkv.kv.catalog.table import ROWS, Row
 # Takes a `commands.context.CommandContext` (a higher layer) and the request's arguments.
 Handler = Callable[[Any, list[bytes]], object]
 
-_ARGUMENTS_MAX: Final = 1 << 61
+_ARGUMENTS_MAX: Final = 1 << 62
 _TRANSACTIONS: Final = frozenset(("kv|exec", "kv|txn"))
 # Limit: Redis shows this much of an unknown command and of its arguments.
 _SHOWN_BYTES_MAX: Final = 128
