@@ -25,6 +25,7 @@ from tests.support.cluster.fork_server import ForkServer
 from tests.support.cluster.processes import Cluster, ClusterNode
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire
+from tests.support.repo import ROOT
 
 _CLIENT_PORT, _PEER_PORT, _ADMIN_PORT = 7001, 7101, 7201
 # Room for several segments and snapshots of a cluster that keeps little log.
@@ -48,14 +49,21 @@ class FaultyNode(ClusterNode):
         )
         self.platter = cluster.directory / "platter" / self.id
         self.expected_exits: tuple[int, ...] = ()
-        self._fork_server = ForkServer(
-            number, cluster.directory / "fork-server.log", inside=PacketLinks.inside(number)
-        )
+        self._fork_server = self._new_fork_server(ROOT)
         self.data_dir.mkdir(parents=True, mode=0o700)
         subprocess.run(
             ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},mode=0700", "none",
              str(self.data_dir)], check=True,
         )  # fmt: skip
+
+    def _new_fork_server(self, tree: Path) -> ForkServer:
+        log = self.cluster.directory / "fork-server.log"
+        return ForkServer(self.number, log, PacketLinks.inside(self.number), tree)
+
+    def use_tree(self, tree: Path) -> None:
+        """Run the package of another tree; call this before the first start."""
+        self._fork_server.close()
+        self._fork_server = self._new_fork_server(tree)
 
     def _launch(self, arguments: Sequence[str]) -> Process:
         return self._fork_server.start(

@@ -25,6 +25,7 @@ from functools import partial
 from itertools import pairwise
 from typing import NoReturn
 
+from tests.support.builds import pure_tree
 from tests.support.chaos import network, timeline_page
 from tests.support.chaos.context import EXIT_REFUSED, Field
 from tests.support.chaos.faulty_cluster import FaultyCluster, FaultyProductionCluster
@@ -150,6 +151,11 @@ def add_options(script: Script, *, clients: int = 10, think_ms: float = 10.0) ->
         default=None,
         help="make the clients record this wrong result; the run must fail",
     )
+    parser.add_argument(
+        "--both-builds",
+        action="store_true",
+        help="in a compiled tree: every second node is pure, and the builds lead in turn",
+    )
     add_report_option(parser)
     parser.add_argument("--set", dest="overrides", action="append", default=[],
                         metavar="SECTION.KEY=VALUE", help="setting for all nodes")  # fmt: skip
@@ -192,6 +198,10 @@ class Trial:
         )
         with create(directory, size=arguments.nodes, overrides=overrides) as cluster:
             self._set_sync_delay(cluster)
+            if arguments.both_builds:
+                tree = pure_tree(directory / "pure")
+                for node in cluster.nodes[1::2]:
+                    node.use_tree(tree)
             cluster.start()
             self._write_bulk(cluster)
             load = Load(
@@ -233,10 +243,26 @@ class Trial:
             rounds = 0
             while time.monotonic() < end_s:
                 rounds += 1
+                if self._script.arguments.both_builds:
+                    self._alternate_builds(cluster, load, rounds)
                 self._round(field)
                 load.check()
                 self._restore(cluster, load)
             self._wait_for_flow(cluster, load)
+
+    def _alternate_builds(self, cluster: FaultyCluster, load: Load, rounds: int) -> None:
+        build = ("compiled", "pure")[rounds % 2]
+        node = self._script.random.choice(cluster.nodes[rounds % 2 :: 2])
+
+        def leads() -> bool:
+            # A node that was removed in the last round may exit only now.
+            self._make_all_voters(cluster)
+            return cluster.try_to_make_leader(node)
+
+        cluster.wait_until(leads, f"{node.id} leads")
+        assert node.build() == build, f"{node.id} is not {build}"
+        self._wait_for_flow(cluster, load)
+        self._facts[f"rounds under a {build} leader"] += 1
 
     def _round(self, field: Field) -> None:
         arguments = self._script.arguments

@@ -75,14 +75,17 @@ class ForkServer:
         number: The node's number, which determines the hash seed.
         log: Receives the fork server's own output; None for standard error.
         inside: Command prefix that runs it in another network namespace.
+        tree: The directory with the packages `raftkv` and `tests`.
     """
 
-    def __init__(self, number: int, log: Path | None = None, inside: Sequence[str] = ()) -> None:
+    def __init__(
+        self, number: int, log: Path | None = None, inside: Sequence[str] = (), tree: Path = ROOT
+    ) -> None:
         self._lock = threading.Lock()
         with contextlib.ExitStack() as stack:
             self._process = subprocess.Popen(
                 [*inside, sys.executable, "-m", "tests.support.cluster.fork_server"],
-                cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+                cwd=tree, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
                 stderr=None if log is None else stack.enter_context(log.open("ab")),
                 env={**_environment(), "PYTHONHASHSEED": str(number)},
             )  # fmt: skip

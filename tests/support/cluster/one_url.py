@@ -116,7 +116,9 @@ class Manual:
     def kill_each_node(self, work):
         """Kill every node while it leads, and call `work` while it is down."""
         for node in self.cluster.nodes:
-            self.cluster.wait_until(lambda node=node: self._leads(node), f"{node.id} leads")
+            self.cluster.wait_until(
+                lambda node=node: self.cluster.try_to_make_leader(node), f"{node.id} leads"
+            )
             node.kill()
             work()
             node.start()
@@ -144,13 +146,6 @@ class Manual:
             self.cluster.wait_until(refuses, f"{leader.id} refuses writes")
         for node in self.cluster.others(leader):
             node.resume()
-
-    def _leads(self, node):
-        leader = self.cluster.wait_for_leader()
-        if leader is not node:
-            with contextlib.suppress(OSError):
-                leader.call("RAFT", "TRANSFER", node.id)
-        return leader is node
 
 
 def end_group(process):

@@ -155,6 +155,10 @@ class ClusterNode(ManagedNode):
         lines = [line for line in text.splitlines() if line and not line.startswith("#")]
         return dict(line.split(":", 1) for line in lines)
 
+    def build(self) -> str:
+        """Ask the node whether it is "compiled" or "pure"."""
+        return self.cluster.wait_until(self.status, f"{self.id} answers")["build"]
+
     def log_since_start(self) -> str:
         """Return the log of the most recent process."""
         with self.log.open("rb") as log:
@@ -330,6 +334,17 @@ class Cluster:
         found = self.wait_until(led, "a leader")
         assert found is not None
         return found
+
+    def try_to_make_leader(self, node: ClusterNode) -> bool:
+        """Return whether a node leads; if not, ask for a transfer to it."""
+        leader = self.wait_for_leader()
+        if leader is not node:
+            with contextlib.suppress(OSError):
+                leader.call("RAFT", "TRANSFER", node.id)
+        return leader is node
+
+    def make_leader(self, node: ClusterNode) -> None:
+        self.wait_until(lambda: self.try_to_make_leader(node), f"{node.id} leads")
 
     def wait_until_upgraded(self) -> None:
         """Wait until the cluster version allows all commands."""
