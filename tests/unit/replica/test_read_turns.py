@@ -7,6 +7,7 @@ import pytest
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.guard import GUARD
 from raftkv.kv.store import KvStore
+from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.read_turns import USERS_CHANGED, ReadTurns
 from raftkv.replica.reads.linearizable import Read
 from tests.support.kv.commands import command
@@ -39,7 +40,7 @@ def store(monkeypatch):
 
 
 def test_clients_alternate_and_no_get_overtakes_its_own_client(store):
-    turns, heavy, other, light = ReadTurns(None, int), Client(), Client(), Client()
+    turns, heavy, other, light = ReadTurns(IncrementalWork(), int), Client(), Client(), Client()
     reads = [heavy.read(SLOW, SLOW, SLOW), heavy.read(GET), other.read(SLOW), light.read(GET)]
     turns.serve_all(store, reads)
     assert light.replies == [None]
@@ -50,7 +51,7 @@ def test_clients_alternate_and_no_get_overtakes_its_own_client(store):
 
 
 def test_waiting_reads_end_with_an_acl_change_or_with_their_connection(store):
-    turns, revoked, gone = ReadTurns(None, int), Client(), Client()
+    turns, revoked, gone = ReadTurns(IncrementalWork(), int), Client(), Client()
     other, revoked.user_name = Client(), b"user"
     turns.serve_all(store, [revoked.read(SLOW, GET), gone.read(SLOW), other.read(SLOW)])
     gone.is_closed = True
