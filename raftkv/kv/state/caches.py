@@ -63,6 +63,9 @@ class CacheRules:
     def __len__(self) -> int:
         return len(self._rules)
 
+    def __contains__(self, rule: object) -> bool:
+        return rule in self._rules
+
     def cache_of(self, key: bytes) -> bytes | None:
         """Return the cache that a stored key belongs to; None if it must not be evicted."""
         for prefix, cache in self.scopes:
