@@ -2,18 +2,20 @@
 
 Tests and their nodes import the package that lies beside `tests`, so this runs them in a copy of
 the repository with the installed package in place of the source. Comparisons with Redis are skipped
-without redis-server, and the tests of scripts without lupa.
+without redis-server, and checks that run scripts without lupa.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
+from importlib.util import find_spec
 from pathlib import Path
 
 import raftkv
@@ -21,20 +23,23 @@ from raftkv.types.build import IS_COMPILED
 
 ROOT = Path(__file__).resolve().parents[2]
 
-_PYTEST = "pytest -q -rfE --compiled"
+_PYTEST = "pytest -q -rfE --compiled -n 2"
 # Arguments of `python -m`.
 CHECKS = {
-    "golden files, comparisons with Redis, fuzz targets and unit tests": f"""{_PYTEST} -n 2
-        tests/differential tests/fuzz/test_targets.py tests/house/test_old_replies.py
-        tests/unit/kv tests/unit/resp tests/unit/backup/test_golden.py
-        tests/unit/storage/test_golden.py tests/unit/observe""",
-    "the slow golden logs, the guard and the short sweep": f"""{_PYTEST} -n 2 -m slow
-        tests/unit/kv/test_old_logs.py tests/unit/kv/test_guard.py tests/unit/resp
-        tests/unit/kv/lua/test_environment.py tests/unit/replica/test_stall_timer.py
-        tests/integration/faults/test_script_memory.py
-        tests/sweep/test_sweep.py::test_a_sample_of_every_command""",
-    "trace hashes": "tests.tools.sim.compare_builds --seeds 4 --duration-ms 20000",
+    "golden files, fuzz targets, the protocol and metrics": f"""{_PYTEST}
+        tests/fuzz/test_targets.py tests/house/test_old_replies.py tests/unit/observe
+        tests/unit/resp tests/unit/backup/test_golden.py tests/unit/storage/test_golden.py""",
+    "golden logs, the scanner and the stall timer": f"""{_PYTEST} -m 'not long'
+        tests/unit/kv/test_old_logs.py tests/unit/resp/test_scanner.py
+        tests/unit/replica/test_stall_timer.py""",
     "a cluster of both builds": "tests.support.cluster.mixed_builds",
+}
+CHECKS_WITH_SCRIPTS = {
+    "the store, and comparisons with Redis": f"{_PYTEST} tests/differential tests/unit/kv",
+    "the short sweep and the guard": f"""{_PYTEST} -m slow
+        tests/sweep/test_sweep.py::test_a_sample_of_every_command tests/unit/kv/test_guard.py
+        tests/unit/kv/lua/test_environment.py tests/integration/faults/test_script_memory.py""",
+    "trace hashes": "tests.tools.sim.compare_builds --seeds 4 --duration-ms 20000",
 }
 
 
@@ -46,9 +51,9 @@ def write_tree(tree: Path) -> None:
         shutil.copy(ROOT / name, tree)
 
 
-def passes(name: str, tree: Path) -> bool:
+def passes(name: str, arguments: str, tree: Path) -> bool:
     started_s = time.monotonic()
-    command = [sys.executable, "-m", *CHECKS[name].split()]
+    command = [sys.executable, "-m", *shlex.split(arguments)]
     code = subprocess.call(command, cwd=tree, env=os.environ | {"PYTHONPATH": str(tree)})
     print(f"{'FAILED' if code else 'ok'}: {name}, {time.monotonic() - started_s:.0f} s", flush=True)
     return code == 0
@@ -63,12 +68,17 @@ def main() -> int:
     if options.tree:
         write_tree(options.tree)
         return 0
+    checks = dict(CHECKS)
+    if find_spec("lupa"):
+        checks |= CHECKS_WITH_SCRIPTS
+    else:
+        print(f"left out, because lupa is missing: {'; '.join(CHECKS_WITH_SCRIPTS)}", flush=True)
     with tempfile.TemporaryDirectory() as directory:
         tree = Path(directory).resolve()
         write_tree(tree)
-        passed = sum(passes(name, tree) for name in CHECKS)
-    print(f"the compiled build passed {passed} of {len(CHECKS)} checks")
-    return 0 if passed == len(CHECKS) else 1
+        passed = sum(passes(name, arguments, tree) for name, arguments in checks.items())
+    print(f"the compiled build passed {passed} of {len(checks)} checks")
+    return 0 if passed == len(checks) else 1
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ that changes its connection may get any number of replies, so RESET and a marker
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from importlib.util import find_spec
 from itertools import count
 from typing import Any, NamedTuple
 
@@ -92,8 +93,9 @@ class Server:
 
     def _pipeline(self, context: Context, cases: Sequence[Case]) -> Iterator[Outcome]:
         with RedisConnection(self._address, REPLY_TIMEOUT_S) as connection:
-            start = [*self._login(context), *self._empty(), (b"SCRIPT", b"LOAD", SCRIPT)]
-            start += _FUNCTIONS
+            start = [*self._login(context), *self._empty()]
+            if find_spec("lupa"):
+                start += [(b"SCRIPT", b"LOAD", SCRIPT), *_FUNCTIONS]
             if not self._is_redis:
                 start += [(b"KV", b"SESSION", b"OPEN", b"TTL", b"60000")] * 2
             connection.send(_encode([*start, _END]))
