@@ -14,6 +14,8 @@ from raftkv.kv.algorithms.numbers import (
     add_floats,
     format_float,
     is_infinite,
+    parse_c_double,
+    parse_double,
     parse_float,
     parse_integer,
 )
@@ -135,3 +137,11 @@ def test_decimal_numbers_are_rounded_half_to_even(digits: int, power: int) -> No
     number = parse_float(b"%d.5e%d" % (digits, power))
     assert number == nearest_extended(Fraction(f"{digits}.5e{power}"))
     assert Fraction(format_float(number).decode()) == round(number, 17)
+
+
+@pytest.mark.parametrize("prefix", [b"", b"0x"])
+def test_a_long_invalid_number_is_refused_without_backtracking(prefix: bytes) -> None:
+    """Trying each split of the digits would take hours."""
+    text = prefix + b"1" * 1_000_000 + b"x"
+    assert parse_double(text) is None
+    assert parse_c_double(text) is None
