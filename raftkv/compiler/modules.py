@@ -67,6 +67,7 @@ SAFE_POINT: Final = "raftkv.safe_point"
 
 # Why these must stay interpreted.
 NEVER_COMPILED: Final = {
+    "raftkv.kv.algorithms.glob_match": "the stall timer looks for its frames",
     "raftkv.kv.algorithms.interruptible": "the stall timer looks for its frames",
     "raftkv.kv.algorithms.long_string": "reads reference counts",
     "raftkv.kv.lua.replies": "relies on RecursionError",

@@ -40,7 +40,15 @@ def compile_pattern(pattern: bytes) -> Matcher:
     # The leftmost match of a segment between two stars is as good as any other.
     middle = b"".join(b"(?>.*?" + segment + b")" for segment in segments[1:-1])
     expression = segments[0] + middle + b".*" + segments[-1]
-    return re.compile(expression, re.DOTALL).fullmatch
+    fullmatch = re.compile(expression, re.DOTALL).fullmatch
+    if not any(segments[1:]):
+        return fullmatch
+
+    def matches(key: bytes) -> object:
+        # This may take seconds. The stall timer needs a frame, and a compiled caller has none.
+        return fullmatch(key)
+
+    return matches
 
 
 def check_pattern(pattern: bytes) -> None:

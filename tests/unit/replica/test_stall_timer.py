@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.errors import CommandError
+from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.commands.sets import Set
 from raftkv.kv.guard import GUARD, guarded
 from raftkv.replica.stall_timer import may_interrupt, ticking
@@ -101,6 +102,12 @@ def test_a_long_loop_is_announced() -> None:
         long_loop(members)
     assert announcer.ticks
     assert b"" in rounds
+
+
+def test_a_long_match_is_announced_without_a_frame_of_its_caller() -> None:
+    announcer, matches = Announcer(), compile_pattern(b"*" + b"a" * 1000 + b"b")
+    with ticking(announcer, announcer, NO_METER):
+        assert any(matches(b"a" * 10_000) or announcer.ticks for _ in range(100))
 
 
 def test_a_long_loop_is_stopped() -> None:
