@@ -127,6 +127,7 @@ class Follower:
         ("n3", [100], False),
     ],
 )
+@pytest.mark.pure
 def test_only_a_small_read_from_the_leader_hurries_the_turn(peer, sizes, hurries):
     subject = object.__new__(node.PeerRouter)
     subject._replica = subject._scheduler = follower = Follower()
