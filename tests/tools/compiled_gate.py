@@ -21,7 +21,10 @@ from pathlib import Path
 import raftkv
 from raftkv.types.build import IS_COMPILED
 
-ROOT = Path(__file__).resolve().parents[2]
+# Last, so that the source does not hide the installed package.
+sys.path.insert(len(sys.path), str(Path(__file__).resolve().parents[2]))
+
+from tests.support.repo import ROOT
 
 _PYTEST = "pytest -q -rfE --compiled -n 2"
 # Arguments of `python -m`.
