@@ -21,8 +21,8 @@ from pathlib import Path
 import raftkv
 from raftkv.types.build import IS_COMPILED
 
-# Last, so that the source does not hide the installed package.
-sys.path.insert(len(sys.path), str(Path(__file__).resolve().parents[2]))
+# Only now: the source would have hidden the installed package.
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.repo import ROOT
 
