@@ -26,6 +26,12 @@ _CONSUMERS: Final = frozenset({
     "sorted", "sum", "tuple", "update",
 })  # fmt: skip
 
+# Python derives the first method from the second. Compiled code does not.
+_DERIVED: Final = {
+    ("__bool__", "__len__"): "(self) -> bool: return len(self) > 0",
+    ("__contains__", "__iter__"): "(self, item: object) -> bool: return item in iter(self)",
+}
+
 
 class UnsupportedError(Exception):
     """The source uses something that would behave differently when compiled."""
@@ -130,6 +136,10 @@ def _adapt_class(node: ast.ClassDef, module: str) -> None:
         node.decorator_list.append(_expression("mypyc_attr(serializable=True)"))
     if name in modules.EXTENDED:
         node.decorator_list.append(_expression("mypyc_attr(allow_interpreted_subclasses=True)"))
+    methods = {one.name for one in node.body if isinstance(one, ast.FunctionDef)}
+    for (derived, given), definition in _DERIVED.items():
+        if given in methods and derived not in methods:
+            node.body += _statements(f"def {derived}{definition}", node.lineno)
     for position, member in enumerate(list(node.body)):
         if isinstance(member, ast.Assign) and ast.unparse(member.targets[0]) == "__slots__":
             node.body[position] = ast.copy_location(ast.Pass(), member)

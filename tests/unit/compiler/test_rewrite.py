@@ -122,3 +122,14 @@ def test_each_statement_maps_to_its_line_in_the_source():
     found = {text.split("\n")[new - 1].strip(): old for new, old in lines.items()}
     expected = {"safe_point()": 3, "first()": 7, "except OSError:": 9, "second()": 10}
     assert found.items() >= expected.items()
+
+
+def test_a_container_gets_the_methods_that_python_would_derive():
+    box = executed("""
+        class Box:
+            def __init__(self, *items): self.items = items
+            def __len__(self): return len(self.items)
+            def __iter__(self): return iter(self.items)
+    """)["Box"]
+    assert [box().__bool__(), box(0).__bool__()] == [False, True]
+    assert [box(1).__contains__(0), box(1).__contains__(1)] == [False, True]
