@@ -29,7 +29,7 @@ _CONSUMERS: Final = frozenset({
 # Python derives the first method from the second. Compiled code does not.
 _DERIVED: Final = {
     ("__bool__", "__len__"): "(self) -> bool: return len(self) > 0",
-    ("__contains__", "__iter__"): "(self, item: object) -> bool: return item in iter(self)",
+    ("__contains__", "__iter__"): "(self, x: _Any) -> bool: return any(one == x for one in self)",
 }
 
 
