@@ -43,6 +43,8 @@ BOUNDED = {
     "_Hashes.reports": "REPORTS_MAX",
 }
 _TABLES = (dict, list, set, frozenset, deque, tuple)
+# Names the attributes of a compiled class, without its properties.
+_COMPILED = "__mypyc_attrs__"
 _collect = gc.collect
 
 
@@ -114,7 +116,7 @@ def _attributes(one: object) -> Iterator[tuple[str, object]]:
     yield from list(getattr(one, "__dict__", {}).items())
     for kind in type(one).__mro__:
         for name, slot in vars(kind).items():
-            if type(slot) is MemberDescriptorType:
+            if type(slot) is MemberDescriptorType or name in vars(kind).get(_COMPILED, ()):
                 yield name, getattr(one, name, None)
 
 
