@@ -47,12 +47,11 @@ def swallowed_exception(keyspace: Keyspace, command: Command) -> object:
 
 
 keyspaces: list[Keyspace] = []
-make_keyspace = Keyspace.__init__
 
 
-def make_known_keyspace(keyspace: Keyspace) -> None:
-    make_keyspace(keyspace)
-    keyspaces.append(keyspace)
+def append_and_remember(keyspace: Keyspace, command: Command) -> object:
+    keyspaces[:] = [keyspace]
+    return strings.append(keyspace, command)
 
 
 def flip(*_: object) -> None:
@@ -68,13 +67,13 @@ HANDLERS: dict[str, Callable[[Keyspace, Command], object]] = {
     "set-order": set_order,
     "local-clock": local_clock,
     "swallowed-exception": swallowed_exception,
+    "flip": append_and_remember,
 }
 
 if __name__ == "__main__":
     defect = os.environ.pop("DEFECT")
     if defect == "flip":
-        Keyspace.__init__ = make_known_keyspace  # type: ignore[method-assign]
         signal.signal(signal.SIGUSR1, flip)
-    elif defect != "none":
+    if defect != "none":
         store._HANDLERS[int(Opcode.APPEND)] = HANDLERS[defect]
     main()
