@@ -77,7 +77,7 @@ def ticking(
                 APPLYING.cpu_ms += round(TICK_S * 1000)
             # The meter has safe points, but may be interrupting protected code.
             safe_point.DEFERRED.discard(announce_late)
-            is_safe = may_interrupt(frame) or (IS_COMPILED and may_stop)
+            is_safe = may_interrupt(frame) or (IS_COMPILED and _is_in_store(frame))
             if is_safe:
                 announce()
             meter.tick()
@@ -116,3 +116,12 @@ def may_interrupt(frame: FrameType | None) -> bool:
             return True
         frame, interruptible = frame.f_back, _INTERRUPTIBLE_CALLERS
     return False
+
+
+def _is_in_store(frame: FrameType | None) -> bool:
+    """Whether a signal interrupted a command, even a compiled one, and not this timer within it."""
+    if not (GUARD.is_active or APPLYING.entry[0]):
+        return False
+    while frame is not None and frame.f_globals is not globals():
+        frame = frame.f_back
+    return frame is None
