@@ -75,6 +75,7 @@ def test_a_long_script_keeps_the_term(tmp_path: Path) -> None:
         assert terms(cluster) == before
 
 
+@pytest.mark.pure
 def test_a_leader_that_is_stuck_is_replaced_after_the_bound(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = start(cluster, BUSY_BOUND_MS="3000")

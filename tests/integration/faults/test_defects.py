@@ -94,7 +94,7 @@ def test_a_read_that_fails_gets_an_error(cluster):
     [
         ("GET", "defect:slot:"),
         ("EXISTS", "defect:slot:"),
-        ("KEYS", "defect:slot:"),
+        pytest.param(("KEYS", "defect:slot:"), marks=pytest.mark.pure),
         ("SET", "defect:slot:", "v"),
         ("STRLEN", "defect:unencodable:"),
     ],
@@ -117,6 +117,7 @@ def test_a_failure_in_answering_closes_only_that_connection(cluster, request_):
         ("blocked", ("BLPOP", "jobs", 0)),
     ],
 )
+@pytest.mark.pure
 def test_a_failure_in_telling_listeners_closes_only_theirs(cluster, defect, waits):
     leader = cluster.wait_for_leader()
     script = "redis.call('publish','news',ARGV[1]) return redis.call('set','trigger',ARGV[1])"
@@ -131,6 +132,7 @@ def test_a_failure_in_telling_listeners_closes_only_theirs(cluster, defect, wait
         assert other.call("SET", "other", "v") == b"OK"
 
 
+@pytest.mark.pure
 def test_a_failure_in_following_forwards_stops_no_follower(cluster):
     follower = cluster.followers()[0]
     with Wire(follower.client) as wire:
@@ -177,11 +179,12 @@ def skip(cluster, node, arguments):
     return run_raftkv("wal", "skip", directory, *arguments, directory=cluster.directory)
 
 
+PATCHED = ["decode", "expire_keys", "expire_sessions", "set_run", "roll_back", "enforce", "hash"]
+
+
 @pytest.mark.parametrize(
-    "defect",
-    ["decode", "expire_keys", "expire_sessions", "set_run", "roll_back", "enforce", "hash",
-     "memory"],
-)  # fmt: skip
+    "defect", ["memory", *(pytest.param(name, marks=pytest.mark.pure) for name in PATCHED)]
+)
 def test_skipping_brings_back_a_cluster_that_an_entry_has_stopped(tmp_path, defect):
     with Cluster(tmp_path) as cluster:
         start_defective(cluster)
@@ -195,6 +198,7 @@ def test_skipping_brings_back_a_cluster_that_an_entry_has_stopped(tmp_path, defe
         cluster.check_hashes()
 
 
+@pytest.mark.pure
 def test_the_whole_procedure_of_skipping(tmp_path):
     with Cluster(tmp_path) as cluster:
         start_defective(cluster)

@@ -7,6 +7,7 @@ from raftkv.__main__ import main
 from raftkv.kv import store
 from raftkv.kv.apply import exactly_once, registry, transactions
 from raftkv.kv.catalog.opcodes import Opcode
+from raftkv.kv.guard import GUARD
 from raftkv.kv.state.history import History
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.sessions import Sessions
@@ -47,8 +48,6 @@ def plant_in_apply():
     def noting(self, index, payload, commands=None):
         global payload_being_applied
         payload_being_applied = bytes(payload)
-        if in_entry("memory")():
-            raise MemoryError
         return apply(self, index, payload, commands)
 
     store.KvStore.apply = noting
@@ -67,6 +66,8 @@ def with_defects(handler):
         result = handler(keyspace, command)
         if has("handler", command) or has("roll_back", command):
             raise ZeroDivisionError
+        if has("memory", command) and not GUARD.is_active:
+            raise MemoryError
         if has("unhashable", command):
             return [1 << 70]
         # MessagePack can encode this value, but RESP cannot.
