@@ -121,6 +121,8 @@ def test_an_edit_hides_nothing_that_somebody_else_has_written(
     assert leader.call("TTL", "greeting") > 0
 
     page.get_by_text("History", exact=True).click()
+    # The page may show the new value before it knows its revision, and would refuse to restore.
+    page.get_by_role("listitem").filter(has_text="theirs").wait_for()
     page.get_by_role("listitem").filter(has_text="first").get_by_role("button").click()
     page.get_by_role("dialog").get_by_role("button", name="Restore").click()
     value.get_by_text("first").wait_for()
