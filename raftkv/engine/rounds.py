@@ -4,7 +4,7 @@ A round is one broadcast. The replies prove who was leader when the round began,
 each node followed when the round arrived. Every read level rests on this.
 
 A round for reads goes only to the quorum that replied first to the last heartbeat. That choice
-affects only how long reads wait: `confirmed` counts the replies, whoever was asked.
+affects only how long reads wait: `confirmed` still requires replies from a quorum.
 """
 
 from __future__ import annotations

@@ -105,6 +105,7 @@ class ReadTurns:
         return True
 
     def _execute(self, store: KvStore, read: Read, progress: ReadProgress) -> list[object]:
+        # A separate method, so that the simulator can observe it in the compiled build.
         return store.execute_all(read.commands, progress)
 
     def close(self, failure: Failure) -> None:

@@ -64,6 +64,7 @@ def ticking(
 
     @uninterruptible
     def announce_late() -> None:
+        # As in `interrupted`, the command must not see an error.
         with contextlib.suppress(Exception):
             if threading.current_thread() is threading.main_thread():
                 safe_point.DEFERRED.discard(announce_late)

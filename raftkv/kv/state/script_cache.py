@@ -106,7 +106,7 @@ class ScriptCache(NamedTuple):
             if function.name.lower() in known.functions:
                 name = function.name.decode()
                 raise CommandError(f"ERR Function {name} already exists")
-        functions = dict.fromkeys(([one.name.lower() for one in library.functions]), library)
+        functions = dict.fromkeys([one.name.lower() for one in library.functions], library)
         return known._replace(
             size=known.size + len(library.text),
             libraries={**known.libraries, library.name: library},
