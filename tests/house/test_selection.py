@@ -103,3 +103,17 @@ def test_an_unmarked_slow_test_is_listed_and_passes(tmp_path):
     result = run_pytest(tmp_path, source, "-n", "1")
     assert result.returncode == 0
     assert re.findall(r"^[\d.]+ s (\S+)$", result.stdout, re.MULTILINE) == ["test_it.py::test_it"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("passes", "kept"), [(True, []), (False, ["own", "shared"])])
+def test_only_a_file_with_a_failure_keeps_its_directories(tmp_path, passes, kept):
+    source = (
+        "@pytest.fixture(scope='module')\n"
+        "def shared(tmp_path_factory): (tmp_path_factory.mktemp('d') / 'shared').touch()\n"
+        f"def test_it(shared, tmp_path): (tmp_path / 'own').touch(); assert {passes}"
+    )
+    base = tmp_path / "base"
+    run = run_pytest(tmp_path, source, "-p", "tests.support.disk_space", f"--basetemp={base}")
+    assert (run.returncode == 0) == passes, run.stdout
+    assert sorted(path.name for path in base.glob("*0/*")) == kept
