@@ -31,7 +31,7 @@ from tests.support.cluster.writers import Load
 from tests.support.releases import FIRST_FORMATS, RELEASES, check_out
 
 # Newest first.
-EARLIER = [release.commit for release in (*reversed(RELEASES.values()), FIRST_FORMATS)]
+EARLIER = [one.commit for one in (*reversed(RELEASES.values()), FIRST_FORMATS) if one.commit]
 WITHOUT_SCRIPTS = (RELEASES["0.1.0"].commit, FIRST_FORMATS.commit)
 WITHOUT_PROFILE = (RELEASES["0.2.0"].commit, *WITHOUT_SCRIPTS)
 # These read everything that this version writes, so a node can be rolled back at any time.

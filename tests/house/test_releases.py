@@ -18,6 +18,11 @@ def test_the_version_is_recorded_or_in_development():
     assert (version.base_version in RELEASES) != version.is_devrelease, ADVICE
 
 
+def test_every_earlier_release_names_its_commit():
+    unnamed = {version for version, release in RELEASES.items() if not release.commit}
+    assert unnamed <= {raftkv.__version__}, ADVICE
+
+
 def test_every_release_in_the_changelog_is_recorded():
     changelog = (ROOT / "docs" / "changelog.md").read_text(encoding="utf-8")
     assert re.findall(r"^## ([\d.]+)$", changelog, re.MULTILINE) == [*reversed(RELEASES)], ADVICE

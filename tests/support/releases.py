@@ -10,6 +10,7 @@ from tests.support.repo import ROOT
 
 
 class Release(NamedTuple):
+    # Empty in the release itself, which cannot know its own id.
     commit: str
     cluster_version: int
 
@@ -19,6 +20,7 @@ RELEASES = {
     "0.1.0": Release("789b236", 2),
     "0.2.0": Release("0f19fb9", 3),
     "0.3.0": Release("9d04597", 4),
+    "0.4.0": Release("", 5),
 }
 # The last commit with cluster version 1. It has no release number, but its data must still open.
 FIRST_FORMATS = Release("18492b0", 1)

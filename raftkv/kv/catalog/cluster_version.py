@@ -28,10 +28,10 @@ VERSION_2: Final = 2
 VERSION_3: Final = 3
 # Release 0.3.0, with snapshot format 4. docs/reference/store-formats.md lists the changes.
 VERSION_4: Final = 4
-# Adds BACKUP_DONE, caches, sessions of gateways, baselines of settings, and snapshot format 5.
+# Release 0.4.0, with snapshot format 5.
 VERSION_5: Final = 5
 
-LAST_RELEASED: Final = VERSION_4
+LAST_RELEASED: Final = VERSION_5
 NEWEST: Final = VERSION_5
 
 # Each feature, with the first version that has it. Other modules compare with these names only.
@@ -121,10 +121,14 @@ ACL_LIST ACL_USERS ACL_DRYRUN PART WHOLE MARK
 _OPCODES_V4: Final = """
 CONFIGURE EXEC_TIME EXEC_KEYS EXEC_SCAN HSCAN_NOVALUES ZRANK_WITHSCORE XREAD_LAST LEASED
 """
+_OPCODES_V5: Final = """
+BACKUP_DONE WATCH_TOKENS SESSION_FENCE CACHE_ADD CACHE_REMOVE CACHE_SEED CACHE_FULL EVICT
+"""
 _RELEASED: Final = {
     **dict.fromkeys(_OPCODES_V2.split(), VERSION_2),
     **dict.fromkeys(_OPCODES_V3.split(), VERSION_3),
     **dict.fromkeys(_OPCODES_V4.split(), VERSION_4),
+    **dict.fromkeys(_OPCODES_V5.split(), VERSION_5),
 }
 
 # The version that introduced each opcode. Version 1 opcodes are omitted.

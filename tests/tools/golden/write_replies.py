@@ -174,6 +174,13 @@ KV SET leased v LEASE 77
 KV LEASED leased
 KV LEASED geo
 """
+ADDED_IN_0_4_0 = """
+KV TOKENS geo missing
+RAFT CACHE ADD 0 page: 1mb
+RAFT CACHE ADD 0 page:lock KEEP
+RAFT CACHE REMOVE 0 page:
+RAFT CACHE REMOVE 0 missing
+"""
 LIBRARY = (
     b"#!lua name=counters\n"
     b"redis.register_function('bump', function(keys) return redis.call('INCR', keys[1]) end)"
@@ -206,7 +213,7 @@ def requests(store):
         yield line.encode().split()
     yield [b"FLUSHALL"]
     yield from later_requests()
-    for line in ADDED_IN_0_3_0.strip().splitlines():
+    for line in filter(None, (ADDED_IN_0_3_0 + ADDED_IN_0_4_0).splitlines()):
         yield line.encode().split()
 
 

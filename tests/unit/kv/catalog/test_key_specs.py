@@ -171,7 +171,7 @@ def test_a_dryrun_in_the_log_knows_new_commands_only_from_version_4(line, before
         assert getattr(result, "message", result) == expected
 
 
-@pytest.mark.parametrize(("level", "release"), [(3, "0.2.0"), (4, "0.3.0")])
+@pytest.mark.parametrize(("level", "release"), [(3, "0.2.0"), (4, "0.3.0"), (5, "0.4.0")])
 def test_a_dryrun_knows_exactly_the_commands_of_its_release(level, release):
     released = json.loads((GOLDEN / "surface" / f"{release}.json").read_text("utf-8"))["commands"]
     names = [row.name.lower() for row in ROWS if not row.is_container]
