@@ -1,7 +1,7 @@
 """Where compiled code lets signal handlers and other threads run.
 
 Only the interpreter runs those. So the build adds a call to each loop that may take long, and
-`compiler/runtime.h` lets one such call through every few milliseconds. The pure build makes none.
+`compiler/runtime.h` lets one such call through every few milliseconds.
 """
 
 from __future__ import annotations

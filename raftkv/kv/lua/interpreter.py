@@ -23,6 +23,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR
+from raftkv.safe_point import safe_point
 
 # Limit: memory of a script, including cached scripts and uncollected garbage.
 MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -90,6 +91,8 @@ class Interpreter:
     def collect(self) -> int:
         """Collect garbage, and return the memory that remains in use."""
         self._lua.gccollect()
+        # Closing a full Lua may follow, which is another long call.
+        safe_point()
         return self.used_bytes()
 
     def check_memory(self) -> None:

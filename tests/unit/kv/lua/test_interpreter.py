@@ -4,15 +4,18 @@ The cases that can end the process are in tests/integration/faults/test_script_m
 """
 
 import gc
+import time
 import tracemalloc
 from itertools import count
 
 import pytest
 from lupa.lua51 import LuaRuntime
 
+from raftkv import safe_point
 from raftkv.config.schema import Limits
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.lua.effects import ScriptClock, Scripting
+from raftkv.kv.lua.interpreter import Interpreter
 from raftkv.kv.store import KvStore
 from tests.support.kv.driver import apply_scripts, scripting
 
@@ -122,3 +125,19 @@ def test_resuming_a_coroutine_makes_no_garbage():
         "collectgarbage() local kb = gcinfo() for i = 1, 1000 do resume(i) end return gcinfo() - kb"
     )
     assert execute(KvStore(), scripting(), "EVAL", script, 0) < 10
+
+
+def test_a_garbage_collection_ends_with_a_safe_point():
+    lua, events = Interpreter(lambda: None), []
+
+    def finalize(_proxy):
+        time.sleep(0.02)  # Compiled code skips a safe point until its clock has advanced.
+        events.append("collected")
+
+    lua.load(b"collectgarbage('stop') getmetatable(newproxy(true)).__gc = ...", b"=test")(finalize)
+    safe_point.DEFERRED.add(note := lambda: events.append("safe point"))
+    try:
+        lua.collect()
+    finally:
+        safe_point.DEFERRED.remove(note)
+    assert events[-2:] == ["collected", "safe point"]
