@@ -14,7 +14,7 @@ from raftkv.kv.state.buckets import bucket_of
 from raftkv.kv.state.history import CHUNK_CHANGES
 from raftkv.kv.store import KvStore
 from tests.support.kv.commands import command
-from tests.support.kv.driver import apply, apply_scripts, check_invariants, scripting
+from tests.support.kv.driver import apply, apply_scripts, check_invariants, load_snapshot, scripting
 
 SET = int(Opcode.SET)
 HSET = int(Opcode.HSET)
@@ -355,3 +355,17 @@ def test_replaced_unions_do_not_pile_up_during_a_snapshot():
         blocks.append(sys.getallocatedblocks())
     snapshot.close()
     assert max(blocks[50:]) - max(blocks[:50]) < 100_000
+
+
+@pytest.mark.usefixtures("small_slices")
+def test_a_snapshot_survives_a_flush_whatever_the_reference_counts(monkeypatch):
+    monkeypatch.setattr(lazyfree, "getrefcount", lambda _: 1)
+    store = KvStore()
+    apply(store, [(SET, b"key%d" % number, b"v") for number in range(5000)])
+    apply(store, [(HSET, b"hash", *fields(1000))])
+    forget_history(store)
+    expected = list(store.start_snapshot().slices())
+    snapshot = store.start_snapshot()
+    apply(store, [(int(Opcode.FLUSH),)])
+    free_all(store)
+    assert list(load_snapshot(*snapshot.slices()).start_snapshot().slices()) == expected
