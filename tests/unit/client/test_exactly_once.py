@@ -411,6 +411,7 @@ class TestThreads:
             keeper = [one for one in threading.enumerate() if one.name == "raftkv-session"]
         wait_until(lambda: not any(one.is_alive() for one in keeper))
 
+    @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
     def test_a_process_that_is_forked_off_has_a_session_of_its_own(
         self, cluster: FakeCluster
     ) -> None:
