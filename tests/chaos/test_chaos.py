@@ -100,7 +100,7 @@ def test_cache_flood(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("rules", "harm"), [("none", "OutOfMemory"), ("no-keep", "in-cache:0")])
+@pytest.mark.parametrize(("rules", "harm"), [("none", "used memory >"), ("no-keep", "in-cache:0")])
 def test_cache_flood_does_harm_without_the_rules(
     rules: str, harm: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
