@@ -52,7 +52,10 @@ class Probe:
 
     def close(self) -> None:
         if self._streams is not None:
-            self._streams[1].transport.abort()
+            reader, writer = self._streams
+            writer.transport.abort()
+            if error := reader.exception():
+                error.__traceback__ = None  # It refers to the reader: a cycle.
             self._streams = None
 
     async def ask(self) -> ProbeAnswer:
