@@ -20,7 +20,7 @@ RELEASES = {
     "0.1.0": Release("789b236", 2),
     "0.2.0": Release("0f19fb9", 3),
     "0.3.0": Release("9d04597", 4),
-    "0.4.0": Release("", 5),
+    "0.4.0": Release("4f08238f", 5),
 }
 # The last commit with cluster version 1. It has no release number, but its data must still open.
 FIRST_FORMATS = Release("18492b0", 1)

@@ -30,9 +30,11 @@ VERSION_3: Final = 3
 VERSION_4: Final = 4
 # Release 0.4.0, with snapshot format 5.
 VERSION_5: Final = 5
+# Release 0.5.0, in development.
+VERSION_6: Final = 6
 
 LAST_RELEASED: Final = VERSION_5
-NEWEST: Final = VERSION_5
+NEWEST: Final = VERSION_6
 
 # Each feature, with the first version that has it. Other modules compare with these names only.
 HISTORY: Final = VERSION_2
