@@ -37,6 +37,7 @@ from raftkv.types import (
     Configuration,
     HardState,
     Index,
+    LeaderTime,
     Member,
     NodeId,
     PeerStatus,
@@ -275,6 +276,11 @@ class RaftCore:
         return self.serves and self._engine.raft.commit_index >= self._engine.raft.noop_index
 
     @property
+    def takes_entries(self) -> bool:
+        """Whether this leader and a quorum have disk space for an entry."""
+        return self._engine.detector.quorum_takes_entries()
+
+    @property
     def quorum_log_time_ms(self) -> int:
         """The median log time estimate of the voters that elected this leader; 0 if unknown."""
         return self._engine.clocks.quorum_log_time_ms()
@@ -452,6 +458,7 @@ class RaftCore:
         asks: bool = False,
         wall_ms: int = 0,
         log_time_ms: int = 0,
+        leader_time: LeaderTime | None = None,
         stalled_ms: int = 0,
     ) -> Ready:
         """Advance Raft by one step: process the pending input and the timers.
@@ -468,6 +475,7 @@ class RaftCore:
             wall_ms: This node's wall clock, reported to the leader.
             log_time_ms: This node's estimate of the current log time, or 0 if it has none. Sent to
                 candidates with a vote.
+            leader_time: The leader's clocks, which it sends to followers with a read index.
             stalled_ms: Time since the last step that this node announced to its peers as busy.
 
         Returns:
@@ -483,6 +491,7 @@ class RaftCore:
         local.now_ms = now_ms
         local.wall_ms = wall_ms
         local.log_time_ms = log_time_ms
+        local.leader_time = leader_time
         if stalled_ms:
             engine.detector.excuse_stall(stalled_ms)
         led_term = None

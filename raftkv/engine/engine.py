@@ -62,7 +62,7 @@ class Engine:
             local, raft, members, rounds, detector, proposals, clocks
         )
         self.transfer = transfer = LeaderTransfer(local, raft, members, detector, election)
-        self.reads = ReadIndex(local, raft, members, rounds, transfer)
+        self.reads = ReadIndex(local, raft, members, rounds, transfer, detector)
         self.staleness = staleness = Staleness(local, raft, members, rounds)
         self.follower = Follower(local, raft, members, election, staleness)
         self.replication = Replication(local, raft, members, rounds, staleness)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from raftkv.engine import messages
 from raftkv.engine.log import RaftLog
 from raftkv.engine.ready import OutgoingMessage, Ready
-from raftkv.types import NodeId, WriteSequence
+from raftkv.types import LeaderTime, NodeId, WriteSequence
 
 
 class SafetyViolationError(AssertionError):
@@ -48,6 +48,7 @@ class LocalNode:
 
     Attributes:
         log_time_ms: This node's estimate of the current log time, or 0.
+        leader_time: The clocks that it stamps entries with, while it leads.
         ready: Collects effects until the end of the next step, which returns it.
         disk_full: A leader must propose nothing that needs this disk.
         refuses_commands: It is also too full for the entries that are already on their way.
@@ -71,6 +72,7 @@ class LocalNode:
         self.started_ms = self.now_ms = now_ms
         self.wall_ms = 0
         self.log_time_ms = 0
+        self.leader_time: LeaderTime | None = None
         self.ready = Ready(log.last_sequence)
         self.disk_full = self.refuses_commands = False
 

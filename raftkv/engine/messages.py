@@ -128,11 +128,17 @@ class ReadIndexReply(msgspec.Struct, tag=9, array_like=True, frozen=True, gc=Fal
 
     Attributes:
         index: The read index; 0 if the sender is not the leader of `term`.
+        log_time_ms: The leader's clock for key expiry; 0 from releases before 0.5.0.
+        lease_time_ms: Its clock for leases.
+        full: It cannot log an entry for lack of disk space.
     """
 
     term: int
     ticket: int
     index: int
+    log_time_ms: int = 0
+    lease_time_ms: int = 0
+    full: bool = False
 
 
 class Freshness(msgspec.Struct, tag=10, array_like=True, frozen=True, gc=False):
@@ -193,7 +199,7 @@ _SUPERSEDED_FIELDS: dict[type, dict[str, int]] = {
     RoundReply: {"round": 0},
     VoteReply: {"wall_ms": 0, "log_time_ms": 0},
     ReadIndexRequest: {"ticket": 0},
-    ReadIndexReply: {"ticket": 0},
+    ReadIndexReply: {"ticket": 0, "log_time_ms": 0, "lease_time_ms": 0},
 }
 
 # Above this size the encoder allocates new memory.

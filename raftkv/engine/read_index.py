@@ -6,7 +6,7 @@ arrived*; and the store has applied everything that was committed then. All read
 one round.
 
 * *Follower read index*: the leader confirms a round that began after the follower's request, and
-  replies with its commit index at the time of the request.
+  replies with its commit index at the time of the request, and with its clocks for expiry.
 * *Lease*: a node that replied to a round refuses to vote for another node for a while, counted from
   the start of the round. Until the first node of a quorum may vote again, reads need no round.
 
@@ -19,6 +19,7 @@ from collections import deque
 from typing import Final
 
 from raftkv.engine.election import REFUSAL_MS
+from raftkv.engine.failure_detector import FailureDetector
 from raftkv.engine.leader_transfer import LeaderTransfer
 from raftkv.engine.library import Raft
 from raftkv.engine.local_node import LocalNode
@@ -26,7 +27,7 @@ from raftkv.engine.membership import Membership, PeerState
 from raftkv.engine.messages import ReadIndexReply, ReadIndexRequest
 from raftkv.engine.ready import ReadsReady
 from raftkv.engine.rounds import ROUNDS_KEPT, Rounds
-from raftkv.types import Index, NodeId
+from raftkv.types import Index, LeaderTime, NodeId
 
 # The clock rates of two nodes may differ by up to 10 %.
 _LEASE_TENTHS: Final = 9
@@ -51,12 +52,14 @@ class ReadIndex:
         members: Membership,
         rounds: Rounds,
         transfer: LeaderTransfer,
+        detector: FailureDetector,
     ) -> None:
         self._local = local
         self._raft = raft
         self._members = members
         self._rounds = rounds
         self._transfer = transfer
+        self._detector = detector
         self.pending: deque[ReadsReady] = deque()
         self.index_requests: list[tuple[NodeId, int]] = []
         self._index_rounds: deque[tuple[int, Index, list[tuple[NodeId, int]]]] = deque()
@@ -111,9 +114,18 @@ class ReadIndex:
         """Reply to every read index request whose broadcast round a quorum has confirmed."""
         while self._index_rounds and self._index_rounds[0][0] <= confirmed_round:
             _, index, requests = self._index_rounds.popleft()
+            time = self._local.leader_time or LeaderTime(0, 0)
+            is_full = not self._detector.quorum_takes_entries()
             for node_id, ticket in requests:
                 if node_id in self._members.peers:
-                    reply = ReadIndexReply(term=self._raft.term, ticket=ticket, index=index)
+                    reply = ReadIndexReply(
+                        self._raft.term,
+                        ticket,
+                        index,
+                        time.log_time_ms,
+                        time.lease_time_ms,
+                        is_full,
+                    )
                     self._local.send(node_id, reply)
 
     # -------------------------------------------------------------------- lease
@@ -167,4 +179,7 @@ class ReadIndex:
         if message.index == 0:
             self._local.ready.asks_failed = True
         elif self._first_ticket < message.ticket <= self._asked:
-            self._local.ready.index_answers.append(ReadsReady(message.ticket, Index(message.index)))
+            time = LeaderTime(message.log_time_ms, message.lease_time_ms)
+            self._local.ready.index_answers.append(
+                ReadsReady(message.ticket, Index(message.index), time, message.full)
+            )

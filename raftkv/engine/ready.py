@@ -29,6 +29,7 @@ from raftkv.types import (
     EntryId,
     HardState,
     Index,
+    LeaderTime,
     Member,
     MembershipChange,
     NodeId,
@@ -334,10 +335,17 @@ class OutgoingMessage(Struct, frozen=True):
 
 
 class ReadsReady(Struct, frozen=True):
-    """Engine output: the reads up to `ticket` may be served once `index` is applied."""
+    """Engine output: the reads up to `ticket` may be served once `index` is applied.
+
+    Attributes:
+        time: For a follower's reads, the leader's clocks at a moment after they arrived.
+        disk_full: The leader could not log an entry then.
+    """
 
     ticket: int
     index: Index
+    time: LeaderTime | None = None
+    disk_full: bool = False
 
 
 class WantedEntries(NamedTuple):

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from raftkv import Client
-from raftkv.errors import CommandError
+from raftkv.errors import CommandError, NotAppliedError
 from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.kv.catalog.databases import DATABASES, client_name, database_of, prefix_in
 from raftkv.kv.snapshot.key_reader import KeyReader
@@ -23,12 +23,13 @@ from raftkv.migrate.databases import Clients
 from raftkv.migrate.jsonl import staging_key
 from raftkv.migrate.leased_keys import LeasedKeys
 from raftkv.migrate.redis_records import LeftOut
-from raftkv.migrate.whole_values import WholeKey, read_keys
+from raftkv.migrate.whole_values import WholeKey, at_leader, read_keys
 
 # An export cursor is database * _DATABASE + SCAN cursor.
 _DATABASE = 1 << 64
 # Prefix of the keys that an unfinished import has left.
 _STAGED = staging_key(b"")
+_READ_STALE = "disk full: some keys have expired, so they and others were read at the level stale"
 
 
 class Filter(NamedTuple):
@@ -201,10 +202,24 @@ class Scan(NamedTuple):
         self, database: int, names: list[bytes], leased: LeasedKeys, report: Report
     ) -> Iterator[WholeKey]:
         client, before = self.clients(database), len(leased.left_out)
-        names = [name for name in dict.fromkeys(names) if not name.startswith(_STAGED)]
-        for batch in read_keys(client, names, report.left_out, report.warn):
-            skipped = leased.find_leased(client, (one.key for one in batch))
-            yield from (one._replace(database=database) for one in batch if one.key not in skipped)
+        unread = {name: None for name in names if not name.startswith(_STAGED)}
+
+        def read_from(source: Client[bytes]) -> Iterator[WholeKey]:
+            for batch in read_keys(source, [*unread], report.left_out, report.warn):
+                skipped = leased.find_leased(source, (one.key for one in batch))
+                for one in batch:
+                    del unread[one.key]
+                    if one.key not in skipped:
+                        yield one._replace(database=database)
+
+        try:
+            yield from read_from(client)
+        except NotAppliedError as error:
+            if not str(error).startswith("disk full"):
+                raise
+            # Linearizable reads of expired keys are refused. Their deadlines are exported too.
+            report.warn(_READ_STALE)
+            yield from read_from(at_leader(client).reading("stale"))
         report.leased += len(leased.left_out) - before
         if leased.unknown:
             report.warn(

@@ -97,7 +97,7 @@ def read_keys(
     for batch in batches:
         found = _read_whole(client, batch, warn, _DUMP_BYTES_SAFE)
         if rest := {key: kind for key, kind in batch.items() if key not in found}:
-            found |= _read_whole(_without_retries(client), rest, warn, _PAGE_BYTES)
+            found |= _read_whole(at_leader(client), rest, warn, _PAGE_BYTES)
         single += (key for key in batch if key not in found)
         yield [one for key in batch if (one := found.get(key))]
     for key in single:
@@ -133,7 +133,7 @@ def _read_one(client: Client[bytes], key: bytes, warn: _Warn) -> _Found:
             return {key: None}
         _, kind, size, weight = sizes[0]
         count = min(PART_ELEMENTS, 1 + _PAGE_BYTES * size // max(weight, 1))
-        node = _without_retries(client)
+        node = at_leader(client)
         ways: list[Callable[[], _Found]] = [
             partial(_read_in_pages, node, key, kind, count, warn),
             partial(_read_whole, node, {key: kind}, warn),
@@ -145,8 +145,8 @@ def _read_one(client: Client[bytes], key: bytes, warn: _Warn) -> _Found:
     return {}
 
 
-def _without_retries(client: Client[bytes]) -> Client[bytes]:
-    # The client would repeat a request that cost it the connection until its deadline.
+def at_leader(client: Client[bytes]) -> Client[bytes]:
+    """Return a view that asks only the leader, and repeats no request that cost its connection."""
     return client.node(client.leader) if client.leader else client
 
 

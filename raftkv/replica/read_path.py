@@ -2,7 +2,8 @@
 
 ADR 23 explains what each read level proves. Here the proof is checked first,
 against a fresh clock reading, and the read is executed afterwards. However long it takes, its
-result is at least as new as the store was at the time of the check.
+result is at least as new as the store was at the time of the check. All levels but `stale` also
+check for keys that have expired since the last entry; see `replica.reads.expiry`.
 """
 
 from __future__ import annotations
@@ -12,15 +13,18 @@ from typing import Final
 
 from raftkv.engine.ready import Proposal, Ready
 from raftkv.kv.catalog.opcodes import Command, ErrorReply
+from raftkv.kv.store import ReadProgress
+from raftkv.replica.clock.batch_clock import BatchClock
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.group_commit import GroupCommit
 from raftkv.replica.ports import Stopwatch
 from raftkv.replica.read_turns import ReadTurns
+from raftkv.replica.reads.expiry import CANNOT_EXPIRE, LISTING_OPCODES, ExpiryCheck
 from raftkv.replica.reads.follower_reads import BEHIND, FollowerReads
-from raftkv.replica.reads.linearizable import Read, Reads
+from raftkv.replica.reads.linearizable import Read, Reads, Round
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN, Completion, Failure
-from raftkv.types import Index, Term
+from raftkv.types import Index, LeaderTime, Term
 
 _BEHIND_REPLY: Final = ErrorReply(f"NOTAPPLIED {BEHIND.reason}")
 _UNKNOWN_REPLY: Final = ErrorReply("NOTAPPLIED stale unknown")
@@ -39,6 +43,7 @@ class ReadPath:
     def __init__(
         self,
         context: ReplicaContext,
+        clock: BatchClock,
         incremental: IncrementalWork,
         group_commit_clients_min: int,
         stopwatch: Stopwatch | None,
@@ -46,6 +51,8 @@ class ReadPath:
         timeout_ms = context.config.timing.request_timeout_ms
         self._context = context
         self._core = context.core
+        self._clock = clock
+        self._timeout_ms = timeout_ms
         self.rounds = Reads(timeout_ms, stopwatch)
         self.group_commit = GroupCommit(group_commit_clients_min)
         self.follower = FollowerReads(timeout_ms)
@@ -62,7 +69,7 @@ class ReadPath:
         if linearizable:
             self._add_read(read)
         else:
-            self._turns.serve(self._context.store, read)
+            self._turns.serve(self._context.store, read, None)
 
     def _add_read(self, read: Read) -> None:
         if not self._core.is_leader:
@@ -79,10 +86,25 @@ class ReadPath:
         context, core = self._context, self._core
         # Another node may already have served entries that are committed but not applied here.
         is_current = context.stopped is None and context.store.applied_index >= core.commit_index
-        if is_current and core.lease_holds(context.clock.now_ms()):
-            self._turns.serve(context.store, Read(commands, completion, sliced=False))
+        now_ms = context.clock.now_ms()
+        if is_current and core.lease_holds(now_ms):
+            self._serve_as_leader(Read(commands, completion, sliced=False), now_ms)
         else:
             self.read(commands, completion)
+
+    def read_covered(
+        self, commands: Sequence[Command], completion: Completion, *, sliced: bool = False
+    ) -> None:
+        """Serve linearizable reads at once, because a round since their arrival was confirmed."""
+        if self._core.is_leader:
+            self._serve_as_leader(Read(commands, completion, sliced), self._context.clock.now_ms())
+        else:
+            completion.fail(NOT_LEADER)
+
+    def _serve_as_leader(self, read: Read, now_ms: int) -> None:
+        store = self._context.store
+        check = ExpiryCheck(self._clock.read(now_ms, store), now_ms + self._timeout_ms)
+        self._turns.serve(store, read, check)
 
     @property
     def can_read_by_index(self) -> bool:
@@ -106,9 +128,12 @@ class ReadPath:
         """Evaluate one read on this node's store immediately."""
         return self._context.store.execute(command)
 
-    def read_in_turn(self, commands: Sequence[Command], completion: Completion) -> None:
-        """Evaluate reads on this node's store, after the clients that already wait."""
-        self._turns.serve(self._context.store, Read(commands, completion, sliced=False))
+    def read_in_turn(
+        self, command: Command, completion: Completion, bound_ms: int | None, *, sliced: bool
+    ) -> None:
+        """Like `read_local` after `local_refusal`, but after the clients that already wait."""
+        check = None if bound_ms is None else self._bounded_check(bound_ms)
+        self._turns.serve(self._context.store, Read([command], completion, sliced), check)
 
     def read_local(self, command: Command, bound_ms: int | None, floor_index: Index) -> object:
         """Evaluate one read on this node's store immediately, if the store is fresh enough.
@@ -116,14 +141,29 @@ class ReadPath:
         Args:
             command: A read command.
             bound_ms: Maximum staleness: the store must contain every write acknowledged at least
-                this long ago. None for no bound.
+                this long ago, and a key that expired before then is not returned. None for no
+                bound.
             floor_index: Index that must be applied.
 
         Returns:
             The result, or an `ErrorReply` that begins with NOTAPPLIED.
         """
         refusal = self.local_refusal(bound_ms, floor_index)
-        return self._context.store.execute(command) if refusal is None else refusal
+        if refusal is not None:
+            return refusal
+        if bound_ms is None or command[0] in LISTING_OPCODES:
+            return self._context.store.execute(command)
+        check = self._bounded_check(bound_ms)
+        results = self._context.store.execute_all((command,), ReadProgress([], check.time))
+        return results[0] if results else check.refusal
+
+    def _bounded_check(self, bound_ms: int) -> ExpiryCheck:
+        """Return a check for what expired longer ago than the bound, by this node's estimate."""
+        store = self._context.store
+        age_ms = self._context.time_keeper.present_ms() - store.log_time_ms
+        excess_ms = age_ms - bound_ms
+        time = LeaderTime(store.log_time_ms + excess_ms, store.lease_time_ms + excess_ms)
+        return ExpiryCheck(time, 0, ErrorReply(f"NOTAPPLIED stale {age_ms}"))
 
     def local_refusal(self, bound_ms: int | None, floor_index: Index) -> ErrorReply | None:
         """Return an error if this node's store is too stale for a read; see `read_local`."""
@@ -216,6 +256,9 @@ class ReadPath:
         rounds, store = self.rounds, self._context.store
         had_waiting = bool(self._turns.waiting)
         has_ended = had_waiting or ready.reads_failed
+        if self._turns.overdue and (ready.reads_failed or ready.leader_changed):
+            has_ended = True
+            self._turns.fail_overdue(NOT_LEADER)
         if ready.reads_failed:
             rounds.fail_all()
         if ready.reads is not None:
@@ -226,16 +269,43 @@ class ReadPath:
         if self.follower.active:
             has_ended = True
             self.follower.turn(ready, Index(store.applied_index), now_ms, self._execute)
+        if self._turns.overdue:
+            self._review_overdue()
+            has_ended, had_waiting = True, bool(self._turns.waiting)
         if had_waiting:
             self._turns.take_turn(store)
         return has_ended
 
-    def _execute(self, reads: Sequence[Read]) -> None:
+    def _execute(self, round_: Round) -> None:
         """Evaluate reads that a quorum has confirmed."""
+        store, reads = self._context.store, round_.reads
+        time = round_.time or self._clock.read(self._context.clock.now_ms(), store)
+        check = ExpiryCheck(time, round_.deadline_ms, CANNOT_EXPIRE if round_.disk_full else None)
         if len(reads) == 1:
-            self._turns.serve(self._context.store, reads[0])
+            self._turns.serve(store, reads[0], check)
         else:
-            self._turns.serve_all(self._context.store, reads)
+            self._turns.serve_all(store, reads, check)
+
+    def _review_overdue(self) -> None:
+        """Request the entry that reads wait for, and resume those that can wait no longer."""
+        store, now_ms = self._context.store, self._context.clock.now_ms()
+        if self._core.is_leader:
+            now, is_full = self._clock.read(now_ms, store), not self._core.takes_entries
+            for check in self._turns.overdue_checks():
+                # Lease time is set back after a long command.
+                check.time = time = LeaderTime(
+                    min(check.time.log_time_ms, now.log_time_ms),
+                    min(check.time.lease_time_ms, now.lease_time_ms),
+                )
+                if is_full:
+                    check.refusal = CANNOT_EXPIRE
+                elif store.may_have_overdue(time) and self._clock.request_tick(time):
+                    self._context.wake()
+        self._turns.resume_overdue(store, now_ms)
+
+    def overdue_deadline_ms(self) -> int | None:
+        """Return the next time at which a read stops waiting for an entry."""
+        return self._turns.next_deadline_ms() if self._turns.overdue else None
 
     def end_group_commit(self, now_ms: int) -> None:
         """Wake the replica for reads that group commit delayed, once their wait has ended."""
@@ -247,6 +317,7 @@ class ReadPath:
         """Extend all deadlines by the time that this node was blocked."""
         self.rounds.postpone(stalled_ms)
         self.follower.postpone(stalled_ms)
+        self._turns.postpone(stalled_ms)
 
     def close(self) -> None:
         """Fail the waiting requests, because the node is stopping."""

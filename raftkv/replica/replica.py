@@ -129,9 +129,11 @@ class Replica:
         self.cluster = cluster = ClusterManager(
             context, log.admission, newest_cluster_version, on_configuration
         )
-        self.reads = ReadPath(context, incremental, group_commit_clients_min, stopwatches.read)
         self.writes = WritePath(
             context, cluster.version_upgrade, random, group_commit_clients_min, stopwatches.write
+        )
+        self.reads = ReadPath(
+            context, self.writes.clock, incremental, group_commit_clients_min, stopwatches.read
         )
         self.snapshots = snapshots = SnapshotManager(
             context,
@@ -266,6 +268,7 @@ class Replica:
             asks=reads.follower.active and reads.follower.has_new,
             wall_ms=context.clock.wall_ms(),
             log_time_ms=context.time_keeper.log_time_ms(now_ms),
+            leader_time=self.writes.clock.read(now_ms, self.store) if core.is_leader else None,
             stalled_ms=stalled_ms if stalled_ms > stalls.long_ms else 0,
         )
         if has_reads and ready.read_ticket:
@@ -375,6 +378,7 @@ class Replica:
             snapshots.checkpoints.next_ms(),
             snapshots.snapshotter.next_ms(),
             self.log.space.retry_ms,
+            self.reads.overdue_deadline_ms(),
         ]
         if batches.pending or batches.chunked:
             others.append(batches.next_deadline_ms())

@@ -163,8 +163,16 @@ class Reads(Protocol):
         """Evaluate one read on this node's store, at once."""
         ...
 
-    def read_in_turn(self, commands: Sequence[Command], completion: Completion) -> None:
-        """Evaluate reads on this node's store, after the clients that already wait."""
+    def read_covered(
+        self, commands: Sequence[Command], completion: Completion, *, sliced: bool = False
+    ) -> None:
+        """Evaluate reads on the leader, which has confirmed a round since they arrived."""
+        ...
+
+    def read_in_turn(
+        self, command: Command, completion: Completion, bound_ms: int | None, *, sliced: bool
+    ) -> None:
+        """Evaluate a stale or bounded read, after the clients that already wait."""
         ...
 
     def read_local(self, command: Command, bound_ms: int | None, floor_index: Index) -> object:

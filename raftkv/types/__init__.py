@@ -12,6 +12,7 @@ from raftkv.types.cluster import (
     EntryId,
     HardState,
     Index,
+    LeaderTime,
     Member,
     MemberRole,
     MembershipChange,
@@ -38,5 +39,5 @@ __all__ = [
     "MemberRole", "OBSERVER_AND_WITNESS", "ROLE_CODES", "HardState", "Member", "Configuration",
     "ChangeKind", "MembershipChange", "SnapshotMeta", "Pairs", "PairList", "Members", "Decimals",
     "Table", "NullArray", "PeerStatus", "CLOCK_ERROR_MS_MAX", "NEAR_LIMIT_SHARE", "size_text",
-    "duration_text", "SnapshotStats", "Status", "CacheStatus",
+    "duration_text", "SnapshotStats", "Status", "CacheStatus", "LeaderTime",
 ]  # fmt: skip

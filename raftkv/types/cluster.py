@@ -63,6 +63,14 @@ class HardState(NamedTuple):
     vote: NodeId | None
 
 
+@dataclass(frozen=True, slots=True)
+class LeaderTime:
+    """A reading of the leader's clocks, which are ahead of the last entry's timestamps."""
+
+    log_time_ms: int
+    lease_time_ms: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
     """One node in the cluster's configuration.

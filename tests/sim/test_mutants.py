@@ -32,6 +32,7 @@ QUICK = {
     "read without no-op": 0,
     "read rounds": 0,
     "fresh on arrival": 9,
+    "expiry by the log": 0,
     "session image": 0,
     "session copies": 0,
     "session frees": 0,

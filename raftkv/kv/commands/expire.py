@@ -157,7 +157,7 @@ def ttl(keyspace: Keyspace, command: Command) -> object:
     if deadline_ms < 0:
         return deadline_ms
     # Redis rounds to the nearest second.
-    return (deadline_ms - keyspace.log_time_ms + 500) // 1000
+    return (deadline_ms - keyspace.read_time_ms + 500) // 1000
 
 
 def pttl(keyspace: Keyspace, command: Command) -> object:
@@ -165,7 +165,7 @@ def pttl(keyspace: Keyspace, command: Command) -> object:
     deadline_ms = _deadline_of(keyspace.inspect(command[1]))
     if deadline_ms < 0:
         return deadline_ms
-    return deadline_ms - keyspace.log_time_ms
+    return deadline_ms - keyspace.read_time_ms
 
 
 def expiretime(keyspace: Keyspace, command: Command) -> object:

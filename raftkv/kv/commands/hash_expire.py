@@ -346,12 +346,12 @@ def _times(keyspace: Keyspace, command: Command, since_ms: int, unit_ms: int) ->
 
 def httl(keyspace: Keyspace, command: Command) -> object:
     """Execute HTTL. Operands: key, field, ..."""
-    return _times(keyspace, command, keyspace.log_time_ms, 1000)
+    return _times(keyspace, command, keyspace.read_time_ms, 1000)
 
 
 def hpttl(keyspace: Keyspace, command: Command) -> object:
     """Execute HPTTL. Operands: key, field, ..."""
-    return _times(keyspace, command, keyspace.log_time_ms, 1)
+    return _times(keyspace, command, keyspace.read_time_ms, 1)
 
 
 def hexpiretime(keyspace: Keyspace, command: Command) -> object:

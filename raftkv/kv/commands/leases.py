@@ -113,7 +113,7 @@ def describe_of_key(keyspace: Keyspace, command: Command) -> object:
     if keyspace.find(key) is None or not (lease_id := keyspace.lease_of(key)):
         return NullArray()
     lease = keyspace.leases.held[lease_id]
-    remaining_ms = lease.deadline_ms - keyspace.lease_time_ms
+    remaining_ms = lease.deadline_ms - keyspace.read_lease_time_ms
     return Pairs([b"ttl_ms", lease.ttl_ms, b"remaining_ms", remaining_ms])
 
 

@@ -25,7 +25,7 @@ from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, value_bytes
 from raftkv.kv.state.history import Chunk
 from raftkv.kv.state.keyspace import Keyspace
-from raftkv.types import Pairs
+from raftkv.types import LeaderTime, Pairs
 
 # Limit: keys per page, regardless of LIMIT.
 RANGE_KEYS_MAX: Final = 10_000
@@ -77,7 +77,7 @@ class _Past:
 
     def covers(self, key: bytes) -> bool:
         """Whether a key is in the range."""
-        return any(start <= key and (not end or key < end) for start, end in self.spans)
+        return _covers(self.spans, key)
 
     def has(self, key: bytes, entry: Entry) -> bool:
         """Whether the key had not expired, by deadline or lease, at the time of this read."""
@@ -174,6 +174,25 @@ def key_range(keyspace: Keyspace, command: Command) -> Generator[None, None, obj
     if flags & RangeReadFlag.COUNT:
         return (yield from _count(keyspace, past))
     return (yield from _page(keyspace, past, min(limit, RANGE_KEYS_MAX), flags))
+
+
+def meets_overdue(keyspace: Keyspace, command: Command, time: LeaderTime) -> bool:
+    """Whether a KV RANGE may return a key, or a field, that has expired by `time`."""
+    _, start, end, _, wanted, flags = command
+    if wanted is not None:
+        return False
+    spans, leases = _spans(start, end, flags), keyspace.leases
+    ended = leases.expired_ids(time.lease_time_ms, keyspace.lease_time_ms)
+    due = chain(
+        keyspace.due_keys(time.log_time_ms, with_fields=True),
+        chain.from_iterable(map(leases.keys_of, ended)),
+    )
+    keys = [*islice(due, EXPIRED_KEYS_MAX)]
+    return len(keys) == EXPIRED_KEYS_MAX or any(_covers(spans, key) for key in keys)
+
+
+def _covers(spans: list[_Span], key: bytes) -> bool:
+    return any(start <= key and (not end or key < end) for start, end in spans)
 
 
 def _page(keyspace: Keyspace, past: _Past, limit: int, flags: int) -> Generator[None, None, object]:

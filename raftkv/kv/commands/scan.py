@@ -118,7 +118,7 @@ def scan(keyspace: Keyspace, command: Command, *, is_logged: bool = False) -> ob
     database = listed_database(keyspace, pattern)
     start = cursor >> _HASH_BITS
     now_ms = keyspace.log_time_ms
-    lease_expired = keyspace.leases.has_expired(keyspace.lease_time_ms)
+    needs_peek = keyspace.needs_peek()
     found: list[bytes] = []
     room = min(count, SCAN_KEYS_MAX)
     hashed = searched = position = 0
@@ -140,7 +140,7 @@ def scan(keyspace: Keyspace, command: Command, *, is_logged: bool = False) -> ob
             key
             for key in keys[first:end]
             if not 0 < bucket[key][DEADLINE] <= now_ms
-            and (not lease_expired or keyspace.peek(key))
+            and (not needs_peek or keyspace.peek(key))
             and (matches is None or matches(key))
             and not (hidden and key.startswith(hidden))
             and (wanted_type is None or type_name(bucket[key][VALUE]).encode() == wanted_type)

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from raftkv.kv.acl.checker import AclRefusal
 from raftkv.kv.state.cache_reads import CacheReads
 from raftkv.kv.state.event_queue import EventQueue
+from raftkv.types import LeaderTime
 
 # Limit: ACL denials queued for the server.
 DENIED_MAX: Final = 100
@@ -39,6 +40,8 @@ class NodeLocal:
         was_flushed: Whether any key may have been removed since then, without being in `ready`.
         estimate_present_ms: Returns this node's estimate of the current log time, or 0.
         present_ms: That estimate, during a read outside the log; otherwise 0.
+        leader_time: Set during a read that must not return what has expired by this time.
+        met_overdue: That read has met something that has, but is still live by the log.
         denied: ACL denials from scripts, sessions and leases, as (user name, reason).
         events: Receives keyspace events; set only during a batch whose events are recorded.
         forward_markers: Markers of the forwarded requests in the last batch.
@@ -56,7 +59,9 @@ class NodeLocal:
         "flush_count",
         "forward_markers",
         "hits",
+        "leader_time",
         "lease_changes",
+        "met_overdue",
         "misses",
         "present_ms",
         "ready",
@@ -73,6 +78,8 @@ class NodeLocal:
         self.flush_count = 0
         self.estimate_present_ms: Callable[[], int] = lambda: 0
         self.present_ms = 0
+        self.leader_time: LeaderTime | None = None
+        self.met_overdue = False
         self.denied: list[tuple[bytes, AclRefusal]] = []
         self.events: EventQueue | None = None
         self.forward_markers: list[bytes] = []

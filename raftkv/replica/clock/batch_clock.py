@@ -2,7 +2,7 @@
 
 Keys expire by log time only, and leases and sessions by lease time. So time must advance in the log
 even without writes: when a deadline is due, and about once per second while any key has a TTL, so
-that TTL replies do not freeze. It advances more often while leases exist, because the time since a
+that stale TTLs do not freeze. It advances more often while leases exist, because the time since a
 leader's last stamp is lost with that leader, which lengthens every lease.
 """
 
@@ -14,9 +14,9 @@ from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.log_time import LogTime
 from raftkv.seams import Clock
-from raftkv.types import Term
+from raftkv.types import LeaderTime, Term
 
-# Limit: minimum time between two empty batches.
+# Limit: minimum time between two empty batches, unless a read waits for one.
 TICK_INTERVAL_MS: Final = 20
 # Maximum age of log time on an idle cluster while any key has a TTL.
 FRESH_MS: Final = 1000
@@ -41,7 +41,10 @@ class BatchClock:
         self.term: Term | None = None
         self._time: LogTime | None = None
         self._stamped_ms = 0
-        self._stamped_lease_ms = 0
+        self._stamped_log_ms = self._stamped_lease_ms = 0
+        self._is_awaited = False
+        self._reading: LeaderTime | None = None
+        self._reading_ms = 0
         self._wall_offset_ms: int | None = None
         self._steered_ms = clock.now_ms() - STEERING_INTERVAL_MS
         self._waiting_term: Term | None = None
@@ -69,8 +72,11 @@ class BatchClock:
         if core.term != self._waiting_term:
             self._waiting_term, self._waiting_ms = core.term, now_ms
         if core.all_wall_clocks_known or now_ms - self._waiting_ms >= WALL_CLOCKS_WAIT_MS:
-            return core.voters_wall_ms or self._clock.wall_ms()
+            return self._wall_ms()
         return 0
+
+    def _wall_ms(self) -> int:
+        return self._core.voters_wall_ms or self._clock.wall_ms()
 
     def steer(self, now_ms: int) -> None:
         """About once per second, adjust the log's clock towards the voters' median wall clock."""
@@ -97,20 +103,44 @@ class BatchClock:
             present_ms=present_ms,
             now_ms=self._clock.now_ms(),
         )
-        self._stamped_ms = 0
+        self._stamped_ms = self._stamped_log_ms = 0
         self._stamped_lease_ms = store.lease_time_ms
+        self._reading = None
+
+    def read(self, now_ms: int, store: KvStore) -> LeaderTime:
+        """Return the timestamps that a batch would get now. This node must be the leader."""
+        if not self.begin(now_ms, store):
+            return LeaderTime(self._wall_ms(), store.lease_time_ms)
+        reading = self._reading
+        if reading is None or now_ms != self._reading_ms:
+            time = self._advance(store)
+            reading = self._reading = LeaderTime(time.log_time_ms, time.lease_time_ms)
+            self._reading_ms = now_ms
+        return reading
+
+    def request_tick(self, time: LeaderTime) -> bool:
+        """Make an empty batch due, unless a batch has reached `time`; return whether it is new."""
+        if self._is_awaited or (
+            time.log_time_ms <= self._stamped_log_ms
+            and time.lease_time_ms <= self._stamped_lease_ms
+        ):
+            return False
+        self._is_awaited = True
+        return True
 
     def stamp(self, store: KvStore) -> tuple[int, int]:
         """Return the timestamps (log time and lease time) for a batch proposed now."""
         time = self._advance(store)
         self._stamped_ms = self._clock.now_ms()
-        self._stamped_lease_ms = time.lease_time_ms
-        return time.log_time_ms, time.lease_time_ms
+        self._stamped_log_ms, self._stamped_lease_ms = time.log_time_ms, time.lease_time_ms
+        self._is_awaited = False
+        return self._stamped_log_ms, self._stamped_lease_ms
 
     def pause_leases(self, paused_ms: int, store: KvStore) -> None:
         """Stop the lease clock for a period in which this leader could not receive renewals."""
         if self._core.is_leader and self.term == self._core.term:
             self._advance(store).pause_leases(paused_ms, self._stamped_lease_ms)
+            self._reading = None
 
     def tick_due(self, now_ms: int, store: KvStore) -> bool:
         """Whether an empty batch should be proposed now to advance the replicated clocks."""
@@ -128,6 +158,8 @@ class BatchClock:
             return None
         time = self._advance(store)
         now_ms = self._clock.now_ms()
+        if self._is_awaited:
+            return now_ms
         due: list[int] = []
         if deadline is not None:
             due.append(now_ms + max(0, deadline - time.log_time_ms))

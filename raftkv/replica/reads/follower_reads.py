@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from raftkv.engine.ready import Ready
-from raftkv.replica.reads.linearizable import Read, Reads
+from raftkv.replica.reads.linearizable import Read, Reads, Round
 from raftkv.seams import NOT_LEADER, Completion, Failure
 from raftkv.types import Index
 
@@ -61,7 +61,7 @@ class FollowerReads:
         ready: Ready,
         applied_index: Index,
         now_ms: int,
-        execute: Callable[[list[Read]], None],
+        execute: Callable[[Round], None],
     ) -> None:
         """Advance all waiting requests. Called after newly committed entries are applied."""
         if self._reads.new:

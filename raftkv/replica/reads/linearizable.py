@@ -16,7 +16,7 @@ from msgspec import Struct
 from raftkv.engine.ready import ReadsReady
 from raftkv.replica.ports import Stopwatch
 from raftkv.seams import NOT_LEADER, READ_TIMEOUT, Completion, Failure
-from raftkv.types import Index
+from raftkv.types import Index, LeaderTime
 
 Command = tuple[Any, ...]
 
@@ -29,11 +29,20 @@ class Read(Struct, frozen=True):
     sliced: bool
 
 
-class _Round(Struct):
+class Round(Struct):
+    """The reads that share one confirmation.
+
+    Attributes:
+        time: On a follower, the leader's clocks at the confirmation.
+        disk_full: The leader could not log an entry then.
+    """
+
     ticket: int
     deadline_ms: int
     reads: list[Read]
     begun_s: float
+    time: LeaderTime | None = None
+    disk_full: bool = False
 
 
 class Reads:
@@ -49,8 +58,8 @@ class Reads:
         self._stopwatch = stopwatch
         self._timeout_ms = request_timeout_ms
         self.new: list[Read] = []
-        self.unconfirmed: deque[_Round] = deque()
-        self.confirmed: deque[tuple[Index, _Round]] = deque()
+        self.unconfirmed: deque[Round] = deque()
+        self.confirmed: deque[tuple[Index, Round]] = deque()
 
     @property
     def pending(self) -> bool:
@@ -65,18 +74,20 @@ class Reads:
         """Assign all new reads to the broadcast round that has just begun."""
         new, self.new = self.new, []
         begun_s = 0.0 if self._stopwatch is None else self._stopwatch.begin()
-        self.unconfirmed.append(_Round(ticket, now_ms + self._timeout_ms, new, begun_s))
+        self.unconfirmed.append(Round(ticket, now_ms + self._timeout_ms, new, begun_s))
 
     def confirm(self, ready: ReadsReady) -> None:
         """Mark the reads up to this round as confirmed; they wait until their index is applied."""
         while self.unconfirmed and self.unconfirmed[0].ticket <= ready.ticket:
-            self.confirmed.append((ready.index, self.unconfirmed.popleft()))
+            round_ = self.unconfirmed.popleft()
+            round_.time, round_.disk_full = ready.time, ready.disk_full
+            self.confirmed.append((ready.index, round_))
 
-    def serve(self, applied_index: Index, execute: Callable[[list[Read]], None]) -> None:
+    def serve(self, applied_index: Index, execute: Callable[[Round], None]) -> None:
         """Execute the reads that a quorum has confirmed and whose read index is applied."""
         while self.confirmed and self.confirmed[0][0] <= applied_index:
             _, round_ = self.confirmed.popleft()
-            execute(round_.reads)
+            execute(round_)
             if self._stopwatch is not None:
                 self._stopwatch.end(round_.begun_s, len(round_.reads))
 
@@ -113,6 +124,6 @@ class Reads:
         return self.unconfirmed[0].deadline_ms if self.unconfirmed else None
 
     @staticmethod
-    def _fail(round_: _Round) -> None:
+    def _fail(round_: Round) -> None:
         for read in round_.reads:
             read.completion.fail(READ_TIMEOUT)

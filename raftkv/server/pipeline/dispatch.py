@@ -339,9 +339,19 @@ class RequestDispatcher:
 
     def _read(self, pipeline: RequestPipeline, single: Single) -> int:
         """Read linearizably on the leader; later requests wait for the result."""
-        _, _, spec, _ = single
+        requests, position, spec, command = single
         spec.calls += 1
-        self._read_alone(pipeline, single, needs_round=not pipeline.backlog.is_covered)
+        reads, is_sliced = self._replica.reads, spec.kind == _SLICED
+        pipeline.begin_alone(run := _run_of(pipeline, single))
+        if pipeline.backlog.is_covered:
+            reads.read_covered([command], pipeline.timed(run), sliced=is_sliced)
+        else:
+            pipeline.backlog.covering_read = run
+            if is_sliced:
+                reads.read_sliced(command, pipeline.timed(run), linearizable=True)
+            else:
+                reads.read([command], pipeline.timed(run))
+        pipeline.wait(requests, position + 1)
         return 0
 
     def _read_local(self, pipeline: RequestPipeline, single: Single) -> int:
@@ -355,7 +365,11 @@ class RequestDispatcher:
             if is_bound:
                 value = replica.reads.local_refusal(session.bound_ms, session.floor_index)
             if value is None:
-                self._read_alone(pipeline, single, needs_round=False)
+                pipeline.begin_alone(run := _run_of(pipeline, single))
+                replica.reads.read_in_turn(
+                    command, pipeline.timed(run), session.bound_ms, sliced=spec.kind == _SLICED
+                )
+                pipeline.wait(requests, position + 1)
                 return 0
         elif is_bound:
             value = replica.reads.read_local(command, session.bound_ms, session.floor_index)
@@ -373,20 +387,6 @@ class RequestDispatcher:
             value = client_result(requests[position], value, session.database)
         pipeline.replies.add(encode(value, session.protocol), slow=spec.kind == _ALONE)
         return 1
-
-    def _read_alone(self, pipeline: RequestPipeline, single: Single, *, needs_round: bool) -> None:
-        """Read the local store in turns with other clients; later requests wait."""
-        requests, position, spec, command = single
-        pipeline.begin_alone(run := _run_of(pipeline, single))
-        if needs_round:
-            pipeline.backlog.covering_read = run
-        if spec.kind == _SLICED:
-            self._replica.reads.read_sliced(command, pipeline.timed(run), linearizable=needs_round)
-        elif needs_round:
-            self._replica.reads.read([command], pipeline.timed(run))
-        else:
-            self._replica.reads.read_in_turn([command], pipeline.timed(run))
-        pipeline.wait(requests, position + 1)
 
     def _refuse_growth(self, pipeline: RequestPipeline, single: Single) -> int:
         if pipeline.is_replaying:

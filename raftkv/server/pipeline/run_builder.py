@@ -121,7 +121,7 @@ class RunBuilder:
         """Choose to read under an earlier round or the leader's lease, if possible."""
         reads = self._replica.reads
         if pipeline.backlog.is_covered:
-            return reads.read_in_turn
+            return reads.read_covered
         # A lease read must not overtake a read that waits for quorum confirmation.
         return reads.read_leased if pipeline.replies.reads_pending == 1 else reads.read
 

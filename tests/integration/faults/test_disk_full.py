@@ -140,6 +140,32 @@ def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(cluster: 
     cluster.wait_until(lambda: leader.call("SET", "again", "1") == b"OK", "writes are taken")
 
 
+def test_without_space_an_expired_key_is_refused_and_an_export_goes_on(cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+    leader.call("FLUSHALL")
+    fill_disk(leader)
+    with Wire(leader.client) as wire:
+        wire.call("HSET", "session", "user", "ada", "code", "1234")
+        wire.call("HPEXPIRE", "session", 5000, "FIELDS", 1, "code")
+        wire.call("SET", "token", "x", "PX", 5000)
+    written, _ = write_until_refused(leader)
+    refusal = "NOTAPPLIED disk full: an expired key cannot be removed"
+    cluster.wait_until(lambda: leader.call("GET", "token") != b"x", "the deadline has passed")
+    assert (
+        str(leader.call("GET", "token")) == str(leader.call("HGET", "session", "code")) == refusal
+    )
+    assert leader.call("EVAL_RO", "return redis.call('HLEN', 'missing')", 0) == 0
+    assert len(leader.call("KEYS", "*")) == leader.call("DBSIZE") == len(written) + 2
+    for options in ((), ("--consistency", "key")):
+        exported = run_raftkv(
+            "export", "--nodes", leader.client, *options, directory=cluster.directory
+        )
+        assert exported.returncode == 0, exported.stderr
+        assert all(f'"{key}"' in exported.stdout for key in [*written, "session"])
+    ballast(leader).unlink()
+    cluster.wait_until(lambda: leader.call("GET", "token") is None, "the key is removed")
+
+
 def test_one_follower_without_space_is_no_reason_to_refuse(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     follower, other = cluster.others(leader)

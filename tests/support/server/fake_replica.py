@@ -209,8 +209,14 @@ class FakeReplica:
     def read_stale(self, command: Command) -> object:
         return self._execute(command)
 
-    def read_in_turn(self, commands: Sequence[Command], completion) -> None:
-        completion.resolve([self._execute(command) for command in commands])
+    def read_covered(self, commands: Sequence[Command], completion, *, sliced=False) -> None:
+        if sliced:
+            self.read_sliced(commands[0], completion, linearizable=False)
+        else:
+            completion.resolve([self._execute(command) for command in commands])
+
+    def read_in_turn(self, command: Command, completion, bound_ms, *, sliced) -> None:
+        self.read_covered([command], completion, sliced=sliced)
 
     def follow(self, asker: object, tell: Callable[[str, str], None] | None) -> None:
         """Report each step of a client's completions, with a detail; None stops tracing."""

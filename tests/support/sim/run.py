@@ -16,6 +16,7 @@ from raftkv.types import ChangeKind
 from tests.support.linearizability.history import Outcome
 from tests.support.sim import disk, network
 from tests.support.sim.clients.acl import Rights
+from tests.support.sim.clients.expiry import ExpiryReaders
 from tests.support.sim.clients.odd_requests import OddRequests
 from tests.support.sim.clients.past_reads import PastReaders
 from tests.support.sim.clients.read_levels import Readers
@@ -167,6 +168,7 @@ def _run(
     links = slow_links.SlowLinkNemesis(cluster, forced=slow)
     appliers = slow_appliers.SlowApplierNemesis(cluster, forced=slow)
     readers = Readers(cluster)
+    expiry = ExpiryReaders(cluster)
     watchers = Watchers(cluster)
     past_readers = PastReaders(cluster)
     sessions = SessionClients(cluster, workload)
@@ -184,6 +186,7 @@ def _run(
         machines.stop()
         nemesis.stop()
         readers.stop()
+        expiry.stop()
         past_readers.stop()
         sessions.stop()
         rights.stop()
@@ -208,6 +211,7 @@ def _run(
     result = workload.judge()
     faults = nemesis.fired + changes.fired + machines.fired + cluster.noted + readers.counts
     faults += long_commands.fired + links.fired + appliers.fired + limits.fired
+    faults += expiry.counts
     faults += watchers.counts
     faults += past_readers.counts
     faults += sessions.counts

@@ -25,6 +25,7 @@ from raftkv.engine.messages import (
 )
 from raftkv.engine.ready import KINDS
 from raftkv.errors import ProtocolError
+from tests.support.repo import GOLDEN
 
 number = st.integers(0, 2**63 - 1)
 flag = st.booleans()
@@ -126,3 +127,10 @@ def test_anything_can_be_counted(body: bytes) -> None:
 @given(MESSAGES)
 def test_replies_are_told_by_their_first_bytes(message: messages.Message) -> None:
     assert is_reply(encode(message)) == isinstance(message, REPLIES)
+
+
+def test_a_read_index_is_read_with_and_without_the_leaders_clocks() -> None:
+    old, new = map(bytes.fromhex, (GOLDEN / "peer-read-index-v6.txt").read_text().splitlines()[1:])
+    reply = messages.ReadIndexReply(7, 5, 9, 1_800_000_000_000, 60_000, True)
+    assert messages.decode(old) == messages.ReadIndexReply(7, 5, 9)
+    assert (messages.decode(new), messages.encode(reply)) == (reply, new)

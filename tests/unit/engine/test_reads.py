@@ -6,7 +6,7 @@ from raftkv.engine.core import EngineSettings
 from raftkv.engine.election import REFUSAL_MS
 from raftkv.engine.messages import Freshness, ReadIndexReply, ReadIndexRequest, decode
 from raftkv.engine.ready import PeerHello, PeerUp, ReadsReady, Ready
-from raftkv.types import Index, NodeId
+from raftkv.types import Index, LeaderTime, NodeId
 from tests.support.engine.harness import SETTINGS, Cluster
 
 LEASE_MS = REFUSAL_MS * 9 // 10
@@ -161,7 +161,7 @@ def test_a_follower_is_told_the_index_once_a_later_round_is_confirmed() -> None:
     assert cluster["A"].core.expects_replies()
     cluster.settle()
     answers = [answer for ready in cluster["B"].readies for answer in ready.index_answers]
-    assert answers == [ReadsReady(ticket, cluster["A"].core.commit_index)]
+    assert answers == [ReadsReady(ticket, cluster["A"].core.commit_index, LeaderTime(0, 0))]
 
 
 def test_who_does_not_lead_refuses_to_name_an_index() -> None:

@@ -42,7 +42,7 @@ def store(monkeypatch):
 def test_clients_alternate_and_no_get_overtakes_its_own_client(store):
     turns, heavy, other, light = ReadTurns(IncrementalWork(), int), Client(), Client(), Client()
     reads = [heavy.read(SLOW, SLOW, SLOW), heavy.read(GET), other.read(SLOW), light.read(GET)]
-    turns.serve_all(store, reads)
+    turns.serve_all(store, reads, None)
     assert light.replies == [None]
     while turns.waiting:
         apply(store, [command("INCR", "k")])
@@ -53,7 +53,7 @@ def test_clients_alternate_and_no_get_overtakes_its_own_client(store):
 def test_waiting_reads_end_with_an_acl_change_or_with_their_connection(store):
     turns, revoked, gone = ReadTurns(IncrementalWork(), int), Client(), Client()
     other, revoked.user_name = Client(), b"user"
-    turns.serve_all(store, [revoked.read(SLOW, GET), gone.read(SLOW), other.read(SLOW)])
+    turns.serve_all(store, [revoked.read(SLOW, GET), gone.read(SLOW), other.read(SLOW)], None)
     gone.is_closed = True
     apply(store, [(int(Opcode.ACL_SETUSER), b"user", b"off")])
     turns.take_turn(store)

@@ -30,6 +30,7 @@ from raftkv.kv.state.collection import Collection
 from raftkv.kv.state.entries import is_string
 from raftkv.kv.state.memory_accounting import bytes_of
 from raftkv.kv.store import KvStore
+from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import NOT_LEADER, Failure
 from tests.support.linearizability.checker import CheckResult, check
 from tests.support.linearizability.history import History, Operation, Outcome, Value
@@ -461,7 +462,7 @@ def _is_refused(result: Any) -> bool:
     """Return whether a command was rejected, without effect, for a reason outside the model."""
     # Some members are too old for this command, or for one that was sent with it.
     is_young = isinstance(result, ErrorReply) and "not available" in result.message
-    return is_young or result == STOPPED or _is_out_of_memory(result)
+    return is_young or result in (STOPPED, CANNOT_EXPIRE) or _is_out_of_memory(result)
 
 
 def _is_out_of_memory(result: Any) -> bool:

@@ -277,6 +277,8 @@ class Nemesis:
     def _fill_disk(self) -> None:
         self.fired["fill_disk"] += 1
         node = self.any()
+        if self.world.chance(0.5):
+            node = self.cluster.leader() or node
         node.disk.capacity_bytes = 0
 
         def over() -> None:

@@ -12,7 +12,6 @@ from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands import mvcc_reads, ranges
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.replica.read_path import ReadPath
-from raftkv.replica.reads.linearizable import Read
 
 # Number of retained revisions that are wrongly rejected.
 REFUSED = 20
@@ -66,7 +65,7 @@ def _compacted_early(keyspace: Keyspace, revision: int) -> None:
 def _read_at_once(reads: Any, command: Command, slot: Any, *, linearizable: bool) -> None:
     """Serve a range read without a confirmation round."""
     if command[0] == Opcode.KV_RANGE and reads._core.serves:
-        reads._turns.serve(reads._context.store, Read([command], slot, sliced=True))
+        reads.read_covered([command], slot, sliced=True)
     else:
         _read_sliced(reads, command, slot, linearizable=linearizable)
 

@@ -12,6 +12,7 @@ from raftkv.engine.messages import Freshness
 from raftkv.engine.read_index import ReadIndex
 from raftkv.engine.rounds import Rounds
 from raftkv.engine.staleness import Staleness
+from raftkv.kv.store import KvStore
 from raftkv.replica.read_path import ReadPath, _TokenCompletion
 from raftkv.types import Index, NodeId
 
@@ -92,6 +93,30 @@ def _take_own_token(levels: Any, slot: Any, *, ask: bool) -> None:
         slot.resolve([levels.token()])
 
 
+def _read_by_the_log(store: KvStore, commands: Any, progress: Any = None) -> list[object]:
+    return store._read(commands, progress)
+
+
+def _read_by_the_clock(store: KvStore, commands: Any, progress: Any = None) -> list[object]:
+    keyspace = store._keyspace
+    times = keyspace.log_time_ms, keyspace.lease_time_ms
+    if progress is not None and progress.time is not None:
+        keyspace.log_time_ms = max(times[0], progress.time.log_time_ms)
+        keyspace.lease_time_ms = max(times[1], progress.time.lease_time_ms)
+    counted, keyspace.leases.counted = keyspace.leases.counted, None
+    try:
+        return store._read(commands, progress)
+    finally:
+        keyspace.log_time_ms, keyspace.lease_time_ms = times
+        keyspace.leases.counted = counted
+
+
+class _IndexWithoutTime(ReadIndex):
+    def _answer_index_requests(self, confirmed_round: int) -> None:
+        self._local.leader_time = None
+        super()._answer_index_requests(confirmed_round)
+
+
 def plant_all(
     engine: Callable[[str, str], Callable[[type], type]],
     core: Callable[[str, str], Callable[[type[RaftCore]], type[RaftCore]]],
@@ -125,4 +150,13 @@ def plant_all(
     )
     mutant("token of a new leader", "a leader confirms its state before issuing a token")(
         lambda: patched(ReadPath, take_token=_take_own_token)
+    )
+    mutant("expiry by the log", "a read waits for the entry that expires its key")(
+        lambda: patched(KvStore, execute_all=_read_by_the_log)
+    )
+    mutant("expiry by the clock", "a read hides a key only after an entry has expired it")(
+        lambda: patched(KvStore, execute_all=_read_by_the_clock)
+    )
+    engine("index without time", "a follower's reads expire keys by the leader's clock")(
+        _IndexWithoutTime
     )

@@ -75,6 +75,7 @@ LOCAL_DERIVED = {
     *("awaited", "denied", "events", "ready"),  # for the server of this process
     *("estimate_present_ms", "present_ms", "was_flushed", "flush_count"),  # likewise
     *("at_checkpoint", "forward_markers"),  # of the last batch
+    *("leader_time", "met_overdue"),  # of the running read
 }
 
 SESSIONS_IN_IMAGE = {"by_id", "last_id"}

@@ -31,7 +31,7 @@ class Store:
             ready(**fields),
             Index(self.applied),
             now_ms,
-            lambda reads: [read.completion.resolve(["x"]) for read in reads],
+            lambda round_: [read.completion.resolve(["x"]) for read in round_.reads],
         )
 
 

@@ -27,12 +27,12 @@ def test_a_read_is_served_after_its_round_and_its_index() -> None:
     add(reads, completion)
     assert reads.new
     reads.begin(7, 0)
-    reads.serve(Index(99), served.extend)
+    reads.serve(Index(99), lambda round_: served.extend(round_.reads))
     assert served == []
     reads.confirm(ReadsReady(7, Index(10)))
-    reads.serve(Index(9), served.extend)
+    reads.serve(Index(9), lambda round_: served.extend(round_.reads))
     assert served == []
-    reads.serve(Index(10), served.extend)
+    reads.serve(Index(10), lambda round_: served.extend(round_.reads))
     assert [read.completion for read in served] == [completion]
 
 
@@ -42,7 +42,7 @@ def test_a_confirmed_round_says_nothing_of_later_ones() -> None:
         add(reads, completion)
         reads.begin(ticket, 0)
     reads.confirm(ReadsReady(8, Index(10)))
-    reads.serve(Index(10), served.extend)
+    reads.serve(Index(10), lambda round_: served.extend(round_.reads))
     assert [read.completion for read in served] == completions[:2]
 
 
@@ -55,7 +55,7 @@ def test_losing_leadership_fails_reads_in_every_stage_definitely_and_once() -> N
     reads.begin(2, 0)
     add(reads, completions[2])
     reads.fail_all()
-    reads.serve(Index(99), served.extend)
+    reads.serve(Index(99), lambda round_: served.extend(round_.reads))
     reads.expire(10_000)
     assert served == []
     assert [

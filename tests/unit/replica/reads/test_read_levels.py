@@ -14,7 +14,7 @@ from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.group_commit import GROUP_COMMIT_CLIENTS_MIN
 from raftkv.replica.read_path import ReadPath
 from raftkv.seams import NOT_LEADER, SHUTTING_DOWN
-from raftkv.types import Index, Term, WriteSequence
+from raftkv.types import Index, LeaderTime, Term, WriteSequence
 from tests.support.fakes import FakeClock
 from tests.support.replica.fakes import TestSlot
 
@@ -51,6 +51,7 @@ class FakeStore:
     def __init__(self, clock: FakeClock) -> None:
         self.clock = clock
         self.applied_index = 7
+        self.log_time_ms = self.lease_time_ms = 0
         self.takes_ms = 0
 
     def execute(self, command: Any) -> object:
@@ -70,8 +71,10 @@ def read_path() -> ReadPath:
         clock=clock,
         wake=lambda: None,
         stopped=None,
+        time_keeper=SimpleNamespace(present_ms=int),
     )
-    return ReadPath(context, IncrementalWork(), GROUP_COMMIT_CLIENTS_MIN, None)
+    batch_clock = SimpleNamespace(read=lambda now_ms, store: LeaderTime(now_ms, now_ms))
+    return ReadPath(context, batch_clock, IncrementalWork(), GROUP_COMMIT_CLIENTS_MIN, None)
 
 
 def test_a_read_under_a_lease_is_answered_at_once() -> None:
