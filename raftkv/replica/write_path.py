@@ -140,7 +140,7 @@ class WritePath:
             batches.fail_new(NOT_LEADER)
             return []
         proposals: list[Proposal] = []
-        batches.chunking_enabled = store.cluster_version >= cluster_version.CHUNKED_COMMANDS
+        batches.set_cluster_version(store.cluster_version)
         if batches.unproven and not batches.needs_dry_run:
             batches.weigh(store, core.log.last_index)
         if batches.needs_dry_run:

@@ -24,6 +24,7 @@ from raftkv.kv.catalog.opcodes import (
 )
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
+from raftkv.kv.state.system import CommandChunks
 
 # These limits decide what is discarded, and so are part of the log format. This one is how long to
 # wait for the next chunk, in log time.
@@ -32,6 +33,7 @@ KEPT_MS: Final = 60_000
 KEPT_MAX: Final = 16
 
 TOO_LATE: Final = "ERR not executed: its parts were too long on their way"
+INCOMPLETE: Final = "ERR not executed: some of its parts did not reach the log"
 _NEVER_WHOLE: Final = frozenset(
     map(int, (Opcode.PART, Opcode.WHOLE, Opcode.EVAL, Opcode.EVAL_RO, Opcode.CHECKPOINT))
 )
@@ -153,22 +155,34 @@ def discard_overdue(keyspace: Keyspace) -> None:
         }
 
 
+def assembled(chunks: CommandChunks, whole: Command) -> Command | None:
+    """Return the command that a WHOLE stands for; None if it is unknown or lacks chunks."""
+    kept = chunks.get(whole[1])
+    if kept is None or (len(whole) > 2 and len(kept[1]) != whole[2]):
+        return None
+    command: Command = kept[2].finish()
+    return command
+
+
 def whole_handler(handlers: Mapping[int, Handler]) -> Handler:
     """Return the handler of the WHOLE opcode, which executes a command reassembled from chunks."""
 
     def execute(keyspace: Keyspace, command: Command) -> object:
         """Reassemble the chunked command with the given number, and execute it.
 
-        Operands: command number.
+        Operands: command number; from cluster version 6, the number of its chunks.
         """
-        kept = keyspace.system.chunks.get(command[1])
+        chunks = keyspace.system.chunks
+        kept = chunks.get(command[1])
         if kept is None:
             raise CommandError(TOO_LATE)
         keyspace.system.chunks = {
-            number: one for number, one in keyspace.system.chunks.items() if number != command[1]
+            number: one for number, one in chunks.items() if number != command[1]
         }
         keyspace.lazy_free.command_chunks = list(kept[1])
-        whole = kept[2].finish()
+        whole = assembled(chunks, command)
+        if whole is None:
+            raise CommandError(INCOMPLETE)
         opcode = whole[0]
         handler = None if opcode in _NEVER_WHOLE else handlers.get(opcode)
         if handler is None:

@@ -86,6 +86,8 @@ LOGGED_KEYSPACE_READS: Final = VERSION_5  # reads such as KEYS may join a run of
 SETTING_BASELINES: Final = VERSION_5
 TOMBSTONES: Final = VERSION_5  # WATCH notices a key that is created and removed again
 
+COUNTED_CHUNKS: Final = VERSION_6  # WHOLE names the number of chunks that it needs
+
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1
 WITHOUT_KV_GET_TYPE: Final = VERSION_1

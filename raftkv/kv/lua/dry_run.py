@@ -27,7 +27,7 @@ from typing import Any, Final
 import msgspec
 
 from raftkv.kv.apply import tentative
-from raftkv.kv.apply.chunked_commands import discarding
+from raftkv.kv.apply.chunked_commands import assembled, discarding
 from raftkv.kv.apply.exactly_once import ONCE_HEAD, RESULT_TOO_LARGE
 from raftkv.kv.apply.forward_markers import ANSWER_BYTES_MAX, NOT_KEPT
 from raftkv.kv.apply.gateway_sessions import is_from_gateway
@@ -62,6 +62,7 @@ from raftkv.kv.state.history import History
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.savepoints import Savepoint
 from raftkv.kv.state.sessions import RESULT_BYTES_MAX, pack_result, size_of
+from raftkv.kv.state.system import CommandChunks
 from raftkv.kv.state.undo import move_to_history
 
 _EXEC: Final = int(Opcode.EXEC)
@@ -199,9 +200,8 @@ class DryRun:
 
     def _innermost(self, command: Command) -> Command:
         """Return a command as its client sent it, without the exactly-once wrapper."""
-        chunks = self._keyspace.system.chunks
-        if command[0] == _WHOLE and command[1] in chunks:
-            command = chunks[command[1]][2].finish()
+        if command[0] == _WHOLE:
+            command = assembled(self._keyspace.system.chunks, command) or command
         return _unwrapped(command)
 
     def _has_heavy_branch(self, command: Command) -> bool:
@@ -280,12 +280,12 @@ class DryRun:
         # The store holds a part of the command until `close`, so nothing may follow.
         return DryRunResult(_refused(command, ErrorReply(verdict)), size=_FILLS_ENTRY)
 
-    def _unchunked(self, command: Command, chunks: Mapping[int, Any]) -> Command:
+    def _unchunked(self, command: Command, chunks: CommandChunks) -> Command:
         """Return the command that a refused WHOLE stands for, and have its chunks discarded."""
         if command[0] == _WHOLE and command[1] in chunks:
             self.cleanup.append(discarding(command[1]))
             # Without its exactly-once wrapper, a late copy could run after "not executed".
-            command = chunks[command[1]][2].finish()
+            command = assembled(chunks, command) or command
         return command
 
     def _execute(self, command: Command, *, holds_scripts: bool) -> object:

@@ -5,7 +5,8 @@ in flight, so that other clients' entries fit between them and do not wait long.
 like any other, with `WHOLE` in place of each chunked command. Later requests from the same client
 wait until then.
 
-Nothing is executed before that point, so every failure here is definite.
+Nothing is executed before that point, so every failure here is definite. A request stays here until
+the step after its last chunk, because the engine may refuse that chunk.
 `kv.apply.chunked_commands` describes how the nodes reassemble the chunks.
 """
 
@@ -21,6 +22,7 @@ from raftkv.kv.apply.small_commands import stay_small
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
 from raftkv.seams import LEADERSHIP_LOST, NOT_LEADER, READ_TIMEOUT, Completion, Failure
 
+_WHOLE: Final = int(Opcode.WHOLE)
 _IN_FLIGHT_MAX: Final = 2
 # Other clients wait for the chunks ahead of them, so chunks use a quarter of the size limit ...
 _SMALL_CHUNK_DIVISOR: Final = 4
@@ -59,7 +61,8 @@ class ChunkedRun:
 
     def __init__(self, owner: ChunkedRuns, completion: Completion, since_ms: int) -> None:
         self._owner = owner
-        self._parts: deque[Iterator[Command]] = deque()
+        # The chunks of each command that is not sent yet, with its position in `commands`.
+        self._parts: deque[tuple[int, Iterator[Command]]] = deque()
         self.completion = completion
         self.since_ms = since_ms
         self.commands: list[Command] = []
@@ -69,14 +72,18 @@ class ChunkedRun:
 
     def cut(self, command: Command, number: int, bytes_max: Callable[[], int]) -> None:
         """Add a command to be sent in chunks."""
-        self.commands.append((int(Opcode.WHOLE), number))
-        self._parts.append(cut(command, number, bytes_max))
+        self._parts.append((len(self.commands), cut(command, number, bytes_max)))
+        self.commands.append((_WHOLE, number, 0) if self._owner.counts_chunks else (_WHOLE, number))
 
     def take_chunk(self) -> Command | None:
         """Return the next chunk, or None once all have been sent."""
         while self._parts:
-            part = next(self._parts[0], None)
+            position, parts = self._parts[0]
+            part = next(parts, None)
             if part is not None:
+                whole = self.commands[position]
+                if len(whole) > 2:
+                    self.commands[position] = (*whole[:2], whole[2] + 1)
                 return part
             self._parts.popleft()
         return None
@@ -99,6 +106,7 @@ class ChunkedRuns:
 
     Attributes:
         waiting: The runs; the first is being sent.
+        counts_chunks: All members can check that a command has all its chunks.
     """
 
     def __init__(
@@ -121,6 +129,7 @@ class ChunkedRuns:
         self._make_number = make_number
         self._wake = wake
         self.waiting: deque[ChunkedRun] = deque()
+        self.counts_chunks = False
         self._size = 0
         self._in_flight = 0
 
@@ -172,7 +181,7 @@ class ChunkedRuns:
         return False
 
     def take(self, now_ms: int) -> tuple[list[tuple[ChunkedRun, Command]], ChunkedRun | None]:
-        """Return the chunks that may be sent now, and the request that they complete, if any."""
+        """Return the chunks that may be sent now, or else the request that is now complete."""
         parts: list[tuple[ChunkedRun, Command]] = []
         while self.is_due or self._is_late(now_ms):
             first = self.waiting[0]
@@ -180,7 +189,7 @@ class ChunkedRuns:
             self._chunk_bytes = self._bytes_max // (_SMALL_CHUNK_DIVISOR if has_time else 1)
             part = first.take_chunk()
             if part is None:
-                return parts, self._take_first()
+                return parts, None if parts else self._take_first()
             self._in_flight += 1
             first.sent += self._chunk_bytes
             parts.append((first, part))

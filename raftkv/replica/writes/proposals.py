@@ -18,6 +18,7 @@ from raftkv.config.schema import Limits
 from raftkv.engine.ready import Proposal
 from raftkv.kv.algorithms.persistent_map import IRREGULAR
 from raftkv.kv.apply.small_commands import SMALL, UNKNOWN, are_light, cost_of
+from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.lua.dry_run import NOTHING_SPENT, DryRun, has_script
 from raftkv.kv.store import KvStore
@@ -121,6 +122,11 @@ class Batches:
         if cost != SMALL:
             self.unproven = len(self.queued)
             self.needs_dry_run |= cost == UNKNOWN
+
+    def set_cluster_version(self, version: int) -> None:
+        """Send large commands in the way that all members support."""
+        self.chunking_enabled = version >= cluster_version.CHUNKED_COMMANDS
+        self._large.counts_chunks = version >= cluster_version.COUNTED_CHUNKS
 
     def weigh(self, store: KvStore, last_index: int) -> None:
         """Require a dry run unless the values that the queued commands visit are small."""
@@ -241,7 +247,7 @@ class Batches:
     def _take_large(
         self, now_ms: int, encode: Encode, proposals: list[Proposal], *, may_overtake: bool
     ) -> None:
-        """Propose the chunks that may be sent, and then the request that they complete."""
+        """Propose the chunks that may be sent, or the request that earlier ones completed."""
         parts, whole = self._large.take(now_ms)
         for run, part in parts:
             payload = encode([part])

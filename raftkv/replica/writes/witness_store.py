@@ -97,11 +97,11 @@ class WitnessStore(KvStore):
         if opcode == _PART:
             self._keep_chunk(command, keyspace.log_time_ms + chunked_commands.KEPT_MS)
         elif opcode == _WHOLE:
-            chunks = dict(keyspace.system.chunks)
-            kept = chunks.pop(command[1], None)
-            keyspace.system.chunks = chunks
-            if kept is not None and self.keeps(kept[1][0][_CHUNK_START]):
-                self._execute(kept[2].finish())
+            chunks = keyspace.system.chunks
+            keyspace.system.chunks = {key: one for key, one in chunks.items() if key != command[1]}
+            whole = chunked_commands.assembled(chunks, command)
+            if whole is not None and self.keeps(whole[0]):
+                self._execute(whole)
         elif self.keeps(opcode):
             self._handlers[opcode](keyspace, command)
 

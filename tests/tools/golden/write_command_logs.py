@@ -24,6 +24,7 @@ from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.apply import chunked_commands
 from raftkv.kv.apply.batch_codec import encode_batch
+from raftkv.kv.apply.chunked_commands import cut
 from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, session_field
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
@@ -400,9 +401,24 @@ def upgrade_to_version_5():
     return log
 
 
+def counted_chunks():
+    """A chunked command that spans the switch to version 6; then a whole and an incomplete one."""
+    log = Log(cluster_version.VERSION_5)
+    command = log.parse("SADD set " + " ".join(f"member{number}" for number in range(8)))
+    log.append(list(cut(command, 1, lambda: 21)))
+    log.append([(int(Opcode.SET_LEVEL), cluster_version.VERSION_6), (int(Opcode.WHOLE), 1)])
+    whole, incomplete = (list(cut(command, number, lambda: 21)) for number in (2, 3))
+    log.append([*whole, *incomplete[:-1]])
+    log.take_snapshot()
+    log.send("DEL set")
+    log.append([(int(Opcode.WHOLE), number, len(whole)) for number in (3, 2)])
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
+    counted_chunks,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -110,9 +110,9 @@ def test_nodes_agree_after_an_upgrade_from_a_log_and_from_a_snapshot(level):
     assert snapshot_hash(loaded) == snapshot_hash(replayed)
 
 
-@pytest.mark.parametrize("subject", ["gateway", "caches", "results", "upgrade"])
-def test_the_additions_of_version_5_keep_their_format(subject):
-    entries, image_hash, (_, snapshot) = logs(f"5-{subject}")
+@pytest.mark.parametrize("name", ["5-gateway", "5-caches", "5-results", "5-upgrade", "6-chunks"])
+def test_the_additions_of_a_version_keep_their_format(name):
+    entries, image_hash, (_, snapshot) = logs(name)
     for store in (KvStore(), load_snapshot(snapshot)):
         replay(store, entries)
         assert snapshot_hash(store) == image_hash

@@ -9,11 +9,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.apply.chunked_commands import KEPT_MAX, KEPT_MS, TOO_LATE, cut, whole_handler
+from raftkv.kv.apply.chunked_commands import (
+    INCOMPLETE,
+    KEPT_MAX,
+    KEPT_MS,
+    TOO_LATE,
+    cut,
+    whole_handler,
+)
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, ErrorReply, Opcode
 from raftkv.kv.store import KvStore
-from tests.support.kv.commands import set_to
-from tests.support.kv.driver import reload, snapshot_bytes
+from raftkv.replica.writes.witness_store import WitnessStore
+from tests.support.kv.commands import parsed, set_to
+from tests.support.kv.driver import apply_scripts, reload, scripting, snapshot_bytes, store_at
 
 WORDS = st.one_of(st.integers(0, 1 << 40), st.none(), st.binary(max_size=40))
 
@@ -134,3 +142,27 @@ def test_a_part_that_does_not_follow_ends_the_command() -> None:
     node.take(first)
     assert node.take((int(Opcode.PART), 7, 0, b"too short")) == [INTERNAL_ERROR]
     assert node.take(whole(7)) == [ErrorReply(TOO_LATE)]
+
+
+@pytest.mark.parametrize("lost", range(3))
+@pytest.mark.parametrize("members", [[b"%04d" % number for number in range(6)], [b"x" * 24]])
+def test_a_command_that_lacks_a_chunk_is_refused_in_a_dry_run_and_in_apply(members, lost) -> None:
+    node = Node()
+    node.store = store_at()
+    parts = list(cut((int(Opcode.SADD), b"s", *members), 7, lambda: 10))
+    assert len(parts) == 3
+    node.take(*parts[:lost], *parts[lost + 1 :])
+    commands = [(*whole(7), 3), parsed("EVAL \"return redis.call('EXISTS', 's')\" 0")]
+    refusal, exists = apply_scripts(node.store, scripting(), (1000, 1000, 0), commands)
+    assert refusal in (ErrorReply(INCOMPLETE), ErrorReply(TOO_LATE))
+    assert (exists, node.store.key_count, node.store.has_incomplete_command) == (0, 0, False)
+
+
+@pytest.mark.parametrize("sent", [2, 3])
+def test_a_witness_executes_only_a_whole_command(sent) -> None:
+    node = Node()
+    node.store = WitnessStore.of(store_at())
+    parts = list(cut((int(Opcode.ACL_SETUSER), b"ada", b"on", b"~a*", b"~b*"), 7, lambda: 5))
+    assert len(parts) == 3
+    node.take(*parts[:sent], (*whole(7), 3))
+    assert (b"ada" in node.store.users.by_name) == (sent == 3)

@@ -13,7 +13,7 @@ from raftkv.kv.apply.chunked_commands import KEPT_MS
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Opcode, ScriptKind
 from raftkv.replica.writes.chunked_proposals import ChunkedRuns
-from raftkv.seams import NOT_LEADER, Failure
+from raftkv.seams import DISK_FULL, NOT_LEADER, Failure
 from tests.support.kv.commands import set_to
 from tests.support.sim.cluster import Cluster, SimSlot
 from tests.support.sim.healthy_cluster import healthy, leader_of
@@ -216,3 +216,28 @@ def test_a_script_in_the_same_pipeline_as_a_large_value_runs() -> None:
     asker.ask(length, set_to(LARGE), length)
     asker.ask(set_to(b"after"), length)
     assert asker.wait() == [[0, "OK", len(LARGE)], ["OK", 5]]
+
+
+@pytest.mark.parametrize("version", [cluster_version.VERSION_5, cluster_version.NEWEST])
+@pytest.mark.parametrize("count", [1400, 1800])
+def test_a_command_whose_last_chunk_is_refused_is_not_executed(version, count) -> None:
+    cluster = Cluster(2, limits=LIMITS)
+    cluster.versions.level_of = lambda _name: version
+    cluster.start()
+    cluster.run_until(
+        lambda: cluster.leader() and leader_of(cluster).replica.store.cluster_version == version
+    )
+    replica, members = leader_of(cluster).replica, [b"%06d" % number for number in range(count)]
+    proposals = replica._core._engine.proposals
+
+    def propose_with_full_disk(proposal) -> None:
+        is_last = members[-1] in proposal.payload
+        replica._core._engine.local.disk_full = is_last
+        propose(proposal)
+        replica._core._engine.local.disk_full = False
+
+    propose, proposals.propose = proposals.propose, propose_with_full_disk
+    asker = Asker(cluster)
+    asker.ask((int(Opcode.SADD), b"set", *members))
+    assert getattr(asker.wait()[0], "reason", asker.answers) == DISK_FULL.reason
+    assert replica.store.execute((int(Opcode.SCARD), b"set")) == 0
