@@ -11,6 +11,9 @@ under every leader; they are compared when EXEC is applied. While keys are watch
 reads are linearizable regardless of its read level, because a stale read could be older than the
 WATCH.
 
+If WATCH is refused for lack of a leader, a client that has already sent more may never look at the
+error. Its EXEC is then aborted, as if a key had changed.
+
 PUBLISH may be queued too, because libraries put it after the writes that it announces, and so may
 INFO, CONFIG GET and PUBSUB, whose results differ between nodes. These local commands are not
 logged: once the transaction is known to have executed, this node executes them and inserts each
@@ -32,7 +35,8 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.kv.catalog.table import ROWS
 from raftkv.resp.elements import join_array, split_array, split_values
 from raftkv.resp.encoder import OK_BYTES, encode, encode_error
-from raftkv.seams import NOT_LEADER
+from raftkv.seams import NOT_LEADER, Failure
+from raftkv.server.clients.leader_refusals import refusal_among, refusal_for
 from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.clients.runs import Run, RunOwner
 from raftkv.server.command_table import CommandSpec, check_allowed_in_transaction
@@ -67,12 +71,14 @@ class Queued(NamedTuple):
         watched: Each watched key's token.
         has_failed: A command was rejected while queuing.
         is_plain: No command is local to this node, or audited.
+        has_lost_watch: Keys that the client relies on are not watched.
     """
 
     queue: list[list[bytes]]
     watched: dict[bytes, int]
     has_failed: bool
     is_plain: bool
+    has_lost_watch: bool
 
 
 class MultiState:
@@ -84,6 +90,8 @@ class MultiState:
         queued_bytes: Memory used by `queue` and `watched`.
         has_failed: A command was rejected while queuing, so EXEC will abort.
         is_plain: Every queued command is in `CommandTable.plain`.
+        has_refused_watch: A WATCH is among the requests being refused for lack of a leader.
+        has_lost_watch: Another request was pipelined behind that WATCH, so EXEC will abort.
     """
 
     __slots__ = (
@@ -93,6 +101,8 @@ class MultiState:
         "_request_arguments",
         "_request_bytes",
         "has_failed",
+        "has_lost_watch",
+        "has_refused_watch",
         "is_plain",
         "queue",
         "queued_bytes",
@@ -105,7 +115,7 @@ class MultiState:
         self.queue: list[list[bytes]] | None = None
         self.watched: dict[bytes, int] = {}
         self.queued_bytes = 0
-        self.has_failed = False
+        self.has_failed = self.has_refused_watch = self.has_lost_watch = False
         self.is_plain = True
         self._request_arguments = self._request_bytes = self._reports = 0
 
@@ -123,7 +133,7 @@ class MultiState:
         """Clear the queue and the watched keys."""
         self.queue = None
         self.watched = {}
-        self.has_failed = False
+        self.has_failed = self.has_refused_watch = self.has_lost_watch = False
         self.is_plain = True
         self._request_arguments = self._request_bytes = self._reports = 0
         self._memory_budget.used_bytes -= self.queued_bytes
@@ -131,15 +141,20 @@ class MultiState:
 
     def take(self) -> Queued:
         """Return the transaction for EXEC, and reset the state."""
-        queued = Queued(self.queue or [], self.watched, self.has_failed, self.is_plain)
+        queued = Queued(
+            self.queue or [], self.watched, self.has_failed, self.is_plain, self.has_lost_watch
+        )
         self.discard()
         return queued
 
     def requests_of(self, replies: list[bytes]) -> list[list[bytes]]:
-        """Return the requests that rebuild this open transaction, if `replies` are just theirs."""
-        if self.queue is None or self.watched or replies != [OK_BYTES, *[QUEUED] * len(self.queue)]:
+        """Return the requests that rebuild this open transaction, if `replies` end with theirs."""
+        queue = self.queue
+        if queue is None or self.watched or self.has_lost_watch:
             return []
-        return [[b"MULTI"], *self.queue]
+        if replies[-1 - len(queue) :] != [OK_BYTES, *[QUEUED] * len(queue)]:
+            return []
+        return [[b"MULTI"], *queue]
 
     def check(self, spec: CommandSpec) -> None:
         """Check that a command can be queued.
@@ -239,15 +254,6 @@ class AnsweredRequest(list[bytes]):
         self.reply = reply
 
 
-def before_exec(replies: list[bytes]) -> list[list[bytes]]:
-    """Return placeholders for the replies before an EXEC, if all belong to its transaction.
-
-    A whole transaction leaves its connection unchanged, so earlier requests can still be rerouted.
-    """
-    expected = [OK_BYTES] + [QUEUED] * (len(replies) - 1)
-    return [*map(AnsweredRequest, replies)] if replies == expected else []
-
-
 def request_of(
     queue: list[list[bytes]], watched: dict[bytes, int], noted: list[list[bytes]]
 ) -> list[bytes]:
@@ -305,7 +311,15 @@ class WatchRun(Run):
             answer = self._answer(revisions)
             super().relay([OK_BYTES if answer == "OK" else encode_error(str(answer))])
         else:
+            if refusal_among(replies):
+                self._transaction.has_refused_watch = True
             super().relay(replies)
+
+    def fail(self, failure: Failure) -> None:
+        """Record a refusal for lack of a leader; after `NOT_LEADER`, WATCH is rerouted instead."""
+        if refusal_for(failure) and failure.reason != NOT_LEADER.reason:
+            self._transaction.has_refused_watch = True
+        super().fail(failure)
 
     def _answer(self, revisions: list[int]) -> object:
         if self.asker.quitting:

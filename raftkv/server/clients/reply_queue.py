@@ -29,12 +29,8 @@ from raftkv.resp.encoder import (
     is_bulky,
 )
 from raftkv.seams import NO_LEADER, NOT_LEADER, Failure
-from raftkv.server.clients.multi import (
-    AnsweredRequest,
-    MultiState,
-    TransactionRequest,
-    before_exec,
-)
+from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY, NOT_LEADER_REPLY
+from raftkv.server.clients.multi import AnsweredRequest, MultiState
 from raftkv.server.clients.runs import Run
 from raftkv.server.command_table import ErrorCounts
 
@@ -49,10 +45,6 @@ _PIECE_BYTES_MAX: Final = 1024 * 1024
 _READY_REPLY_BYTES: Final = 1024
 # Estimated memory of an element of a result, besides its bytes.
 _ELEMENT_BYTES: Final = 16
-
-_PONG: Final = b"+PONG\r\n"
-NO_LEADER_REPLY: Final = encode_error("CLUSTERDOWN no leader elected")
-NOT_LEADER_REPLY: Final = encode_error("NOTAPPLIED not leader")
 
 
 class ReplyQueue:
@@ -72,7 +64,6 @@ class ReplyQueue:
         has_unknown: The outcome of some request is unknown.
         returned: A run that was definitely not proposed, and all requests that were in the queue,
             to be rerouted. The queue is then empty.
-        exec_waits: The request after those in `queue` is an EXEC that has not started.
         transaction: The client's MULTI state. An open one is undone and `returned` too.
         has_messages: Some push messages have not been sent yet.
     """
@@ -84,7 +75,6 @@ class ReplyQueue:
         "_ready_bytes",
         "_report",
         "errors",
-        "exec_waits",
         "goes_on",
         "has_messages",
         "has_paused",
@@ -123,7 +113,7 @@ class ReplyQueue:
         self._ready_bytes = 0  # size plus fixed cost of the immediate replies in `ready`
         self.unanswered = self.waiting_bytes = 0
         self.reads_pending = self.writes_pending = 0
-        self.has_unknown = self.has_paused = self.exec_waits = False
+        self.has_unknown = self.has_paused = False
         self.returned: tuple[Run, list[list[bytes]]] | None = None
         self.errors: ErrorCounts | None = None
         self.transaction: MultiState | None = None
@@ -201,6 +191,13 @@ class ReplyQueue:
         self.queue.pop()
         self.unanswered -= run.end - run.first
         self.reads_pending -= 1
+
+    def pin(self) -> None:
+        """Keep the pending requests from being rerouted, because their settings have changed."""
+        for position in range(len(self.queue) - 1, -1, -1):
+            if isinstance(run := self.queue[position], Run):
+                run.is_pinned = True
+                return
 
     def add_message(self, parts: list[bytes]) -> None:
         """Queue an encoded push message between two replies."""
@@ -387,29 +384,32 @@ class ReplyQueue:
         requests: list[list[bytes]] = []
         messages: list[bytes] = []
         answers: list[bytes] = []
+        may_reroute = not (self.has_unknown or run.is_deferred or run.asker.quitting)
         for later in self.queue:
             if type(later) is bytes:
-                if later == _PONG and not answers:
-                    requests.append(AnsweredRequest(later))
-                else:
-                    answers.append(later)
+                answers.append(later)
                 continue
             if not later.finished:
                 return False
             if later.end == 0:
                 # A run without requests holds push messages; they must outlive the queue.
                 messages += later.replies
-                continue
-            if later.failure is not None and later.failure.reason == NOT_LEADER.reason:
-                if isinstance(later.requests[later.first], TransactionRequest):
-                    requests += before_exec(answers)
+            elif later.failure is not None and later.failure.reason == NOT_LEADER.reason:
+                requests += [AnsweredRequest(reply) for reply in answers]
                 requests += later.requests[later.first : later.end]
-            answers = []
+                answers = []
+                may_reroute = may_reroute and not later.is_pinned
+            else:
+                may_reroute = False  # It may have had an effect.
         transaction = self.transaction
-        opening = [] if transaction is None else transaction.requests_of(answers)
-        requests += before_exec(answers) if self.exec_waits else opening
-        # Reroute only if no later request has had an effect; otherwise reject this run.
-        if len(requests) == self.unanswered and not (self.has_unknown or run.is_deferred):
+        opening: list[list[bytes]] = []
+        if transaction is not None and transaction.queue is not None and len(self.queue) > 1:
+            # MULTI came after the run, whose requests must not be queued in that transaction.
+            opening = transaction.requests_of(answers)
+            may_reroute = may_reroute and bool(opening)
+        requests += [AnsweredRequest(reply) for reply in answers[: len(answers) - len(opening)]]
+        requests += opening
+        if may_reroute:
             if transaction is not None and opening:
                 transaction.discard()
             self.queue.clear()
@@ -421,6 +421,7 @@ class ReplyQueue:
             # Rerouted without this run, a PUBLISH would announce a write that did not happen.
             if isinstance(later, Run) and later.is_deferred and later.failure is not None:
                 later.failure, later.replies = None, [NOT_LEADER_REPLY]
+        run.asker.refuse_rest(NOT_LEADER_REPLY)
         ready += [NOT_LEADER_REPLY] * (run.end - run.first)
         return True
 

@@ -24,6 +24,10 @@ class ReplySink(Protocol):
         """The client's name in log events."""
         ...
 
+    def has_unread_input(self) -> bool:
+        """Whether input has arrived that the pipeline has not got yet."""
+        ...
+
     def describe(self) -> bytes:
         """Return the client's CLIENT LIST line."""
         ...
@@ -57,6 +61,9 @@ class ClosedSink:
     def __init__(self, origin: str) -> None:
         self.origin = origin
         self.writable = True
+
+    def has_unread_input(self) -> bool:
+        return False
 
     def describe(self) -> bytes:
         """Return an empty line: a closed connection is not in CLIENT LIST."""

@@ -67,6 +67,10 @@ class RunOwner(Protocol):
         """Execute no further requests, because the outcome of an earlier one is unknown."""
         ...
 
+    def refuse_rest(self, refusal: bytes) -> None:
+        """Refuse what was pipelined behind a request that got this error for lack of a leader."""
+        ...
+
 
 class Run:
     """A group of pending requests, `requests[first:end]`, which receives their results.
@@ -81,6 +85,7 @@ class Run:
         forwarded: The run was sent to another node.
         has_stored_names: The other node leaves database prefixes in its replies.
         is_deferred: The run may be executed only if the runs before it were.
+        is_pinned: A later request has changed the connection's settings, so it cannot be rerouted.
         is_noted: The run is already recorded in the slow log.
         arrived_ms: Start of the timeout: when the run was created, or when its requests first had
             to wait for a leader.
@@ -98,6 +103,7 @@ class Run:
     forwarded = False
     has_stored_names = False
     is_deferred = False
+    is_pinned = False
     is_noted = False
     results: Sequence[object] | None = None
     replies: list[bytes] | None = None

@@ -42,6 +42,7 @@ from raftkv.server.resume.gateway_link import GatewayLink
 from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
+from raftkv.transport.unread_input import has_unread_input
 
 CLIENTS_MAX_REPLY: Final = encode_error("ERR max number of clients reached")
 _EVICTED: Final = (
@@ -419,6 +420,14 @@ class ClientConnection(asyncio.Protocol):
     def set_hook(self, place: HookOrder, stage: RequestHook | None) -> None:
         """Install a hook that sees requests before they are executed; None removes it."""
         self._parser = with_hook(self._parser, place, stage)
+
+    def has_unread_input(self) -> bool:
+        """Whether input has arrived that the pipeline has not got yet."""
+        transport = self._transport
+        if transport is None or self.stream.ending:
+            return False
+        is_kept = bool(self._waiting_input) or self._parser.carried or self.is_paused
+        return is_kept or has_unread_input(transport)
 
     def unsubmitted(self) -> list[Request]:
         """Return the requests that wait in the MULTI queue or the backlog."""

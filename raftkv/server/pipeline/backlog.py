@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from raftkv.seams import NOT_LEADER
 from raftkv.server.blocking.blocked_clients import BlockedRun
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.runs import Run
@@ -36,7 +35,7 @@ class Backlog:
         self.blocked: BlockedRun | None = None
         self.covering_read: Run | None = None
         self._exclusive = False  # a pending run blocks all later requests
-        self._rerouting = False  # that run is rerouted once the earlier ones finish
+        self._rerouting = False  # a failed run is rerouted or refused once the earlier ones finish
 
     @property
     def waits_long(self) -> bool:
@@ -55,10 +54,13 @@ class Backlog:
     def run_finished(self, run: Run) -> None:
         """Stop waiting for the run that was passed to `wait_for`."""
         self._exclusive = False
-        self._rerouting = run.failure is NOT_LEADER
         self.blocked = None
         if run is self.covering_read:
             self.covering_read, self.is_covered = None, run.failure is None
+
+    def wait_for_rerouting(self) -> None:
+        """Start nothing until a run that found no leader has been rerouted or refused."""
+        self._rerouting = self.is_stopped = True
 
     def may_resume(self, replies: ReplyQueue) -> bool:
         """Whether the backlog may be retried."""

@@ -28,14 +28,17 @@ from raftkv.kv.lua.dry_run import as_user, has_script
 from raftkv.resp.encoder import Push, Series, encode, encode_error
 from raftkv.seams import NOT_LEADER
 from raftkv.server.auth.accounts import OPERATOR
+from raftkv.server.auth.acl_log import DeniedError
+from raftkv.server.auth.provisional import UNCONFIRMED
 from raftkv.server.blocking.blocked_clients import BlockedClients, BlockedRun
 from raftkv.server.blocking.requests import blocking_pop, with_last_ids
 from raftkv.server.clients.deferred_publishes import DeferredPublishes
 from raftkv.server.clients.flush_queue import Flushable
+from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY, NOT_LEADER_REPLY
 from raftkv.server.clients.memory_budget import OVERLOADED
-from raftkv.server.clients.multi import AnsweredRequest, AuditedRequest, WatchRun
+from raftkv.server.clients.multi import AnsweredRequest, AuditedRequest, WatchRun, publishes
 from raftkv.server.clients.redirect_close import RedirectedClients
-from raftkv.server.clients.reply_queue import NO_LEADER_REPLY, NOT_LEADER_REPLY, is_large
+from raftkv.server.clients.reply_queue import is_large
 from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.runs import AclCheckedRun, DeferredResult, Run, SlicedRun
 from raftkv.server.cluster.topology import redis_address
@@ -60,6 +63,14 @@ _BLOCKING: Final = int(Kind.BLOCKING)
 # Commands whose result affects all later requests are forwarded alone.
 _FORWARDED_ALONE: Final = (_WATCH, _BLOCKING)
 _NEVER_APPENDED: Final = (_LOCAL, _WATCH)
+# Local commands after which an earlier request would be executed or answered differently.
+_CHANGING_SETTINGS: Final = frozenset(
+    (
+        *("select", "hello", "auth", "readonly", "readwrite"),
+        *("raft|routing", "raft|reads", "client|tracking"),
+    )
+)
+_MOVED: Final = b"-MOVED "
 
 SHUTTING_DOWN_REPLY: Final = encode_error("NOTAPPLIED shutting down")
 OVERLOADED_REPLY: Final = encode_error(OVERLOADED)
@@ -169,8 +180,11 @@ class RequestDispatcher:
                 self._acl_check.catch_up(pipeline, requests, position)
                 return 0
         transaction = pipeline.transaction
-        if transaction is not None and transaction.queue is not None:
-            return self._multi.handle(pipeline, transaction, requests, position)
+        if transaction is not None:
+            if transaction.has_refused_watch:
+                transaction.has_lost_watch = True
+            if transaction.queue is not None:
+                return self._multi.handle(pipeline, transaction, requests, position)
         arguments = requests[position]
         if type(arguments) is AnsweredRequest:
             pipeline.replies.add(arguments.reply)
@@ -185,9 +199,42 @@ class RequestDispatcher:
             if self._acl_check.begins_again(pipeline, error, requests, position):
                 return 0
             self._acl_check.note(pipeline, error, "toplevel")
+            if isinstance(error, DeniedError) and error.refusal is UNCONFIRMED:
+                _note_refusal(pipeline, arguments, encode_error(error.message))
             return int(pipeline.refuse(error, arguments))
-        handler = self._route_handlers[route(spec, pipeline, self._leader_tracker)]
-        return handler(pipeline, (requests, position, spec, command))
+        way = route(spec, pipeline, self._leader_tracker)
+        if pipeline.refusal and (refusal := self._refusal_behind(pipeline, spec, arguments, way)):
+            return _refuse(pipeline, arguments, refusal)
+        return self._route_handlers[way](pipeline, (requests, position, spec, command))
+
+    def _refusal_behind(
+        self, pipeline: RequestPipeline, spec: CommandSpec, arguments: list[bytes], way: Route
+    ) -> bytes:
+        """Return the error for a request that was pipelined behind a refused one, if it gets one.
+
+        Local commands are executed, or the client would be wrong about its connection's state.
+        """
+        refusal = pipeline.refusal
+        if refusal.startswith(_MOVED):
+            # The client resends only what was redirected, or asks this node to forward it.
+            if spec.kind == _LOCAL or pipeline.session.proxied:
+                return b""
+            refusal = NOT_LEADER_REPLY
+        if spec.kind == _LOCAL and publishes(arguments) and not pipeline.session.is_relayed:
+            return refusal
+        if (
+            spec.kind == _LOCAL
+            or way is Route.REDIRECT
+            or looks(spec, pipeline, self._leader_tracker)
+        ):
+            return b""
+        node, timeout_ms = self._leader_tracker, self._context.config.timing.request_timeout_ms
+        if pipeline.clock.now_ms() >= pipeline.refusing_since_ms + timeout_ms and (
+            node.leads or node.leader is not None
+        ):
+            # A client that never pauses would be refused for ever. Make it reconnect.
+            pipeline.finish_soon()
+        return refusal
 
     def execute_all(self, pipeline: RequestPipeline, requests: list[list[bytes]]) -> None:
         """Execute requests on a node that is not the leader, and then send their one forward."""
@@ -273,6 +320,8 @@ class RequestDispatcher:
             pipeline.reply_error(error)
             return int(not pipeline.quitting)
         pipeline.update_run_commands()
+        if pipeline.replies.queue and spec.name in _CHANGING_SETTINGS:
+            pipeline.replies.pin()
         if selected is None and pipeline.session.selected is not None:
             # These requests were read before the key translator existed.
             requests[position + 1 :] = pipeline.session.selected.rename(requests[position + 1 :])
@@ -415,7 +464,8 @@ class RequestDispatcher:
         positions = key_positions(arguments)
         slot = key_slot(client_name(arguments[positions[0]])) if positions else 0
         address = self._leader_tracker.addresses.of(leader, tls=pipeline.session.is_tls)
-        pipeline.replies.add(encode_error(f"MOVED {slot} {redis_address(address)}"))
+        reply = encode_error(f"MOVED {slot} {redis_address(address)}")
+        _refuse(pipeline, arguments, reply)
         if self._leader_tracker.is_settling and not pipeline.session.readonly:
             self._redirected_clients.redirected(pipeline)
 
@@ -469,8 +519,7 @@ class RequestDispatcher:
         pipeline.replies.withdraw(run)
         pipeline.backlog.blocked = None
         if not pipeline.is_patient:
-            pipeline.replies.add(OVERLOADED_REPLY)
-            return 1
+            return _refuse(pipeline, requests[position], OVERLOADED_REPLY)
         pipeline.hold(requests, position)
         return 0
 
@@ -556,8 +605,21 @@ def _run_of(pipeline: RequestPipeline, single: Single) -> Run:
 def _refuse_with(reply: bytes) -> Callable[[RequestPipeline, Single], int]:
     """Return a route handler that replies with a fixed error."""
 
-    def refuse(pipeline: RequestPipeline, _: Single) -> int:
-        pipeline.replies.add(reply)
-        return 1
+    def refuse(pipeline: RequestPipeline, single: Single) -> int:
+        requests, position, _, _ = single
+        return _refuse(pipeline, requests[position], reply)
 
     return refuse
+
+
+def _refuse(pipeline: RequestPipeline, arguments: list[bytes], reply: bytes) -> int:
+    """Refuse a request that cannot reach the leader, and those that were pipelined behind it."""
+    _note_refusal(pipeline, arguments, reply)
+    pipeline.replies.add(reply)
+    return 1
+
+
+def _note_refusal(pipeline: RequestPipeline, arguments: list[bytes], reply: bytes) -> None:
+    pipeline.refuse_rest(reply)
+    if pipeline.transaction is not None and arguments[0].lower() == b"watch":
+        pipeline.transaction.has_refused_watch = True

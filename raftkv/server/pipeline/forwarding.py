@@ -14,7 +14,8 @@ The first replies of a long forward may come early. The rest ends in exactly one
 * It is lost with the link or times out. Unless the log shows the outcome (`forward_recovery`),
   writes get `UNKNOWN`, and reads `NOTAPPLIED`.
 
-A forward is never resent once its outcome is uncertain.
+A forward is never resent once its outcome is uncertain. WATCH has no effect on the leader, so it is
+rerouted if its link is lost.
 
 Runs only on the event loop thread.
 """
@@ -38,6 +39,8 @@ from raftkv.seams import (
     Network,
 )
 from raftkv.server.blocking.blocked_clients import BlockedRun
+from raftkv.server.clients.leader_refusals import LINK_LOST, refusal_among
+from raftkv.server.clients.multi import WatchRun
 from raftkv.server.clients.runs import Run
 from raftkv.server.command_table import Kind
 from raftkv.server.pipeline.context import PipelineContext
@@ -68,7 +71,6 @@ _TOO_MANY_ARGUMENTS: Final = Failure(
     "been upgraded",
     definite=True,
 )
-_LINK_LOST: Final = "link to the leader lost"
 # The reply of a leader that stepped down while the commands were in flight.
 _DEPOSED: Final = encode_error(f"UNKNOWN {LEADERSHIP_LOST.reason}")
 
@@ -96,7 +98,7 @@ class Forwarder:
         self._down: set[NodeId] = set()
         self.pending_bytes: dict[NodeId, int] = {}
         self.lost = LostForwards(
-            context.replica, self._forwards, lambda run: self._give_up(run, _LINK_LOST)
+            context.replica, self._forwards, lambda run: self._give_up(run, LINK_LOST)
         )
 
     # ----------------------------------------------------------- sending
@@ -184,7 +186,7 @@ class Forwarder:
                 self._finish(unsent.number).run.fail(NOT_LEADER)
         for number, sent in list(self._forwards.items()):
             if sent.node == node:
-                self._lose(number, _LINK_LOST)
+                self._lose(number, LINK_LOST)
 
     def expire(self, now_ms: int) -> None:
         """Time out overdue forwarded requests; time spent in long commands does not count."""
@@ -225,7 +227,9 @@ class Forwarder:
             # element, and its library reconnects. An error reply would terminate most workers.
             run.drop()
             run.asker.quit()
-        elif reason != _LINK_LOST or not self.lost.lose(number, sent):
+        elif reason == LINK_LOST and isinstance(run, WatchRun):
+            run.fail(NOT_LEADER)
+        elif reason != LINK_LOST or not self.lost.lose(number, sent):
             self._give_up(run, reason)
 
     def _give_up(self, run: Run, reason: str) -> None:
@@ -238,7 +242,7 @@ class Forwarder:
                 replies.append(encode_error(f"UNKNOWN {reason}"))
             else:
                 replies.append(encode_error(f"NOTAPPLIED {reason}"))
-        run.relay(replies)
+        _relay(run, replies)
 
     # ------------------------------------------------------- receiving
 
@@ -272,7 +276,7 @@ class Forwarder:
             self._finish(number)
             run, pieces = sent.run, [*sent.pieces, piece]
             if outcome == ANSWERED:
-                run.relay(pieces)
+                _relay(run, pieces)
             elif outcome == TOO_LARGE:
                 self._give_up(run, _TOO_LARGE_REASON)
             elif outcome == REFUSED:
@@ -299,6 +303,13 @@ class Forwarder:
             self._lose(number, _TOO_LARGE_REASON)
         else:
             run.relay_first(replies)
+
+
+def _relay(run: Run, replies: list[bytes]) -> None:
+    """Complete a forward; the next one must not be executed if this one found no leader."""
+    if refusal := refusal_among(replies):
+        run.asker.refuse_rest(refusal)
+    run.relay(replies)
 
 
 def _for_version(forward: Forward, run: Run, version: int) -> Forward:

@@ -27,7 +27,7 @@ from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.pipeline.acl_check import AclCheck
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
-from raftkv.types import Member
+from raftkv.types import Member, NullArray
 
 _LOCAL: Final = int(Kind.LOCAL)
 _WATCH: Final = int(Kind.WATCH)
@@ -164,7 +164,7 @@ class MultiExec:
         position: int,
     ) -> int:
         """Submit the transaction as one request; return the requests consumed, 0 to stop."""
-        queue, watched, has_failed, is_plain = transaction.take()
+        queue, watched, has_failed, is_plain, has_lost_watch = transaction.take()
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
         local = [] if has_failed or is_plain else [*filter(is_local, queue)]
@@ -175,6 +175,8 @@ class MultiExec:
         if has_failed:
             self._table.count_failure(requests[position])
             pipeline.reply_error(CommandError(ABORTED))
+        elif has_lost_watch:
+            pipeline.replies.add(encode(NullArray(), pipeline.session.protocol))
         elif len(local) == len(queue) and not watched and not any(map(publishes, local)):
             # No command needs the leader or has to wait for the client's earlier writes.
             self._table.count(queue)

@@ -21,7 +21,7 @@ from raftkv.kv.apply.forward_markers import PART, name_of
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import (
-    DISCARDED,
+    NOT_LEADER,
     PEER_FORWARD_REPLIES,
     PEER_FORWARD_REPLY,
     PEER_FORWARDS,
@@ -29,7 +29,7 @@ from raftkv.seams import (
     Failure,
     PartialCompletion,
 )
-from raftkv.server.clients.reply_queue import NOT_LEADER_REPLY
+from raftkv.server.clients.leader_refusals import NOT_LEADER_REPLY
 from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.clients.session import ClientSession, relayed_session
 from raftkv.server.pipeline.context import PipelineContext
@@ -297,7 +297,8 @@ class RelayedClient:
             self._replica.writes.propose(commands, completion)
         elif forward.term != self._replica.term:
             # The sender resends them once it has seen a later term.
-            completion.fail(DISCARDED)
+            self._pipeline.refuse_rest(NOT_LEADER_REPLY)
+            completion.fail(NOT_LEADER)
         else:
             mark = name_of(self.origin, forward.number)
             if len(commands) != len(forward.requests):
@@ -310,6 +311,9 @@ class RelayedClient:
         """Cancel a pending blocking command, because its client is gone."""
         if self._forward is not None and self._pipeline.backlog.blocked is not None:
             self._pipeline.quit()
+
+    def has_unread_input(self) -> bool:
+        return False
 
     def describe(self) -> bytes:
         """Return the forwarding node's name; only that node knows the client."""

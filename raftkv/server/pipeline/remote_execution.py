@@ -41,6 +41,9 @@ class RemoteCaller:
         self._on_reply: Callable[[bytes], None] | None = on_reply
         self._parts: list[bytes] = []
 
+    def has_unread_input(self) -> bool:
+        return False
+
     def describe(self) -> bytes:
         """Return the fields of a CLIENT LIST line that are known here, for ACL LOG."""
         address, _, node = self.origin.encode().partition(b" via ")

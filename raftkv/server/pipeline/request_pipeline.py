@@ -11,6 +11,9 @@ Invariants:
   every write that was acknowledged before they were sent.
 * Every request gets exactly one reply, or the pipeline ends.
 * After an UNKNOWN reply nothing more is executed, and the pipeline ends.
+* A request that finds no leader is rerouted with all later ones, or they are refused with it. That
+  lasts until every reply is ready and no input is unread: only what arrives after that can have
+  been sent in knowledge of the error.
 
 The pipeline does no I/O: its `ReplySink` is a connection, or a node that forwarded the requests.
 Runs only on the event loop thread.
@@ -26,8 +29,9 @@ from raftkv.errors import CommandError, format_traceback
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply
 from raftkv.resp.encoder import encode_error
-from raftkv.seams import Completion, Observer
+from raftkv.seams import NOT_LEADER, Completion, Failure, Observer
 from raftkv.server.clients.deferred_publishes import DeferredPublishes, may_publish
+from raftkv.server.clients.leader_refusals import refusal_for
 from raftkv.server.clients.multi import LocalCommands, MultiState, TransactionRequest, commands_of
 from raftkv.server.clients.reply_queue import ReplyQueue
 from raftkv.server.clients.reply_sink import ClosedSink, ReplySink
@@ -81,6 +85,9 @@ class RequestPipeline:
         is_patient: Requests may wait for a leader; otherwise those without a route are rejected.
         waiting_since_ms: Start of the timeout for held or rerouted requests in the backlog; 0 if
             there are none.
+        refusal: The error that a request got for lack of a leader, while the requests behind it are
+            being refused; otherwise empty.
+        refusing_since_ms: When that began.
         was_forwarded: Some request of this pipeline was forwarded to another node.
         shared_route: The route of the pending requests, while more can share their round trip.
         local_commands: What this node executes of in-flight transactions; None until needed.
@@ -111,6 +118,8 @@ class RequestPipeline:
         "publishes",
         "quitting",
         "rechecked_request",
+        "refusal",
+        "refusing_since_ms",
         "replies",
         "session",
         "shared_route",
@@ -137,6 +146,8 @@ class RequestPipeline:
         self.farewell = b""
         self.is_patient = True
         self.waiting_since_ms = 0
+        self.refusal = b""
+        self.refusing_since_ms = 0
         self.was_forwarded = False
         self.shared_route: Route | None = None
         self.local_commands: LocalCommands | None = None
@@ -161,9 +172,9 @@ class RequestPipeline:
         self.backlog = Backlog()
 
     def update_run_commands(self) -> None:
-        """Enable batching of requests, unless the client is in MULTI or is a RESP2 subscriber."""
+        """Enable batching of requests, except in MULTI, for a RESP2 subscriber, or in a refusal."""
         transaction = self.transaction
-        self.may_batch = not self.session.is_restricted and (
+        self.may_batch = not (self.session.is_restricted or self.refusal) and (
             transaction is None or transaction.queue is None
         )
 
@@ -237,8 +248,7 @@ class RequestPipeline:
     def wait(self, requests: list[list[bytes]], position: int) -> None:
         """Defer the requests from `position` onward until an earlier request has finished."""
         if not self.quitting:
-            self.backlog.requests = backlog = requests[position:]
-            self.replies.exec_waits = bool(backlog) and isinstance(backlog[0], TransactionRequest)
+            self.backlog.requests = requests[position:]
             self.backlog.is_stopped = True
             self.client.intake_changed()
 
@@ -329,6 +339,35 @@ class RequestPipeline:
         self.backlog.is_held = False
         self.context.holding.streams.discard(self)
 
+    def refuse_rest(self, refusal: bytes) -> None:
+        """Refuse what was pipelined behind a request that got this error for lack of a leader."""
+        if not self.refusal:
+            self.refusal, self.refusing_since_ms = refusal, self.clock.now_ms()
+            self.may_batch = False
+
+    def _end_refusal(self) -> None:
+        """Accept requests again if none is left. This must precede the write of the last reply."""
+        if self.replies.queue or self.backlog.requests or self.client.has_unread_input():
+            return
+        self.refusal = b""
+        transaction = self.transaction
+        if transaction is not None:
+            transaction.has_refused_watch = False
+            if transaction.queue is not None:
+                # It began behind the refused request.
+                transaction.has_failed = True
+        self.update_run_commands()
+
+    def _note_failure(self, failure: Failure) -> None:
+        if not failure.definite:
+            self.replies.has_unknown = True
+        elif failure.reason == NOT_LEADER.reason:
+            if not self.quitting:
+                self.backlog.wait_for_rerouting()
+                self.client.intake_changed()
+        elif refusal := refusal_for(failure):
+            self.refuse_rest(refusal)
+
     # ------------------------------------------------------------ replies
 
     def run_finished(self, run: Run) -> None:
@@ -347,8 +386,8 @@ class RequestPipeline:
         if run.exclusive:
             self.backlog.run_finished(run)
         failure = run.failure
-        if failure is not None and not failure.definite:
-            replies.has_unknown = True
+        if failure is not None:
+            self._note_failure(failure)
         if self.numbering is not None:
             self.numbering.run_finished(run)
         if not self.dirty:
@@ -453,6 +492,8 @@ class RequestPipeline:
                 self._route_again()
         else:
             ready = replies.take_ready()
+        if self.refusal:
+            self._end_refusal()
         if ready:
             client.send(ready)
         return replies.goes_on
@@ -502,7 +543,7 @@ class RequestPipeline:
     def _resume(self) -> None:
         """Retry the backlog once."""
         requests, self.backlog.requests = self.backlog.requests, []
-        self.backlog.is_stopped = self.replies.exec_waits = False
+        self.backlog.is_stopped = False
         if requests:
             self.take(requests)
         if not self.backlog.is_stopped:

@@ -40,6 +40,9 @@ class FakeAsker:
     def poison(self) -> None:
         pass
 
+    def refuse_rest(self, refusal: bytes) -> None:
+        pass
+
 
 def expect(replies: ReplyQueue, count: int, kind: type[Run] = Run) -> Run:
     """Let a run of so many requests wait for its answers."""

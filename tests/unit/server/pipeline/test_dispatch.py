@@ -390,8 +390,8 @@ class TestNotLeaderFailure:
         node.replica.turn()
         assert client.replies() == ["NOTAPPLIED not leader", b"OK"]
 
-    def test_is_refused_in_front_of_a_local_reply(self, node, client):
-        client.send(pipeline("SET a 1", "CLIENT SETNAME a"))
+    def test_is_refused_in_front_of_a_change_of_settings(self, node, client):
+        client.send(pipeline("SET a 1", "SELECT 1"))
         node.replica.is_leader = node.replica.has_leader = False
         node.replica.fail_all(NOT_LEADER)
         assert client.replies() == ["NOTAPPLIED not leader", b"OK"]

@@ -544,7 +544,10 @@ class TestLost:
             slot.fail(NOT_LEADER)
         leader.end_turn()
         assert not leader.proposed
-        assert [str(reply) for reply in client.replies()] == ["NOTAPPLIED entry discarded"] * 2
+        cluster["n2"].replica.term = leader.term
+        cluster["n2"].wait(50)
+        cluster.turn()
+        assert client.replies() == [None, 1]
 
     def test_a_snapshot_does_not_say_what_became_of_a_forward(self) -> None:
         cluster = proxied()
