@@ -10,6 +10,8 @@ from raftkv.config.value_types import GIB, KIB, MIB, Number, UserOverrides
 
 # The default of `request_arguments_max` up to release 0.2.0.
 OLD_REQUEST_ARGUMENTS_MAX = 65_536
+# The default of nodes and of the resuming gateway.
+READ_AHEAD_BYTES_MAX = 256 * MIB
 
 
 class QuotaLimits(NamedTuple):
@@ -131,6 +133,17 @@ class Limits:
             "from the connection.",
         ),
     ] = 1024
+    read_ahead_bytes_max: Annotated[
+        int,
+        Number(
+            0,
+            16 * GIB,
+            "bytes",
+            "Maximum size of the requests kept for a client that sends a pipeline without reading "
+            "its replies. A client that has more to send, and reads nothing for 30 s, is "
+            "disconnected.",
+        ),
+    ] = READ_AHEAD_BYTES_MAX
     output_buffer_bytes_max: Annotated[
         int,
         Number(
@@ -167,9 +180,9 @@ class Limits:
             0,
             1 << 50,
             "bytes",
-            "Maximum memory for incomplete requests and unread replies of all clients. Above it, "
-            "the clients that use the most are disconnected; 0 for no limit. Capped at a quarter "
-            "of the memory available to the process.",
+            "Maximum memory for incomplete or waiting requests and unread replies of all clients. "
+            "Above it, the clients that use the most are disconnected; 0 for no limit. Capped at a "
+            "quarter of the memory available to the process.",
         ),
     ] = 1 * GIB
     blocked_keys_max: Annotated[

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import cast
 
 from raftkv.transport.keepalive import keep_alive
+from raftkv.transport.output_stall import close_or_reset
 
 
 class _End(asyncio.Protocol):
@@ -43,7 +44,7 @@ class _End(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._other is not None:
-            self._other.close()
+            close_or_reset(self._other, asyncio.get_running_loop().call_later)
 
 
 class NodeEnd(_End):

@@ -20,6 +20,7 @@ from typing import Final, Self
 from raftkv.client.protocol import Login, encode_text, parse_addresses, split_address
 from raftkv.client.tls import Tls
 from raftkv.cluster_ids import parse_cluster_id
+from raftkv.config.limits import READ_AHEAD_BYTES_MAX
 from raftkv.config.value_types import is_loopback
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.probe import CONNECT_S
@@ -61,6 +62,7 @@ class Gateway:
         clients_max: Further connections are refused.
         resume: Keep connections across failovers, and execute each request exactly once.
         listen_tls: With `resume`, returns the TLS context for the next client.
+        read_ahead_bytes_max: With `resume`, the requests kept for a client that reads no replies.
 
     Attributes:
         address: Where the gateway listens; after `start`, with the actual port.
@@ -81,6 +83,7 @@ class Gateway:
         clients_max: int = CLIENTS_MAX_DEFAULT,
         resume: bool = False,
         listen_tls: Callable[[], ssl.SSLContext] | None = None,
+        read_ahead_bytes_max: int = READ_AHEAD_BYTES_MAX,
     ) -> None:
         addresses = parse_addresses(nodes)
         if listen in addresses:
@@ -108,6 +111,7 @@ class Gateway:
                 listen_tls=listen_tls,
                 hold_s=hold_s,
                 clients_max=clients_max,
+                read_ahead_bytes_max=read_ahead_bytes_max,
             )
         self._hold_s = hold_s
         self._clients_max = clients_max

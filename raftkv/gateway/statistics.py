@@ -21,6 +21,7 @@ CLOSE_REASONS: Final = {
     "unprotected": "its node was lost during a request without a session, or a very large answer",
     "resends": "a request was resent too often",
     "cluster_changed": "the nodes now belong to another cluster",
+    "stuck": "it had more to send than the gateway could keep, and read no reply for 30 s",
     "memory": "it held the most memory when the gateway reached its limit",
 }
 

@@ -24,8 +24,8 @@ MEANINGS: Final = {
     "limit.",
     "connections_limited": "Connections rejected by limits.address_clients_max or "
     "limits.user_clients_max.",
-    "connections_closed_slow": "Clients disconnected for exceeding limits.output_buffer_bytes_max "
-    "or limits.push_buffer_bytes_max.",
+    "connections_closed_slow": "Clients disconnected for exceeding limits.output_buffer_bytes_max, "
+    "limits.push_buffer_bytes_max or limits.read_ahead_bytes_max.",
     "connections_evicted": "Clients evicted by limits.maxmemory_clients, "
     "limits.address_buffer_bytes_max or limits.user_buffer_bytes_max.",
     "connections_closed_idle": "Clients disconnected by limits.idle_seconds_max.",

@@ -17,6 +17,8 @@ import click
 
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
+from raftkv.config.limits import READ_AHEAD_BYTES_MAX
+from raftkv.config.units import parse_quantity
 from raftkv.config.value_types import is_loopback, split_address
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, EventLog, Gateway
 from raftkv.gateway.tls import ListenerTls
@@ -61,11 +63,16 @@ class _Formatter(logging.Formatter):
 )
 @click.option("--listen-key", metavar="FILE", help="Private key for --listen-cert.")
 @click.option("--listen-ca", metavar="FILE", help="Require client certificates from these CAs.")
+@click.option(
+    "--read-ahead", metavar="SIZE",
+    help="With --resume: keep this much of a pipeline whose client reads no replies until it has "
+    "sent all (256mb).",
+)  # fmt: skip
 @click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
 @target_options
 def gateway(
     target: Target, listen: str, resume: bool, listen_cert: str | None, listen_key: str | None,
-    listen_ca: str | None, metrics: str | None,
+    listen_ca: str | None, read_ahead: str | None, metrics: str | None,
 ) -> None:  # fmt: skip
     """Give Redis clients one address that survives the loss of any node.
 
@@ -93,6 +100,7 @@ def gateway(
             clients_max=min(CLIENTS_MAX_DEFAULT, clients_possible() // 2),
             resume=resume,
             listen_tls=(lambda: certificate.context) if certificate else None,
+            read_ahead_bytes_max=_read_ahead_bytes(read_ahead, resume=resume),
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -121,6 +129,17 @@ def _has_deadline() -> bool:
     context = click.get_current_context()
     is_default = context.get_parameter_source("deadline") is click.core.ParameterSource.DEFAULT
     return not is_default or "deadline" in (context.find_root().obj or {})
+
+
+def _read_ahead_bytes(text: str | None, *, resume: bool) -> int:
+    if text is None:
+        return READ_AHEAD_BYTES_MAX
+    if not resume:
+        raise click.UsageError("--read-ahead needs --resume; without it, the nodes' limit applies.")
+    with contextlib.suppress(ValueError):
+        if (size := parse_quantity(text, "bytes")) >= 0:
+            return size
+    raise click.UsageError(f"--read-ahead must be a size such as 64mb, got {text!r}.")
 
 
 def _is_exposed(listen: str) -> bool:

@@ -2,6 +2,8 @@
 
 It sends its `Conversation` over one link at a time. Where that cannot continue safely, it closes
 without a reply, which tells the client no more than a lost node would.
+
+Like a node, it reads ahead for a client that reads no reply until it has sent its whole pipeline.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.gateway_frames import encode_frame
 from raftkv.transport.keepalive import keep_alive
+from raftkv.transport.output_stall import DEADLOCKED_MS, OutputStall, close_or_reset
 
 # Reading pauses beyond this much unparsed input; no batch starts beyond this much unread output.
 _BUFFER_BYTES: Final = 1024 * 1024
@@ -34,6 +37,12 @@ class ClientHost(Protocol):
     watch: LeaderWatch
     linker: Linker
     counters: Counters
+    read_ahead_bytes_max: int
+
+    @property
+    def has_room(self) -> bool: ...
+
+    def measure(self) -> None: ...
 
     def refusal(self, leader: Leader) -> str: ...
 
@@ -76,6 +85,8 @@ class ResumedClient(asyncio.Protocol):
         self._awaits_node = self._input_has_ended = self._is_finishing = self._is_closed = False
         self._is_gone = False  # its socket has closed
         self._is_reading = self._is_writable = True
+        self._stall: OutputStall | None = None  # while it is not writable
+        self._has_read_ahead = False  # since the last `check_output`
 
     @property
     def is_stalled(self) -> bool:
@@ -107,7 +118,10 @@ class ResumedClient(asyncio.Protocol):
         self.start_link()
 
     def data_received(self, data: bytes) -> None:
-        self._conversation.queue.unparsed += data
+        self._conversation.queue.ahead.add(data)
+        if self._stall is not None:
+            self._stall.note_input()
+            self._has_read_ahead = True
         self.advance()
         self.note_growth(len(data))
 
@@ -127,15 +141,51 @@ class ResumedClient(asyncio.Protocol):
         self.advance()
 
     def pause_writing(self) -> None:
-        self._is_writable = False
+        self._is_writable, self._stall = False, OutputStall(self._transport)
         if self._link is not None:
             self._link.set_reading(is_wanted=False)
 
     def resume_writing(self) -> None:
-        self._is_writable = True
+        self._is_writable, self._stall = True, None
         if self._link is not None:
             self._link.set_reading(is_wanted=True)
         self.advance()
+
+    def check_output(self, elapsed_ms: int) -> None:
+        """Read ahead if the client reads nothing; close it if that cannot end its wait."""
+        stall = self._stall
+        if stall is None or self._is_closed:
+            return
+        stall.look(elapsed_ms)
+        idle_ms = stall.count_idle(elapsed_ms)
+        self._update_reading()
+        if self._has_read_ahead and self._link is not None and self._conversation.batch is not None:
+            # The node cannot see that the client is still sending, and would find it too slow.
+            self._link.read_once()
+        self._has_read_ahead = False
+        if idle_ms > DEADLOCKED_MS and not self._is_reading and stall.has_unread_input:
+            why = self._read_ahead_obstacle()
+            self._host.note_closing("stuck", f"it sends without reading its replies, and {why}")
+            self.abort()
+            # Others may be stuck only for lack of the memory that this has freed.
+            self._host.measure()
+
+    def _read_ahead_obstacle(self) -> str:
+        """Return why no more input may be read ahead, or ""."""
+        host = self._host
+        if self._conversation.queue.unparsed_bytes >= host.read_ahead_bytes_max:
+            return f"has reached --read-ahead ({host.read_ahead_bytes_max} bytes)"
+        if not self._conversation.has_logged_in:
+            return "has not logged in"
+        return "" if host.has_room else "the memory that clients share is full; see --read-ahead"
+
+    def _update_reading(self) -> None:
+        is_wanted = self._conversation.queue.unparsed_bytes < _BUFFER_BYTES or (
+            self._stall is not None and self._stall.is_stuck and not self._read_ahead_obstacle()
+        )
+        if is_wanted != self._is_reading and not (self._is_gone or self._transport.is_closing()):
+            self._is_reading = is_wanted
+            (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
 
     def write(self, data: bytes) -> None:
         if data and not (self._is_gone or self._transport.is_closing()):
@@ -145,7 +195,9 @@ class ResumedClient(asyncio.Protocol):
         """Go on with the requests of a client that did not wait for replies, as a node would."""
         self._is_gone = True
         queue = self._conversation.queue
-        if (queue.requests or queue.unparsed) and self._is_writable:
+        # What was read ahead is dropped: its client waited for replies, and may send it again.
+        is_short = self._is_writable and queue.unparsed_bytes < 2 * _BUFFER_BYTES
+        if (queue.requests or queue.unparsed) and is_short:
             self._end_input()
         else:
             self._release()
@@ -160,17 +212,14 @@ class ResumedClient(asyncio.Protocol):
         if link is None:
             self.start_link()
         elif self.is_relayed:
-            if link.is_writable:
-                if data := queue.take_all():
-                    link.send(data)
-                if self._input_has_ended:
-                    link.end_output()
+            while link.is_writable and (queue.requests or queue.unparsed):
+                link.send(queue.take_relayed())
+            if self._input_has_ended and not (queue.requests or queue.unparsed):
+                link.end_output()
         elif not self._awaits_node and self._is_writable:
             self._send_batch(link)
-        is_wanted = len(queue.unparsed) < _BUFFER_BYTES
-        if is_wanted != self._is_reading and not (self._is_gone or self._transport.is_closing()):
-            self._is_reading = is_wanted
-            (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
+        if queue.unparsed or not self._is_reading:
+            self._update_reading()
 
     def _send_batch(self, link: NodeLink) -> None:
         conversation, now_s = self._conversation, time.monotonic()
@@ -327,7 +376,7 @@ class ResumedClient(asyncio.Protocol):
             self.write(encode_error(error))
         self._release()
         if not self._is_gone:
-            self._transport.close()
+            close_or_reset(self._transport, asyncio.get_running_loop().call_later)
 
     def abort(self) -> None:
         """Close at once, and discard the unread replies."""

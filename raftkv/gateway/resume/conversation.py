@@ -22,6 +22,8 @@ ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
 # A request may be what breaks its link or stops its leader, so it is not sent for ever.
 LOSSES_MAX: Final = 16
 LEADERS_MAX: Final = 4
+# How the only replies begin that a client can get without a login, other than that to QUIT.
+_WITHOUT_LOGIN: Final = (b"-", b"+RESET")
 
 
 @dataclass(slots=True)
@@ -46,12 +48,14 @@ class Conversation:
     Attributes:
         batch: The batch that has no answer yet.
         losses: Links lost since the last progress.
+        has_logged_in: A reply has shown that the client has logged in, or needs no login.
     """
 
     def __init__(self, pool: SessionPool) -> None:
         self.queue = RequestQueue()
         self.batch: Batch | None = None
         self.losses = 0
+        self.has_logged_in = False
         self._pool = pool
         self._settings = b""
         self._transaction = bytearray()
@@ -93,6 +97,9 @@ class Conversation:
         batch = self.batch
         if batch is None or count > batch.count:
             raise ProtocolError("the node answered requests that were not sent")
+        if not self.has_logged_in and kind in (frames.ANSWER, frames.REPLIES):
+            is_first = bool(body) and not (self._replies or batch.is_passed_on)
+            self.has_logged_in = is_first and not body.startswith(_WITHOUT_LOGIN)
         if kind == frames.ANSWER:
             return self._complete(batch, count, self._take_replies(body) if self._replies else body)
         if kind == frames.REPLIES:

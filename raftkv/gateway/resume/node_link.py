@@ -43,7 +43,7 @@ class NodeLink(asyncio.Protocol):
         self.is_writable = True
         self._owner: LinkOwner | None = None
         self._early = b""
-        self._is_lost = False
+        self._is_lost = self._reads_once = False
         self._changed = asyncio.Event()
 
     async def exchange(self, requests: list[bytes]) -> list[bytes]:
@@ -66,7 +66,13 @@ class NodeLink(asyncio.Protocol):
         if not self.transport.is_closing():
             self.transport.write(data)
 
+    def read_once(self) -> None:
+        """Take one read from the node, and pause again."""
+        self.set_reading(is_wanted=True)
+        self._reads_once = True
+
     def set_reading(self, *, is_wanted: bool) -> None:
+        self._reads_once = False
         if not self.transport.is_closing():
             (self.transport.resume_reading if is_wanted else self.transport.pause_reading)()
 
@@ -87,6 +93,8 @@ class NodeLink(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         owner = self._owner
+        if self._reads_once:
+            self.set_reading(is_wanted=False)
         if owner is None:
             self._early += data
             self._changed.set()

@@ -8,6 +8,7 @@ from hiredis import pack_command
 
 from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
 from raftkv.resp.parser import Request, RequestParser, cut_position
+from raftkv.transport.read_ahead import ReadAhead
 
 # Parsed requests take many times their size, so input is parsed in pieces, when it is needed.
 _PIECE_BYTES: Final = 32 * 1024
@@ -24,13 +25,15 @@ class RequestQueue:
 
     Attributes:
         unparsed: Input that follows the requests.
+        ahead: The rest of that input, if there is much.
         requests: Complete requests, including those in flight.
     """
 
-    __slots__ = ("_encoded", "_parser", "_window", "requests", "unparsed")
+    __slots__ = ("_encoded", "_parser", "_window", "ahead", "requests", "unparsed")
 
     def __init__(self) -> None:
         self.unparsed = bytearray()
+        self.ahead = ReadAhead(self.unparsed)
         self.requests: list[Request] = []
         self._parser: RequestParser | None = None
         self._encoded = b""  # the input that `requests` came from, if it holds nothing else
@@ -48,11 +51,15 @@ class RequestQueue:
         """The protocol error that follows the requests, if any."""
         return None if self._parser is None else self._parser.error
 
+    @property
+    def unparsed_bytes(self) -> int:
+        return len(self.unparsed) + self.ahead.size
+
     def held_bytes(self) -> int:
         parsed = sum(
             sum(map(len, one)) + _ARGUMENT_OVERHEAD_BYTES * len(one) for one in self.requests
         )
-        return len(self.unparsed) + parsed + (self._parser.held_bytes if self._parser else 0)
+        return self.unparsed_bytes + parsed + (self._parser.held_bytes if self._parser else 0)
 
     def fill(self) -> bool:
         """Parse enough for a batch; return whether there is a complete request."""
@@ -61,13 +68,15 @@ class RequestQueue:
         if requests:
             # Only to fill up a batch: more at each call would let the queue grow without bound.
             is_short = unparsed and len(requests) < self._window
-            room = _BATCH_BYTES - self.held_bytes() + len(unparsed) if is_short else 0
+            room = _BATCH_BYTES - self.held_bytes() + self.unparsed_bytes if is_short else 0
         else:
             room = _BATCH_BYTES
         while unparsed and (not requests or (room > 0 and len(requests) < self._window)):
             size = cut_position(unparsed, _PIECE_BYTES)
             piece = bytes(unparsed[:size])
             del unparsed[:size]
+            if self.ahead.size:
+                self.ahead.refill()
             room -= size
             is_first = not (requests or parser.carried)
             requests += parser.parse(piece)
@@ -90,10 +99,11 @@ class RequestQueue:
         elif self._window < BATCH_REQUESTS_MAX:
             self._window = min(2 * self._window, BATCH_REQUESTS_MAX)
 
-    def take_all(self) -> bytes:
-        """Remove and return what can be relayed; a partly parsed request has to be completed."""
+    def take_relayed(self) -> bytes:
+        """Remove and return the next bytes to relay; a partly parsed request is completed first."""
         parser, rest = self._parser, bytes(self.unparsed)
         self.unparsed.clear()
+        self.ahead.refill()
         if parser is not None and parser.carried:
             self.requests += parser.parse(rest) if rest else []
             rest = _INVALID if parser.error else b""

@@ -10,14 +10,16 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.config.limits import READ_AHEAD_BYTES_MAX
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
+from raftkv.transport.read_ahead import leaves_room
 from raftkv.transport.tls_recheck import CertificateRecheck
 
-# Beyond this, the clients that hold the most are closed.
+# Beyond this, the clients that hold the most are closed. It grows with the limit on reading ahead.
 BUFFER_BYTES_MAX: Final = 512 * 1024 * 1024
 _SWEEP_S: Final = 0.25
 _IDLE_LINKS_PER_SWEEP: Final = 32
@@ -42,16 +44,18 @@ class Resumer:
         listen_tls: Callable[[], ssl.SSLContext] | None,
         hold_s: float,
         clients_max: int,
+        read_ahead_bytes_max: int,
     ) -> None:
         self.watch = LeaderWatch(discovery, self._leader_changed)
         self.linker = linker
         self.counters = counters
+        self.read_ahead_bytes_max = read_ahead_bytes_max
         self.clients: set[ResumedClient] = set()
         self._discovery = discovery
         self._listen_tls = listen_tls
         self._hold_s = hold_s
         self._clients_max = clients_max
-        self._growth = 0
+        self._held_bytes = self._growth = 0  # at the last measurement, and input since
         self._warned_s: dict[str, float] = {}
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -113,21 +117,34 @@ class Resumer:
             f"requests run without a session, so they cannot be resumed: {_NO_SESSION}",
         )
 
+    @property
+    def _bytes_max(self) -> int:
+        return BUFFER_BYTES_MAX + 2 * max(self.read_ahead_bytes_max - READ_AHEAD_BYTES_MAX, 0)
+
+    @property
+    def has_room(self) -> bool:
+        """Whether clients may be read ahead, without risk that one is closed for its memory."""
+        return leaves_room(self._held_bytes + self._growth, self._bytes_max)
+
     def note_growth(self, size: int) -> None:
         """Count received bytes, and enforce the limit on memory."""
         self._growth += size
         # Once parsed, short arguments take ten times their size.
-        if self._growth < BUFFER_BYTES_MAX // 32:
-            return
+        if self._growth >= BUFFER_BYTES_MAX // 32:
+            self.measure()
+
+    def measure(self) -> None:
+        """Close the clients that hold the most, until the rest fit the limit on memory."""
         self._growth = 0
         held = {client: client.held_bytes() for client in self.clients}
         total = sum(held.values())
         for client in sorted(held, key=held.__getitem__, reverse=True):
-            if total <= BUFFER_BYTES_MAX:
+            if total <= self._bytes_max:
                 break
             total -= held[client]
             self.note_closing("memory", "")
             client.abort()
+        self._held_bytes = total
 
     def _warn(self, subject: str, text: str) -> None:
         now_s = time.monotonic()
@@ -152,7 +169,10 @@ class Resumer:
             if recheck:
                 recheck.second_passed(int(now_s))
             links = 0 if self.watch.leader is None else _IDLE_LINKS_PER_SWEEP
+            if not self.has_room:
+                self.measure()
             for client in tuple(self.clients):
+                client.check_output(int(_SWEEP_S * 1000))
                 if not client.is_stalled:
                     client.stalled_since_s = None
                     links -= links > 0 and client.start_link()

@@ -300,7 +300,7 @@ class Quotas:
             for quota in bounded:
                 held[quota].append((size, client))
         for quota, sizes in held.items():
-            total = sum(size for size, _ in sizes)
+            quota.held_bytes = total = sum(size for size, _ in sizes)
             for size, client in sorted(sizes, key=lambda one: one[0], reverse=True):
                 if total <= quota.caps.buffer_bytes_max:
                     break

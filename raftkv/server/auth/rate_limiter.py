@@ -67,17 +67,19 @@ class Quota:
         name: The user name or the address.
         caps: The limits.
         clients: The connections that count against this quota.
+        held_bytes: Their buffers at the last check, and what was read ahead since.
         meters: One bucket per limited rate.
         logged_ms: For each limit, the clock time at which reaching it was last logged.
     """
 
-    __slots__ = ("caps", "clients", "logged_ms", "meters", "name", "owner")
+    __slots__ = ("caps", "clients", "held_bytes", "logged_ms", "meters", "name", "owner")
 
     def __init__(self, owner: str, name: str) -> None:
         self.owner = owner
         self.name = name
         self.caps = QuotaLimits()
         self.clients: set[Limited] = set()
+        self.held_bytes = 0
         self.meters: list[LeakyBucket] = []
         self.logged_ms: dict[str, int] = {}
 

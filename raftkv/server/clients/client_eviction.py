@@ -17,6 +17,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
+from raftkv.transport.read_ahead import leaves_room
+
 # A client below this size is not inspected again until it registers anew.
 _SMALL_BYTES = 16 * 1024
 # Average number of clients measured per tick; this takes about 0.1 ms.
@@ -64,21 +66,27 @@ class ClientMemory:
         self._evicted = evicted
         self._pause = self._input_bytes = 0
 
+    @property
+    def has_room(self) -> bool:
+        """Whether clients may buffer more than they have to, without risk of an eviction."""
+        return leaves_room(self.held_bytes + self._input_bytes, self.bytes_max)
+
     def note_input(self, client: BufferedClient, size: int) -> None:
         """Register a client that has buffered up to `size` more bytes; it may be evicted here."""
         self.holders.add(client)
         self._input_bytes += size
         if self._input_bytes > max(_INPUT_BYTES_MIN, self.bytes_max // _INPUT_SHARE):
-            self._measure()
+            self.measure()
 
     def tick(self) -> None:
         """Periodically measure the clients, and evict the largest if the total is too high."""
         if self._pause > 0:
             self._pause -= 1
         else:
-            self._measure()
+            self.measure()
 
-    def _measure(self) -> None:
+    def measure(self) -> None:
+        """Update `held_bytes`, and evict the largest clients if it is too high."""
         self._input_bytes = 0
         self._pause = len(self.holders) // _TICK_CLIENTS
         if not self.holders:

@@ -19,6 +19,7 @@ from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.clients.throttle import Throttle, ThrottledClient
 from raftkv.server.statistics import Statistics
 from raftkv.transport.keepalive import KEEPALIVE_SECONDS
+from raftkv.transport.output_stall import OutputStall
 
 _CLIENTS_POSSIBLE = 1 << 30
 _LOG_INTERVAL_SECONDS = 60
@@ -26,23 +27,8 @@ _LOG_INTERVAL_SECONDS = 60
 CLOSES_PER_ITERATION = 32
 # Limit: disconnected but still open sockets that do not count towards `clients_max`.
 LEFT_MAX = 1024
-# How long a client may read nothing while its output exceeds the limit.
-STALLED_MS = 5000
-_CHECK_INTERVAL_MS = 1000
-
-
-class OutputStall:
-    """Measures how long a client has read none of its replies."""
-
-    def __init__(self) -> None:
-        self._checks = self._buffered = 0
-
-    def check(self, buffered: int) -> bool:
-        """Record the size of the unsent output; return whether the stall has lasted too long."""
-        # Count checks instead of time: during a long command, nothing is sent to any client.
-        self._checks = 1 if buffered < self._buffered else self._checks + 1
-        self._buffered = buffered
-        return self._checks * _CHECK_INTERVAL_MS > STALLED_MS
+# The period of the server's timer.
+_TICK_MS = 50
 
 
 class OpenClient(BufferedClient, ThrottledClient, Protocol):
@@ -64,7 +50,7 @@ class OpenClient(BufferedClient, ThrottledClient, Protocol):
         ...
 
     def check_output_stall(self, stall: OutputStall) -> None:
-        """Disconnect a stalled client that is over its output limit; called once per second."""
+        """Disconnect a stalled client that is over a limit; called once per second."""
         ...
 
     def close(self) -> None:
@@ -210,8 +196,11 @@ class ClientRegistry(Generic[C]):
     # ---------------------------------------------------------- timers
 
     def tick(self) -> None:
-        """Check client memory, and do any deferred work that the event loop has not run."""
+        """Check client memory and stalled output, and do work that the event loop has not run."""
         self.memory.tick()
+        for client, stall in [one for one in self.stalled.items() if not one[1].is_stuck]:
+            stall.look(_TICK_MS)
+            client.update_reading()
         self.throttle.tick()
         if self._leaving and not self._close_scheduled:
             self._close_some()

@@ -7,6 +7,10 @@ replies, and while the node is overloaded (`clients.throttle`). Large replies ar
 incrementally as the client reads them; a client that reads nothing while its output exceeds the
 limit is disconnected.
 
+A client that reads nothing at all may be unable to before it has sent its whole pipeline. So its
+input is *read ahead*: kept unparsed, within limits, until it reads. One that still has more to send
+is disconnected in the end, because it would wait for ever.
+
 A half-closed connection (`printf ... | nc`) gets its replies before it is closed, but requests
 waiting for a leader are dropped.
 """
@@ -20,9 +24,9 @@ from typing import Final, TypeAlias, cast
 from raftkv.kv.catalog.databases import MARK
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.parser import TLS_PROBLEM, Request, RequestParser, cut_position
+from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.rate_limiter import Quota
 from raftkv.server.clients.multi import MultiState
-from raftkv.server.clients.registry import OutputStall
 from raftkv.server.clients.request_hooks import (
     HookedParser,
     HookOrder,
@@ -42,6 +46,8 @@ from raftkv.server.resume.gateway_link import GatewayLink
 from raftkv.server.service import Service
 from raftkv.transport.fd_limit import Port, is_reserved
 from raftkv.transport.keepalive import keep_alive
+from raftkv.transport.output_stall import DEADLOCKED_MS, STALLED_MS, OutputStall, close_or_reset
+from raftkv.transport.read_ahead import ReadAhead, leaves_room
 from raftkv.transport.unread_input import has_unread_input
 
 CLIENTS_MAX_REPLY: Final = encode_error("ERR max number of clients reached")
@@ -90,6 +96,8 @@ class ClientConnection(asyncio.Protocol):
     certificate_name = ""
 
     __slots__ = (
+        "_ahead",
+        "_has_input_ended",
         "_held_bytes",
         "_is_delayed",
         "_link",
@@ -137,7 +145,9 @@ class ClientConnection(asyncio.Protocol):
         self._previous_tail = b""  # end of the previous input, for a prefix split across reads
         self._reading = True
         self.writable = True
-        self._waiting_input = bytearray()  # read but not parsed, because of the throttle
+        self._waiting_input = bytearray()  # read but not parsed, because of the throttle or a stall
+        self._ahead = ReadAhead(self._waiting_input)
+        self._has_input_ended = False  # EOF has arrived behind what was read ahead
         # Input of this size or more goes through the throttle; all of it while some waits.
         self._throttled_from = THROTTLED_BYTES_MIN
         self.is_paused = self._is_delayed = False
@@ -238,13 +248,20 @@ class ClientConnection(asyncio.Protocol):
     def _admit(self, data: bytes) -> bool:
         """Return whether input may be executed now; if not, keep it for this client's turn."""
         clients = self.service.clients
-        if not self._waiting_input and clients.throttle.admits(self, len(data)):
+        stall = None if self.writable else clients.stalled.get(self)
+        if stall is not None and stall.is_stuck:
+            stall.note_input()
+            for quota in self.quotas:
+                quota.held_bytes += len(data)
+        elif not self._waiting_input and clients.throttle.admits(self, len(data)):
+            self._throttled_from = THROTTLED_BYTES_MIN
             return True
-        self.service.statistics.reads_throttled += 1
-        self._waiting_input += data
+        else:
+            self.service.statistics.reads_throttled += 1
+        self._ahead.add(data)
         self._throttled_from = 0
-        self.update_reading()
         clients.memory.note_input(self, len(data))
+        self.update_reading()
         return False
 
     def take_waiting_input(self, bytes_max: int) -> int:
@@ -259,6 +276,7 @@ class ClientConnection(asyncio.Protocol):
         size = cut_position(self._waiting_input, bytes_max)
         data = bytes(self._waiting_input[:size])
         del self._waiting_input[:size]
+        self._ahead.refill()
         self.data_received(data, is_admitted=True)
         if not self._waiting_input:
             self._throttled_from = THROTTLED_BYTES_MIN
@@ -328,6 +346,12 @@ class ClientConnection(asyncio.Protocol):
             # A gateway has given up this link.
             stream.numbering.source.hand_back()
             return False
+        is_early = not (self.writable or stream.ending or stream.backlog.waits_long)
+        if is_early and not self.session.is_tls:
+            # It was read ahead. The transport reports it again when reading resumes.
+            self._has_input_ended = True
+            self.update_reading()
+            return True
         if self._waiting_input and not stream.ending:
             # TLS may report the end although reading is paused.
             self._execute_waiting_input(len(self._waiting_input))
@@ -348,7 +372,8 @@ class ClientConnection(asyncio.Protocol):
     def pause_writing(self) -> None:
         """Stop reading requests, because the client is not reading its replies."""
         self.writable = False
-        self.service.clients.stalled[self] = OutputStall()
+        if self._transport is not None:
+            self.service.clients.stalled[self] = OutputStall(self._transport)
         self.service.clients.memory.holders.add(self)
         self.update_reading()
 
@@ -365,15 +390,24 @@ class ClientConnection(asyncio.Protocol):
             stream.flush()
 
     def check_output_stall(self, stall: OutputStall) -> None:
-        """Disconnect a client that reads nothing while its output exceeds the limit."""
-        transport = self._transport
+        """Disconnect a client that does not read, if it cannot send or has too much output."""
+        transport, stream = self._transport, self.stream
         if transport is None:
             return
-        buffered = transport.get_write_buffer_size()
-        if stall.check(buffered):
-            waiting = self.stream.replies.finished_bytes()
-            if self.mailbox.is_too_slow or buffered + waiting > self._output_max:
+        idle_ms = stall.count_idle(1000)
+        self.update_reading()
+        if idle_ms <= STALLED_MS:
+            return
+        if self.mailbox.is_too_slow:
+            self._disconnect_slow()
+        elif self._reading or not stall.has_unread_input:
+            unsent = transport.get_write_buffer_size() + stream.replies.finished_bytes()
+            if unsent > self._output_max:
                 self._disconnect_slow()
+        elif stream.ending:
+            self.abort()
+        elif idle_ms > DEADLOCKED_MS:
+            self._disconnect_stuck()
 
     # ---------------------------------------------------- flow control
 
@@ -392,6 +426,25 @@ class ClientConnection(asyncio.Protocol):
             )
         )
 
+    def _reads_ahead(self) -> bool:
+        """Whether input is read now, although the client does not read its replies."""
+        stall = self.service.clients.stalled.get(self)
+        if stall is None or not stall.is_stuck or self.stream.ending or self._has_input_ended:
+            return False
+        return not self._read_ahead_obstacle()
+
+    def _read_ahead_obstacle(self) -> str:
+        """Return why no more input may be read ahead, or ""."""
+        if self.session.acl_checker is UNAUTHENTICATED:
+            return "not logged in"
+        kept = len(self._waiting_input) + self._ahead.size
+        if kept >= self.service.config.limits.read_ahead_bytes_max:
+            return "limits.read_ahead_bytes_max"
+        for quota in self.quotas:
+            if not leaves_room(quota.held_bytes, quota.caps.buffer_bytes_max):
+                return f"limits.{quota.owner}_buffer_bytes_max"
+        return "" if self.service.clients.memory.has_room else "limits.maxmemory_clients"
+
     def update_reading(self) -> None:
         """Pause or resume reading from the socket, depending on whether more input is wanted."""
         stream = self.stream
@@ -402,7 +455,10 @@ class ClientConnection(asyncio.Protocol):
             # While there is no leader, parsing more would only use memory.
             if wanted and not stream.backlog.is_held:
                 self.service.clients.throttle.enqueue(self)
-            wanted = False
+            # As for any half-closed client, the end of its input ends a long wait.
+            wanted = self._has_input_ended and stream.backlog.waits_long
+        if not (self.writable or wanted) and self._reads_ahead():
+            wanted, self._throttled_from = True, 0
         transport = self._transport
         if wanted != self._reading and transport is not None and not transport.is_closing():
             self._reading = wanted
@@ -541,7 +597,7 @@ class ClientConnection(asyncio.Protocol):
         unsent = 0 if transport is None else transport.get_write_buffer_size()
         return Buffers(
             -1 if opened is None else opened.fileno(),
-            self._parser.held_bytes + len(self._waiting_input),
+            self._parser.held_bytes + len(self._waiting_input) + self._ahead.size,
             self.stream.replies.waiting_bytes,
             unsent,
             is_read=self._reading,
@@ -559,7 +615,7 @@ class ClientConnection(asyncio.Protocol):
             return 0
         session, stream = self.session, self.stream
         held = self._parser.held_bytes + self._held_bytes + stream.replies.waiting_bytes
-        held += len(self._waiting_input)
+        held += len(self._waiting_input) + self._ahead.size
         if not self.writable:
             held += stream.replies.results_bytes()
         held += len(session.name) + len(session.library_name) + len(session.library_version)
@@ -601,7 +657,7 @@ class ClientConnection(asyncio.Protocol):
             self.stream.ending = True
             self.update_reading()
             self._forget_input()
-            transport.close()
+            close_or_reset(transport, self.service.flush_queue.call_later)
         else:
             self.abort()
 
@@ -609,6 +665,16 @@ class ClientConnection(asyncio.Protocol):
         self.service.statistics.connections_closed_slow += 1
         self.service.context.observer.event("client_too_slow", client=self.client_address)
         self.abort()
+
+    def _disconnect_stuck(self) -> None:
+        service = self.service
+        service.statistics.connections_closed_slow += 1
+        service.context.observer.event(
+            "client_stuck", client=self.client_address, limit=self._read_ahead_obstacle()
+        )
+        self.abort()
+        # Others may be stuck only for lack of the memory that this has freed.
+        service.clients.memory.measure()
 
     def all_answered(self) -> None:
         """Close after the last reply."""
@@ -622,7 +688,7 @@ class ClientConnection(asyncio.Protocol):
         """Close the socket once everything is written."""
         if self._transport is not None:
             self._dismiss(self._transport)
-            self._transport.close()
+            close_or_reset(self._transport, self.service.flush_queue.call_later)
 
     def abort(self) -> None:
         """Close the socket at once."""
@@ -649,7 +715,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _forget_input(self) -> None:
         self._parser.forget()
-        self._waiting_input.clear()
+        self._ahead.clear()
 
     def _release(self) -> None:
         """Release everything that only a connected client needs."""

@@ -66,6 +66,8 @@ def test_a_port_in_use_gives_exit_code_4(tmp_path, options):
         (["--listen-cert", "c", "--listen-key", "k"], "--listen-cert needs --resume"),
         (["--resume", "--listen-cert", "c"], "--listen-cert needs --listen-key"),
         (["--resume", "--listen-ca", "c"], "--listen-ca needs --listen-cert and --listen-key"),
+        (["--read-ahead", "1mb"], "--read-ahead needs --resume"),
+        (["--resume", "--read-ahead", "much"], "--read-ahead must be a size"),
         (["--resume", "--listen-ca", ""], "--listen-ca must name a file"),
         (
             ["--resume", "--listen-cert", "c", "--listen-key", "k"],

@@ -16,6 +16,7 @@ from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.server import Gateway
 from raftkv.gateway.tls import ListenerTls
 from raftkv.resp import gateway_frames as frames
+from raftkv.transport import output_stall
 from tests.support.cluster.processes import Cluster
 from tests.support.cluster.tls import CLIENT, address_of, client_context, encrypt, make_certificates
 from tests.support.cluster.wire import Wire, encode
@@ -25,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 
 @contextlib.contextmanager
-def serving(nodes, listen="127.0.0.1:0", **options):
+def serving(nodes, listen="127.0.0.1:0", *, resume=True, **options):
     """Run a gateway in a thread; yield it, and a function that returns its statistics."""
     loop, errors = uvloop.new_event_loop(), []
     loop.set_exception_handler(lambda _, context: errors.append(context))
@@ -38,7 +39,7 @@ def serving(nodes, listen="127.0.0.1:0", **options):
     async def statistics():
         return gateway.statistics()
 
-    gateway = Gateway(nodes, listen, resume=True, **options)
+    gateway = Gateway(nodes, listen, resume=resume, **options)
     try:
         run(gateway.start())
         yield gateway, lambda: run(statistics())
@@ -275,3 +276,46 @@ def test_required_certificates_are_verified_and_name_no_user(tmp_path):
                 assert replies == [b"default", b"RESET", b"default"]
             with pytest.raises(OSError), Wire(gateway.address, stranger) as wire:
                 wire.call("PING")
+
+
+def test_a_half_closed_client_gets_all_replies_of_what_was_read_ahead(node, served):
+    value = b"v" * 100_000
+    for address in (node.client, served[0].address):
+        with Wire(address) as wire:
+            wire.send(encode("ECHO", value) * 500)
+            wire.socket.shutdown(socket.SHUT_WR)
+            assert all(wire.read() == value for _ in range(500))
+            assert wire.read_to_end() == b""
+
+
+def send_until_closed(wire, request):
+    with contextlib.suppress(ConnectionError):
+        while True:
+            wire.send(request)
+
+
+def test_a_client_that_is_stuck_at_the_limit_is_closed(node, monkeypatch, caplog):
+    monkeypatch.setattr("raftkv.gateway.resume.client.DEADLOCKED_MS", 750)
+    with serving([node.client], read_ahead_bytes_max=4 << 20) as (gateway, statistics):
+        with Wire(gateway.address) as wire:
+            send_until_closed(wire, encode("ECHO", bytes(100_000)))
+        assert statistics().closed_total["stuck"] == 1
+    assert "has reached --read-ahead (4194304 bytes)" in caplog.text
+
+
+def test_a_client_that_got_only_errors_is_not_read_ahead(served, monkeypatch, caplog):
+    monkeypatch.setattr("raftkv.gateway.resume.client.DEADLOCKED_MS", 750)
+    with Wire(served[0].address) as wire:
+        send_until_closed(wire, encode("x" * 128, "y" * 128) * 100)
+    assert "has not logged in" in caplog.text
+
+
+@pytest.mark.parametrize("resume", [False, True], ids=["plain", "relayed"])
+def test_a_client_that_waits_to_send_learns_that_its_node_is_gone(node, monkeypatch, resume):
+    monkeypatch.setattr(output_stall, "STALLED_MS", 0)
+    request = encode("ECHO", bytes(100_000))
+    with serving([node.client], resume=resume) as (gateway, _), Wire(gateway.address) as wire:
+        assert wire.call("CLIENT", "ID") > 0
+        wire.send(request * 600)
+        node.kill()
+        send_until_closed(wire, request)

@@ -85,7 +85,7 @@ class FakeTransport:
         self.high = high
 
     def get_extra_info(self, name: str) -> Any:
-        if name == "socket":
+        if name in ("socket", "sslcontext"):
             return None
         return (self.address, 50000) if name == "peername" else ("127.0.0.1", 7001)
 

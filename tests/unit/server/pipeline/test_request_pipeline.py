@@ -22,12 +22,13 @@ from raftkv.seams import (
     TIMEOUT,
     Failure,
 )
-from raftkv.server.clients.registry import CLOSES_PER_ITERATION, LEFT_MAX, STALLED_MS
+from raftkv.server.clients.registry import CLOSES_PER_ITERATION, LEFT_MAX
 from raftkv.server.clients.session import ClientSession
 from raftkv.server.net.connection import ClientConnection
 from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.statistics import MEANINGS
+from raftkv.transport.output_stall import STALLED_MS
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Client, Node, pipeline
 
