@@ -115,6 +115,13 @@ class Service(Generic[C]):
         first_password = InitialPassword(config.security.password_file, replica, observer)
         self.accounts = Accounts(replica, first_password)
         self.accounts.on_change = self._users_changed
+        self.clients: ClientRegistry[C] = ClientRegistry(
+            limits,
+            seconds=self.info.started_ms // 1000,
+            flush_queue=self.flush_queue,
+            statistics=self.statistics,
+            observer=observer,
+        )
         self.context = context = PipelineContext(
             replica=replica,
             config=config,
@@ -124,16 +131,10 @@ class Service(Generic[C]):
             statistics=self.statistics,
             leader_tracker=self.leader_tracker,
             flush_queue=self.flush_queue,
+            client_memory=self.clients.memory,
             holding=LeaderWait(self.leader_tracker, timing.request_timeout_ms),
             accounts=self.accounts,
             denials=AclLog(clock, self.statistics),
-        )
-        self.clients: ClientRegistry[C] = ClientRegistry(
-            limits,
-            seconds=self.info.started_ms // 1000,
-            flush_queue=self.flush_queue,
-            statistics=self.statistics,
-            observer=observer,
         )
         self.push = PushDelivery(context, self.clients.by_number, self.memory_budget)
         self.peers = PeerServices(

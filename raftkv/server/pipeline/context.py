@@ -12,6 +12,7 @@ from raftkv.config.schema import Config
 from raftkv.seams import Clock, Observer
 from raftkv.server.auth.accounts import Accounts
 from raftkv.server.auth.acl_log import AclLog
+from raftkv.server.clients.client_eviction import ClientMemory
 from raftkv.server.clients.flush_queue import FlushQueue
 from raftkv.server.cluster.leader_tracker import LeaderTracker
 from raftkv.server.command_table import CommandTable
@@ -33,6 +34,7 @@ class PipelineContext:
         statistics: The server's counters.
         leader_tracker: Leadership and drain state of this node.
         flush_queue: Schedules the flushing of replies.
+        client_memory: The memory that all clients use.
         holding: Retries requests that wait for a leader.
         accounts: Users and their permissions.
         denials: The ACL log.
@@ -46,6 +48,7 @@ class PipelineContext:
     statistics: Statistics
     leader_tracker: LeaderTracker
     flush_queue: FlushQueue
+    client_memory: ClientMemory
     holding: LeaderWait
     accounts: Accounts
     denials: AclLog

@@ -299,7 +299,10 @@ class Forwarder:
         sent.pieces, sent.paused_ms, sent.store = (), 0, None
         if not 0 < len(replies) < run.end - run.first:
             self._finish(number).run.fail(MALFORMED)
-        elif run.asker.unsent_bytes > self._context.config.limits.output_buffer_bytes_max:
+        elif (
+            not self._context.client_memory.has_room
+            and run.asker.unsent_bytes > self._context.config.limits.output_buffer_bytes_max
+        ):
             self._lose(number, _TOO_LARGE_REASON)
         else:
             run.relay_first(replies)

@@ -72,8 +72,19 @@ def test_replies_with_many_elements_do_not_share_a_limit(queue):
     assert cluster.ask(client, "INCR n", *["LRANGE long 0 -1"] * 10) == [1, *[elements] * 10]
 
 
-def test_a_follower_holds_bounded_replies_for_a_client_that_does_not_read(queue):
+def test_a_follower_keeps_the_replies_of_one_forward_until_its_client_reads(queue):
     cluster, client = queue
+    cluster.send(client, *POPS)
+    client.connection.pause_writing()
+    cluster.sim.run(500)
+    assert client.connection.service.clients.memory.held_bytes > 1_500_000
+    client.connection.resume_writing()
+    assert cluster.replies(client)[2::3] == [[job] for job in JOBS]
+
+
+def test_a_follower_without_room_holds_bounded_replies_for_a_client_that_does_not_read(queue):
+    cluster, client = queue
+    client.connection.service.clients.clients_memory_max = 100_000
     cluster.send(client, *POPS)
     client.connection.writable = False
     cluster.sim.run(500)
