@@ -70,8 +70,8 @@ class OutputStall:
         return self._idle_ms
 
     @property
-    def has_unread_input(self) -> bool:
-        """Whether the peer may be waiting to send more; True if that is unknown."""
+    def may_wait_to_send(self) -> bool:
+        """Whether so much input is unread that the peer may be blocked; True if that is unknown."""
         unread = -1 if sys.platform == "win32" else _ask(self._transport, termios.FIONREAD)
         return not 0 <= unread < _UNREAD_BYTES_MIN
 
@@ -91,7 +91,7 @@ def _watch_closing(transport: asyncio.Transport, stall: OutputStall, call_later:
     def check() -> None:
         if not transport.get_write_buffer_size():
             return
-        if stall.count_idle(_CLOSING_CHECK_MS) > STALLED_MS and stall.has_unread_input:
+        if stall.count_idle(_CLOSING_CHECK_MS) > STALLED_MS and stall.may_wait_to_send:
             transport.abort()
         else:
             _watch_closing(transport, stall, call_later)

@@ -163,7 +163,7 @@ class ResumedClient(asyncio.Protocol):
             # The node cannot see that the client is still sending, and would find it too slow.
             self._link.read_once()
         self._has_read_ahead = False
-        if idle_ms > DEADLOCKED_MS and not self._is_reading and stall.has_unread_input:
+        if idle_ms > DEADLOCKED_MS and not self._is_reading and stall.may_wait_to_send:
             why = self._read_ahead_obstacle()
             self._host.note_closing("stuck", f"it sends without reading its replies, and {why}")
             self.abort()

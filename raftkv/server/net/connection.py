@@ -400,7 +400,7 @@ class ClientConnection(asyncio.Protocol):
             return
         if self.mailbox.is_too_slow:
             self._disconnect_slow()
-        elif self._reading or not stall.has_unread_input:
+        elif self._reading or not stall.may_wait_to_send:
             unsent = transport.get_write_buffer_size() + stream.replies.finished_bytes()
             if unsent > self._output_max:
                 self._disconnect_slow()

@@ -57,7 +57,7 @@ def test_a_read_counts_as_progress_before_the_transport_notices(ends):
 def test_closing_resets_only_a_peer_that_waits_to_send(ends, size, is_reset):
     transport, peer = ends
     peer.sendall(bytes(size))
-    wait_until(lambda: OutputStall(transport).has_unread_input == is_reset)
+    wait_until(lambda: OutputStall(transport).may_wait_to_send == is_reset)
     timers = []
     close_or_reset(transport, lambda _, callback: timers.append(callback))
     for _ in range(STALLED_MS // 1000 + 1):
