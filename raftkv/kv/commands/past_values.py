@@ -36,7 +36,11 @@ class Trail(NamedTuple):
 
 
 def trail_of(
-    history: History, held: Callable[[bytes], Entry | None], key: bytes, revision: int
+    history: History,
+    held: Callable[[bytes], Entry | None],
+    key: bytes,
+    revision: int,
+    database: int | None = None,
 ) -> Generator[None, None, Trail]:
     """Follow a key from just after `revision` to a whole value.
 
@@ -45,6 +49,7 @@ def trail_of(
         held: Returns the current entry of a key.
         key: Any key.
         revision: Not above the history's.
+        database: The key's, if the reader may use the changes that only this node has.
 
     Raises:
         CompactedError: Changes that were still needed have been dropped.
@@ -56,7 +61,7 @@ def trail_of(
         # loop.
         limit = SLICE_CHANGES + 2 * (history.revision - newest)
         newest = history.revision
-        changes = history.changes_after(seen, limit)
+        changes = history.changes_after(seen, limit, database)
         for change in changes:
             if change[2] == key and change[0] > revision:
                 before = change[3]

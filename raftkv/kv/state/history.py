@@ -9,6 +9,8 @@ The history is replicated: its content follows from the log alone. The leader dr
 with a logged command (`compact`), and `enforce` keeps every node within a multiple of the bounds
 from that command even if the leader sends no more. Chunk boundaries are not observable. See ADR 24.
 
+Readers that name a database may reach further back on this node; see `spared_changes`.
+
 Invariants: revisions never decrease; a key has at most one change per revision; every change is
 above `compacted`; the entry after a change stands for the entry before the key's next change, or
 its current entry.
@@ -25,6 +27,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from raftkv.kv.state.edits import SHORT_BYTES, Edits, Moved, type_name
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, value_bytes
+from raftkv.kv.state.spared_changes import SparedChanges, largest_database
 
 # A chunk is sealed at this many changes. Consecutive SETs append up to as many at once, so a chunk
 # may hold almost twice that.
@@ -153,6 +156,7 @@ class History:
         "_recent_bytes",
         "_recent_is_plain",
         "_released",
+        "_spared",
         "byte_count",
         "bytes_kept",
         "change_count",
@@ -182,6 +186,7 @@ class History:
         self.on_dropped: Callable[[Chunk], None] | None = None
         self.dropped_keys: list[bytes] | None = None
         self._is_cut_back = False
+        self._spared: SparedChanges | None = None
         # Sealed chunks, oldest first and never empty; their sizes; whether each is plain.
         self._chunks: list[Chunk] = []
         self._chunk_bytes: list[int] = []
@@ -309,10 +314,18 @@ class History:
 
     # ------------------------------------------------------------ reading
 
-    def check(self, revision: int) -> None:
-        """Raise `CompactedError` unless `revision` and the events after it can still be read."""
+    def check(self, revision: int, database: int | None = None) -> None:
+        """Raise `CompactedError` unless `revision` and the events after it can still be read.
+
+        With `database`, only its events count, and the answer may differ between nodes.
+        """
         if revision < self.compacted:
-            raise CompactedError(self.compacted)
+            spared = self._spared
+            oldest = (
+                self.compacted if database is None or spared is None else spared.floor(database)
+            )
+            if revision < oldest:
+                raise CompactedError(oldest)
 
     def events(self, after_revision: int, limit: int) -> list[KeyEvent]:
         """Return the oldest events after a revision.
@@ -331,14 +344,20 @@ class History:
             event for _, of_one in groupby(changes, revision_of) for event in _events_of(of_one)
         ]
 
-    def changes_after(self, after_revision: int, limit: int) -> Chunk:
+    def changes_after(self, after_revision: int, limit: int, database: int | None = None) -> Chunk:
         """Like `events`, but return plain changes; fewer than `limit` means there are no more.
+
+        With `database`, the changes of other databases may be missing.
 
         Raises:
             CompactedError: Changes after that revision have been dropped.
         """
-        self.check(after_revision)
+        self.check(after_revision, database)
         found: Chunk = []
+        if after_revision < self.compacted and self._spared is not None:
+            found = self._spared.after(after_revision, limit)
+            if len(found) >= limit:
+                return found
         for chunk in self._chunks_after(after_revision):
             first = 0 if found else bisect_right(chunk, after_revision, key=revision_of)
             room = limit - len(found)
@@ -419,30 +438,43 @@ class History:
 
     def compact(self, revision: int) -> None:
         """Drop the changes up to and including `revision`; idempotent."""
-        revision = min(revision, self.revision)
-        if revision <= self.compacted:
+        revision, start = min(revision, self.revision), self.compacted
+        if revision <= start:
             return
+        chunks, sizes = self._drop(revision)
+        if 2 * (self.revision - revision) < self.revisions_kept:
+            # Large revisions have used up the bytes.
+            self._spare(start, chunks, {largest_database(chunks, sizes, change_bytes)})
+        else:
+            self._spared = None
+
+    def _spare(self, start: int, chunks: list[Chunk], lost: set[int]) -> None:
+        """Set aside the changes dropped after `start`, except those of the databases in `lost`."""
+        spared = self._spared = self._spared or SparedChanges(start)
+        spared.add(chunks, lost, self.compacted)
+        spared.trim(min(self.compacted, self.revision - self.revisions_kept), self.bytes_kept)
+
+    def _drop(self, revision: int) -> tuple[list[Chunk], list[int]]:
+        """Drop the changes up to a revision above `compacted`; return their chunks and sizes."""
         self.compacted = revision
         self._released = {one for one in self._released if one > revision}
         self._edited.clear()
         self._seal()
         whole = bisect_right(self._chunks, revision, key=_last_revision)
-        for chunk, size, is_plain in zip(
-            self._chunks[:whole],
-            self._chunk_bytes[:whole],
-            self._chunk_is_plain[:whole],
-            strict=True,
-        ):
+        chunks, sizes = self._chunks[:whole], self._chunk_bytes[:whole]
+        for chunk, size, is_plain in zip(chunks, sizes, self._chunk_is_plain[:whole], strict=True):
             self._forget(chunk, size, is_plain=is_plain)
         del self._chunks[:whole], self._chunk_bytes[:whole], self._chunk_is_plain[:whole]
         if self._chunks and self._chunks[0][0][0] <= revision:
             # Build a new list, because a snapshot may still be reading this one.
             chunk = self._chunks[0]
             end = bisect_right(chunk, revision, key=revision_of)
-            size = sum(map(change_bytes, chunk[:end]))
-            self._forget(chunk[:end], size, is_plain=self._chunk_is_plain[0])
+            chunks.append(chunk[:end])
+            sizes.append(sum(map(change_bytes, chunks[-1])))
+            self._forget(chunks[-1], sizes[-1], is_plain=self._chunk_is_plain[0])
             self._chunks[0] = chunk[end:]
-            self._chunk_bytes[0] -= size
+            self._chunk_bytes[0] -= sizes[-1]
+        return chunks, sizes
 
     def _forget(self, chunk: Chunk, size: int, *, is_plain: bool) -> None:
         (self.dropped_plain if is_plain else self.dropped).append(chunk)
@@ -456,13 +488,21 @@ class History:
                 key for _, kind, key, before, _ in chunk if before is None or kind != PUT
             ]
 
-    def cut(self, revision: int) -> None:
-        """Discard the whole history, because a command such as a flush left a gap at `revision`."""
+    def cut(self, revision: int, databases: set[int] | None = None) -> None:
+        """Discard the whole history, because a command such as a flush left a gap at `revision`.
+
+        The gap is in `databases`, or with None in all.
+        """
         self.revision = revision
         self._is_cut_back = False
         self.dropped_keys = None
         self.cut_count += 1
-        self.compact(revision)
+        start = self.compacted
+        chunks = self._drop(revision)[0] if revision > start else []
+        if databases is None or revision <= start:
+            self._spared = None
+        else:
+            self._spare(start, chunks, databases)
 
 
 def _events_of(of_one: Iterable[Change]) -> Iterator[KeyEvent]:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.state.database_index import DatabaseIndex
 from raftkv.kv.state.deadline_index import DeadlineIndex, FieldDeadlines
 from raftkv.kv.state.edits import (
@@ -160,7 +161,8 @@ def move_to_history(
     revision: int,
     lookup: Callable[[bytes], Entry | None],
     dataset_bytes: int,
-) -> bool:
+    databases: DatabaseIndex | None = None,
+) -> set[int] | None:
     """Move the undo records to the history, merging several writes to a key into one change.
 
     Args:
@@ -169,17 +171,18 @@ def move_to_history(
         revision: Revision of the command.
         lookup: Returns the current entry of a key.
         dataset_bytes: Size of the dataset after the command.
+        databases: The index of databases after the command.
 
     Returns:
-        False if the command flushed keys. The caller must then truncate the history, because
-        recording each deletion would keep all the flushed keys in memory.
+        None, unless the command flushed keys: then the databases that it changed. The caller must
+        truncate the history, because recording each deletion would keep all those keys in memory.
     """
     drop_intermediate(undo)
     written: list[tuple[bytes, Entry | None, Inverse]] = []
-    flushed = False
+    flushed: set[int] | None = None
     for key, before, expiry, inverse in undo:
         if key is None:
-            flushed = True
+            flushed = (flushed or set()) | _emptied(before.databases, databases)
             history.dropped_bytes += max(0, before.dataset_bytes - dataset_bytes) + FLUSH_BYTES
         elif not expiry:
             written.append((key, before, inverse))
@@ -189,8 +192,8 @@ def move_to_history(
         else:
             history.add(expiry, EXPIRE, key, before, None)
     undo.clear()
-    if flushed:
-        return False
+    if flushed is not None:
+        return flushed | {database_of(key) for key, _, _ in written}
     for key, before, inverse in written:
         after = lookup(key)
         if inverse is not None and before is not None:
@@ -203,7 +206,14 @@ def move_to_history(
         elif before is not None:
             history.add(revision, DELETE, key, before, None)
     history.revision = revision
-    return True
+    return None
+
+
+def _emptied(before: DatabaseIndex | None, after: DatabaseIndex | None) -> set[int]:
+    """Return the databases that had keys and have none; without an index, all are in 0."""
+    if before is None or after is None:
+        return {0}
+    return {one for one, count in before.counts.items() if count and not after.counts.get(one)}
 
 
 def _edits_of(inverse: bytes | list[bytes]) -> Edits:

@@ -4,8 +4,8 @@ The store's history is the only buffer. A watch consists of a key or prefix and 
 history: the revision up to which everything has been delivered. A watch that has caught up is
 *live*. `WatchHub` finds the live watches of each new change through an index, so unrelated watches
 cost a write almost nothing. A watch whose client stops reading falls behind, and later catches up
-from the history. If the revisions it needs have been compacted, it receives the oldest available
-revision and ends. A watch also falls behind while the value of an edited string is rebuilt for it.
+from the history. If the changes of its database have been compacted, it receives the oldest
+available revision and ends. A watch also falls behind while an edited string is rebuilt for it.
 
 Invariants:
 * All matching changes of one revision form one message.
@@ -124,7 +124,7 @@ class WatchHub:
             watch.position = history.revision
         else:
             watch.position = first_revision - 1
-            history.check(watch.position)
+            history.check(watch.position, watch.database)
         watch.told = watch.position
         self._skip_if_unwatched()
         self.count += 1
@@ -272,7 +272,7 @@ class WatchHub:
             watch.is_blocked = True
 
     def _jump(self, history: History) -> None:
-        """Skip past compacted revisions; watches that still needed them end as `compacted`."""
+        """Skip past compacted revisions; watches that still need them fall behind."""
         gap_end = history.compacted
         for watch in self._live.all():
             if watch.position < gap_end:
@@ -291,12 +291,12 @@ class WatchHub:
             self._wait(watch)
             return 1
         try:
-            history.check(watch.position)
+            history.check(watch.position, watch.database)
         except CompactedError as error:
             self._end_compacted(watch, error.oldest + 1)
             return 1
         count = 0
-        for revision, changes in _revisions(history, watch.position, SLICE_CHANGES):
+        for revision, changes in _revisions(history, watch.position, SLICE_CHANGES, watch.database):
             count += len(changes)
             matching = [change for change in changes if watch.matches(change[2])]
             if matching:
@@ -375,7 +375,9 @@ def _lacks_strings(watch: Watch, changes: list[Change]) -> bool:
     return any(lacks_string(change, previous=watch.previous) for change in changes)
 
 
-def _revisions(history: History, after: int, limit: int) -> Iterator[tuple[int, list[Change]]]:
+def _revisions(
+    history: History, after: int, limit: int, database: int | None = None
+) -> Iterator[tuple[int, list[Change]]]:
     """Yield whole revisions with their changes, oldest first, up to about `limit` changes."""
-    for revision, changes in groupby(history.changes_after(after, limit), revision_of):
+    for revision, changes in groupby(history.changes_after(after, limit, database), revision_of):
         yield revision, list(changes)

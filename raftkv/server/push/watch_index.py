@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Protocol
 
-from raftkv.kv.catalog.databases import prefix_in
+from raftkv.kv.catalog.databases import database_of, prefix_in
 
 
 class Watcher(Protocol):
@@ -54,6 +54,7 @@ class Watch:
         watcher: The connection.
         number: Identifies the watch on that connection.
         key: The key or prefix.
+        database: The database of `key`.
         is_prefix: `key` is a prefix.
         previous: Events include the previous value.
         position: Revision up to which everything was delivered; see `WatchHub.reached`.
@@ -64,6 +65,7 @@ class Watch:
     """
 
     __slots__ = (
+        "database",
         "has_ended",
         "is_blocked",
         "is_live",
@@ -83,6 +85,7 @@ class Watch:
         self.watcher = watcher
         self.number = number
         self.key = key
+        self.database = database_of(key)
         self.is_prefix = is_prefix
         self.previous = previous
         self.position = self.told = 0

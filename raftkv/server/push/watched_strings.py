@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator
 from typing import Final, TypeAlias
 
 from raftkv.kv.algorithms.long_string import SHORT_BYTES_MAX, String
+from raftkv.kv.catalog.databases import database_of
 from raftkv.kv.commands.past_values import SLICE_CHANGES, SLICE_EDITS, trail_of, versions
 from raftkv.kv.state.edits import Edits, Moved
 from raftkv.kv.state.entries import MODIFY_REVISION, VALUE, Entry, is_string
@@ -152,7 +153,7 @@ class WatchedStrings:
             # An earlier job has rebuilt it.
             return self._values[name]
         key, history = name[0], self._history()
-        steps = trail_of(history, self._held, key, revision)
+        steps = trail_of(history, self._held, key, revision, database_of(key))
         try:
             while True:
                 next(steps)
