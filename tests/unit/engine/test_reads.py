@@ -179,6 +179,19 @@ def test_an_answer_to_an_earlier_process_confirms_nothing() -> None:
     assert cluster.inject("A", "B", stale).index_answers == []
 
 
+def test_a_restarted_follower_accepts_only_answers_to_its_own_requests() -> None:
+    cluster = led()
+    earlier = cluster["B"].core.step(cluster.now_ms, [], [], asks=True).asked
+    cluster.advance(1)
+    cluster.restart("B")
+    cluster.connect_all()
+    cluster.beat(n=2)
+    own = cluster["B"].core.step(cluster.now_ms, [], [], asks=True).asked
+    for ticket, count in ((earlier, 0), (own, 1)):
+        reply = ReadIndexReply(term=1, ticket=ticket, index=2)
+        assert len(cluster.inject("A", "B", reply).index_answers) == count
+
+
 def test_there_is_no_read_index_without_a_link_to_a_leader_that_understands() -> None:
     cluster = led()
     old = cluster["A"].core.hello()._replace(refusal_ms=0)

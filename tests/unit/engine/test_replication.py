@@ -366,3 +366,14 @@ def test_a_leader_tells_for_how_long_a_peer_has_been_silent() -> None:
     assert silent["B"] < 2 * SETTINGS.heartbeat_ms
     assert silent["C"] >= 59 * SETTINGS.heartbeat_ms
     assert all(not peer.silent_ms for peer in cluster["B"].core.peer_statuses())
+
+
+def test_a_late_append_without_entries_commits_and_truncates_nothing() -> None:
+    cluster = Cluster.led_by_first("ABC")
+    for payload in (b"x", b"y"):
+        cluster.propose("A", payload)
+        cluster.settle(hold={("B", "A"), ("C", "A")})
+    follower = cluster["B"].core
+    assert (follower.log.last_index, follower.commit_index) == (4, 2)
+    cluster.inject("A", "B", append(prev_index=3, commit=3))
+    assert (follower.log.last_index, follower.commit_index) == (4, 3)

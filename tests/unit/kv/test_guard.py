@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from raftkv import safe_point
+from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv import guard
 from raftkv.kv.apply.chunked_commands import cut
@@ -14,6 +15,7 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OUT_OF_MEMORY, ErrorReply,
 from raftkv.kv.catalog.table import ROWS
 from raftkv.kv.guard import GUARD, NO_MEMORY, CommandStopped
 from raftkv.kv.state.buckets import bucket_of
+from raftkv.replica.writes.proposals import Batches
 from raftkv.types.build import IS_COMPILED
 from tests.support.kv.commands import command, grant, leased_set, multi
 from tests.support.kv.driver import apply, rehearsed
@@ -149,6 +151,19 @@ def test_a_script_cannot_catch_the_stop_and_publishes_nothing():
     with stopping_in("bitcount"):
         assert leader.run(script) == REFUSAL
     assert (leader.get("k"), leader.scripts.messages, leader.run("return 1")) == (None, [], 1)
+
+
+def test_no_script_sees_the_first_half_of_a_stopped_command():
+    leader, batches = leader_at(), Batches(Limits(), 5000)
+    stopped = multi(command("SET", "k", "v"), command("BITCOUNT", "k"))
+    batches.add([stopped, command("EVAL", "return redis.call('exists', 'k')", 0)], object())
+    store = leader.store
+    dry_run = store.start_dry_run(leader.scripts, (1000, 1000, 1), store.cluster_version)
+    with stopping_in("bitcount"):
+        _, batch = batches.take_tried(0, dry_run, lambda _commands: b"", lambda: 0)
+    dry_run.close()
+    assert apply(store, batch.commands) == [REFUSAL]
+    assert len(batches.queued) == 1
 
 
 def test_a_late_copy_of_a_refused_chunked_write_is_not_executed():

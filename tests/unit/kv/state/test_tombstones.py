@@ -133,6 +133,17 @@ def test_a_script_that_is_undone_leaves_no_tombstone_and_hides_none():
     assert apply_scripts(store, SCRIPTS, (1, 1, 1), entry)[1:] == [[7], [], 0]
 
 
+def test_a_script_behind_a_write_of_its_transaction_leaves_its_tombstones():
+    store = store_at()
+    script = "redis.call('SET', 'w', 1) redis.call('DEL', 'w')"
+    entry = [
+        multi(*commands(f'SET v 1; EVAL "{script}" 0')),
+        multi(*commands("SET done 1"), watched=watch(store)),
+        *commands("""EVAL "return redis.call('EXISTS', 'done')" 0"""),
+    ]
+    assert apply_scripts(store, SCRIPTS, (1, 1, 1), entry)[1:] == [[], 0]
+
+
 def test_a_token_from_the_future_or_from_before_a_restore_fails():
     store = store_at()
     assert not commits(store, {b"w": MISSING_SINCE + 1})

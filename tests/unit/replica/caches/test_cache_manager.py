@@ -92,7 +92,7 @@ def test_a_clients_small_request_stays_behind_its_waiting_one(cluster):
 
     flood(cluster)
     client = Client()
-    for command in ((SET, b"job", VALUE), (GET, b"job")):
+    for command in ((SET, b"c", VALUE), (GET, b"c")):
         leader_of(cluster).replica.writes.propose([command], client)
     cluster.run(2000)
     assert client == ["OK", VALUE]

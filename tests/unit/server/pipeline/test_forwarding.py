@@ -549,7 +549,8 @@ class TestLost:
         cluster.turn()
         assert client.replies() == [None, 1]
 
-    def test_a_snapshot_does_not_say_what_became_of_a_forward(self) -> None:
+    @pytest.mark.parametrize("later_terms", [0, 1])
+    def test_a_snapshot_does_not_say_what_became_of_a_forward(self, later_terms: int) -> None:
         cluster = proxied()
         node = cluster["n2"]
         client = node.client()
@@ -557,6 +558,7 @@ class TestLost:
         cluster["n1"].replica.proposed.clear()
         node.listener.peer_down(N1)
         cluster["n1"].replica.shared.store = KvStore()
+        node.replica.applied_term = node.replica.term + later_terms
         node.replica.end_turn()
         assert client.replies() == ["UNKNOWN link to the leader lost"]
 

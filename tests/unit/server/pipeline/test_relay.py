@@ -204,6 +204,23 @@ class TestBundles:
         golden = (GOLDEN / "peer-forward-continued.txt").read_text("ascii").splitlines()[1:]
         assert early == (golden if version == VERSION_5 else [])
 
+    def test_results_in_the_log_are_not_used_after_early_replies(self, monkeypatch):
+        monkeypatch.setattr(relay, "_EARLY_BYTES", 1)
+        proxy = Proxy()
+        (client,) = proxy.send(pipeline("INCR n", "INCRBY m 10"))
+        proxy.forward()
+        ((commands, completion),) = proxy.leader.replica.proposed
+        # The first entry holds only the marker and the first request.
+        results = proxy.leader.shared.apply(commands[:2])
+        proxy.follower.service.on_forwards_applied(
+            proxy.leader.shared.store.forward_markers, results
+        )
+        completion.resolve_first(results)
+        proxy.leader.replica.end_turn()
+        proxy.leader.network.deliver()
+        proxy.follower.listener.peer_down(N1)
+        assert client.replies() == [1, "UNKNOWN link to the leader lost"]
+
 
 class TestReusedPipelines:
     def test_one_serves_many_clients_in_turn_each_with_its_own_settings(self):

@@ -8,9 +8,11 @@ import pytest
 from raftkv.config.schema import Limits
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.kv.catalog.databases import prefix_of
-from raftkv.kv.catalog.opcodes import RESULT_LOST
+from raftkv.kv.catalog.opcodes import RESULT_LOST, Opcode
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.gateway_frames import BATCH_HEAD, encode_frame
+from raftkv.seams import SHUTTING_DOWN
+from raftkv.server.clients.runs import Run
 from tests.support.repo import GOLDEN
 from tests.support.server.resumed import ResumedClient
 from tests.support.server.simulated import ServedCluster
@@ -70,6 +72,26 @@ class TestLostAnswers:
         client.receive()
         client.lose()
         assert client.replies() == [1, b"x" * 100_000]
+
+    def test_the_state_in_an_incomplete_answer_is_not_saved(self, cluster, client):
+        client.ask("MULTI")
+        client.start("INCR n")
+        del client.link.transport.written[-1:]
+        client.receive()
+        client.lose()
+        assert client.replies() == [QUEUED]
+        client.lose()
+        assert client.ask("EXEC") == [[1]]
+
+    def test_a_link_that_was_handed_back_proposes_nothing_more(self, cluster, client, direct):
+        client.ask("PING")
+        pipeline = client.link.connection.stream
+        requests = pipeline.numbering.admit([[b"SET", b"k", b"v"]])
+        pipeline.numbering.source.hand_back()
+        run = Run(pipeline, requests, 0, 1)
+        pipeline.propose([(int(Opcode.SET), b"k", b"v")], pipeline.begin(run))
+        assert run.failure is SHUTTING_DOWN
+        assert direct("GET k") == [None]
 
     @pytest.mark.parametrize("level", ["linearizable", "stale"])
     def test_reads_before_a_write_keep_their_results(self, client, level):
