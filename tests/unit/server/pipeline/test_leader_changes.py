@@ -195,6 +195,7 @@ class TestWatch:
         client.send(pipeline("WATCH") + TRANSACTION)
         assert settled(cluster, client)[1:] == EXECUTED
 
+    @pytest.mark.slow
     def test_is_resent_by_a_resuming_gateway(self):
         cluster = ServedCluster()
         client = ResumedClient(cluster)
