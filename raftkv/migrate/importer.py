@@ -19,10 +19,9 @@ from operator import itemgetter
 from typing import BinaryIO, NamedTuple
 
 from raftkv.client.calls import request_of
-from raftkv.client.sessions import FENCED, RESULT_TOO_LARGE
+from raftkv.client.sessions import RESULT_TOO_LARGE
 from raftkv.errors import (
     CommandError,
-    DefiniteError,
     IndefiniteError,
     NotAppliedError,
     RaftKvError,
@@ -36,13 +35,20 @@ from raftkv.migrate.jsonl import (
     SINGLE_LINE,
     Command,
     Part,
-    import_commands,
-    is_staged,
     part_of,
     read_command,
     staging_key,
 )
 from raftkv.migrate.redis_records import LeftOut
+from raftkv.migrate.staging import (
+    LOST,
+    KeyWrite,
+    Outcome,
+    Staging,
+    is_staged,
+    is_unsettled,
+    run_steps,
+)
 from raftkv.migrate.text_lines import InputLine, LinePosition, TextLines, encoding_of
 
 # Limits of one pipeline. A batch in the cluster holds one megabyte.
@@ -73,6 +79,10 @@ class UnimportableError(RaftKvError):
     def __init__(self, message: str, next_offset: int | None) -> None:
         super().__init__(message)
         self.next_offset = next_offset
+
+
+class _ReadAgainError(Exception):
+    """The keys from the offset on have to be written again."""
 
 
 @dataclass
@@ -124,7 +134,8 @@ class Importer:
         offset: Number of bytes that are fully imported.
         database: The database that the commands before `offset` have selected.
         unit: Unit of the file: `key` or `command`.
-        left_out: Commands that did not have the effect that they have in an append-only file.
+        left_out: Keys that could not be staged, and commands that did not have the effect that they
+            have in an append-only file.
     """
 
     def __init__(
@@ -149,7 +160,7 @@ class Importer:
         """
         self._clients = clients
         self._stream = stream
-        self._keep_existing = keep_existing
+        self._staging = Staging(keep_existing=keep_existing)
         self._progress = progress
         self.counts = Counts()
         self.left_out = LeftOut()
@@ -159,6 +170,8 @@ class Importer:
         # Line number at `offset`; 0 if unknown.
         self._number = 0 if offset else 1
         self._is_confined: bool | None = None
+        # The keys, with their databases, that have lost their usual staging key.
+        self._lost: set[tuple[bytes, int]] = set()
 
     def run(self) -> None:
         """Detect the format and import to the end of the file.
@@ -190,6 +203,8 @@ class Importer:
             try:
                 self._import_keys(lines)
                 return
+            except _ReadAgainError:
+                self._stream.seek(self.offset)
             except RequestError as error:
                 if not is_unsettled(error):
                     raise
@@ -200,25 +215,47 @@ class Importer:
                 self._stream.seek(self.offset)
 
     def _import_keys(self, lines: TextLines) -> None:
-        batch: list[tuple[Part, list[Command]]] = []
-        count = size = 0
-        # Positions after the last complete key, and after the last line read.
-        end = last = LinePosition(self.offset, self._number)
-        for part, line in checked_parts(lines.read_from(end)):
-            beside = is_staged(part) and self._stages_beside(part)
-            commands = import_commands(part, keep_existing=self._keep_existing, beside=beside)
-            batch.append((part, commands))
-            count += len(commands)
-            size += len(line.text)
+        # Keys of one line are written side by side, and those of several lines alone.
+        batch: list[Part] = []
+        # Whether each key of the batch is staged.
+        staged: dict[tuple[bytes, int], bool] = {}
+        large: KeyWrite | None = None
+        size = 0
+        # The position after the last line read.
+        last = LinePosition(self.offset, self._number)
+        for part, line in checked_parts(lines.read_from(last)):
+            client, location = self._clients(part.database), (part.key, part.database)
+            is_repeated = location in staged and (staged[location] or is_staged(part))
+            if batch and (part.more or is_repeated):
+                self._send_keys(batch, last)
+                batch, staged, size = [], {}, 0
             last = line.end
-            if not part.more:
-                end = last
-            if count >= _BATCH_COMMANDS or size >= _BATCH_BYTES:
-                self._send_keys(batch, end)
-                batch, count, size = [], 0, 0
-        if batch and batch[-1][0].more:
+            if large is not None and not part.number:
+                run_steps(client, [large.discard()])
+                large = None
+            if part.more or part.number:
+                large = large or self._write_of(part)
+                (outcome,) = run_steps(client, [large.add(part)])
+                if not part.more or isinstance(outcome, RaftKvError):
+                    self._finish([(part, outcome)], last)
+                    large = None
+                continue
+            batch.append(part)
+            staged[location] = is_staged(part)
+            size += len(line.text)
+            if len(batch) >= _BATCH_COMMANDS or size >= _BATCH_BYTES:
+                self._send_keys(batch, last)
+                batch, staged, size = [], {}, 0
+        if large is not None:
+            run_steps(client, [large.discard()])
             raise RaftKvError(f"{last}: {UNFINISHED_KEY}")
         self._send_keys(batch, last)
+
+    def _write_of(self, part: Part) -> KeyWrite:
+        # Beside its key, a staging key falls under the same cache rule.
+        was_lost = (part.key, part.database) in self._lost
+        beside = is_staged(part) and (was_lost or self._stages_beside(part))
+        return KeyWrite(self._staging, part.key, beside=beside)
 
     def _stages_beside(self, part: Part) -> bool:
         """Whether the user is denied the usual temporary keys; asks only for the first."""
@@ -230,35 +267,28 @@ class Importer:
                 self._is_confined = is_denied(error)
         return self._is_confined
 
-    def _send_keys(self, batch: list[tuple[Part, list[Command]]], end: LinePosition) -> None:
+    def _send_keys(self, batch: list[Part], end: LinePosition) -> None:
+        outcomes: list[tuple[Part, Outcome]] = []
+        for database in sorted({part.database for part in batch}):
+            parts = [part for part in batch if part.database == database]
+            writes = [self._write_of(part).add(part) for part in parts]
+            outcomes += zip(parts, run_steps(self._clients(database), writes), strict=True)
+        self._finish(outcomes, end)
+
+    def _finish(self, outcomes: list[tuple[Part, Outcome]], end: LinePosition) -> None:
+        """Count the keys up to `end`, unless they are to be sent again."""
         counts = replace(self.counts)
-        for database in sorted({part.database for part, _ in batch}):
-            self._send_to(database, [one for one in batch if one[0].database == database], counts)
-        # Update the counts only now, so that a resent batch is counted once.
+        for part, outcome in outcomes:
+            (_count_library if part.kind == "library" else _count_key)(part, outcome, counts)
+        lost = [(part.key, part.database) for part, outcome in outcomes if outcome == "lost"]
+        if self._stream.seekable() and not self._lost.issuperset(lost):
+            self._lost.update(lost)
+            raise _ReadAgainError
+        for key, _ in lost:
+            self.left_out.add(key, LOST)
         self.counts = counts
         self.offset, self._number = end
         self._progress(self.offset)
-
-    def _send_to(
-        self, database: int, batch: list[tuple[Part, list[Command]]], counts: Counts
-    ) -> None:
-        client = self._clients(database)
-        pipeline = client.pipeline()
-        for _, commands in batch:
-            for command in commands:
-                pipeline.command(*command)
-        results = iter(pipeline.execute(raise_first=False))
-        # The last line for a key wins, whether it sets or removes the key.
-        gone: dict[bytes, None] = {}
-        for part, commands in batch:
-            if part.kind == "library":
-                _count_library(part, next(results), counts)
-            elif _count_part(part, commands, [next(results) for _ in commands], counts):
-                gone[part.key] = None
-            elif not part.more:
-                gone.pop(part.key, None)
-        if gone and not self._keep_existing:
-            client.delete(*gone)
 
     # ------------------------------------------------------------ commands
 
@@ -413,33 +443,14 @@ def _arguments(request: _Request) -> Command:
     return (b"KV", b"EXEC", b"0", b"%d" % len(request.commands), *args)
 
 
-def _count_part(part: Part, commands: list[Command], replies: list[object], counts: Counts) -> bool:
-    """Count the result of importing one chunk; return True if the key was expired or empty.
-
-    Raises:
-        RequestError: A command's outcome is unknown, or it was cancelled.
-        RaftKvError: A command failed.
-    """
-    kept = False
-    for command, reply in zip(commands, replies, strict=True):
-        if command[0] in (b"RENAME", b"RENAMENX") and _is_missing(reply):
-            if _was_there(part, commands, replies):
-                counts.expired += 1
-            else:
-                counts.empty += 1
-            return True
-        if isinstance(reply, RequestError) and is_unsettled(reply):
-            raise reply
-        if isinstance(reply, RaftKvError):
-            raise RaftKvError(f"cannot import key {part.key!r:.200}: {reply}")
-        kept = kept or (command[0] == b"RENAMENX" and reply == 0)
-    if not part.more:
-        # SET NX replies nil if the key already exists.
-        if kept or replies[-1] is None:
-            counts.kept += 1
-        else:
-            counts.keys += 1
-    return False
+def _count_key(part: Part, outcome: Outcome, counts: Counts) -> None:
+    """Count the outcome of a key; raises if that is an error."""
+    if isinstance(outcome, RaftKvError):
+        raise RaftKvError(f"cannot import key {part.key!r:.200}: {outcome}")
+    counts.keys += outcome == "copied"
+    counts.kept += outcome == "kept"
+    counts.expired += outcome == "expired"
+    counts.empty += outcome == "empty"
 
 
 def _count_library(part: Part, reply: object, counts: Counts) -> None:
@@ -457,16 +468,6 @@ def _count_library(part: Part, reply: object, counts: Counts) -> None:
 def is_denied(reply: object) -> bool:
     """Whether a reply says that the user lacks a permission."""
     return isinstance(reply, CommandError) and reply.code == "NOPERM"
-
-
-def _was_there(part: Part, commands: list[Command], replies: list[object]) -> bool:
-    """Whether a key's temporary copy is missing because it expired, not because it was empty."""
-    if part.kind == "string":
-        return True
-    return any(
-        command[0] == b"PEXPIREAT" and reply == 1
-        for command, reply in zip(commands, replies, strict=True)
-    )
 
 
 def selected_by(command: Command) -> int | None:
@@ -499,17 +500,7 @@ def _check(command: Command, start: int, end: int | None) -> None:
         )
 
 
-def is_unsettled(error: RequestError) -> bool:
-    """Whether a command's outcome is unknown, or the client cancelled it after a lost reply."""
-    is_fenced = isinstance(error, NotAppliedError) and str(error) == FENCED
-    return is_fenced or isinstance(error, IndefiniteError)
-
-
 def _is_refusal(reply: RaftKvError) -> bool:
     """Whether only this command failed, so that the import can continue."""
     is_too_large = isinstance(reply, NotAppliedError) and str(reply).startswith(RESULT_TOO_LARGE)
     return is_too_large or isinstance(reply, CommandError)
-
-
-def _is_missing(reply: object) -> bool:
-    return isinstance(reply, DefiniteError) and "no such key" in str(reply)

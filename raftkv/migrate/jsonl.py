@@ -262,57 +262,34 @@ def staging_key(key: bytes, *, beside: bool = False) -> bytes:
     return _STAGE_PREFIX + key
 
 
-def is_staged(part: Part) -> bool:
-    """Whether importing this needs a temporary key."""
-    return bool(part.expires_at_ms) if part.kind == "string" else part.kind != "library"
-
-
 def replay_commands(part: Part) -> list[Command]:
     """Return plain Redis commands that recreate a key, or one chunk of a large key."""
     if part.kind == "string":
-        return [_set_command(part)]
+        return [set_command(part)]
     if part.kind == "library":
-        return import_commands(part, keep_existing=False)
+        return [library_command(part, replace=True)]
     commands: list[Command] = [] if part.number else [(b"DEL", part.key)]
-    return commands + _fill(part.key, part)
-
-
-def import_commands(part: Part, *, keep_existing: bool, beside: bool = False) -> list[Command]:
-    """Return the commands to import one chunk; the last chunk replaces the key atomically.
-
-    A collection is assembled under `staging_key`, so readers see either the old value or the new
-    one. A string with a deadline is staged too, because SET does not report whether the deadline
-    has passed. If the key is expired or empty, the rename fails with `ERR no such key`.
-
-    Args:
-        part: The next part; the commands of earlier parts must run first.
-        keep_existing: Do not replace a key that already exists.
-        beside: See `staging_key`.
-    """
-    if part.kind == "library":
-        return [(b"FUNCTION", b"LOAD", *[b"REPLACE"] * (not keep_existing), part.items[0])]
-    if not is_staged(part):
-        command = _set_command(part)
-        return [(*command, b"NX") if keep_existing else command]
-    stage = staging_key(part.key, beside=beside)
-    if part.kind == "string":
-        commands = [_set_command(part._replace(key=stage))]
-    else:
-        commands = [] if part.number else [(b"DEL", stage)]
-        commands += _fill(stage, part)
-    if not part.more:
-        commands.append((b"RENAMENX" if keep_existing else b"RENAME", stage, part.key))
-        if keep_existing:
-            commands.append((b"DEL", stage))
+    commands += fill_commands(part.key, part)
+    if not part.more and part.expires_at_ms:
+        commands.append((b"PEXPIREAT", part.key, b"%d" % part.expires_at_ms))
     return commands
 
 
-def _set_command(part: Part) -> Command:
+def library_command(part: Part, *, replace: bool) -> Command:
+    """Return the command that loads a function library."""
+    return (b"FUNCTION", b"LOAD", *[b"REPLACE"] * replace, part.items[0])
+
+
+def set_command(part: Part) -> Command:
+    """Return the command that writes a string, with its deadline."""
     command = (b"SET", part.key, part.items[0])
     return (*command, b"PXAT", b"%d" % part.expires_at_ms) if part.expires_at_ms else command
 
 
-def _fill(key: bytes, part: Part) -> list[Command]:
+def fill_commands(key: bytes, part: Part) -> list[Command]:
+    """Return the commands that add a part to `key`, without the deadline of a collection."""
+    if part.kind == "string":
+        return [set_command(part._replace(key=key))]
     commands: list[Command] = []
     if part.kind == "stream":
         commands += (_with_key(command, key) for command in commands_in(part.items))
@@ -325,8 +302,6 @@ def _fill(key: bytes, part: Part) -> list[Command]:
         (b"HPEXPIREAT", key, b"%d" % expires_at_ms, b"FIELDS", b"1", field)
         for field, expires_at_ms in part.field_deadlines
     )
-    if not part.more and part.expires_at_ms:
-        commands.append((b"PEXPIREAT", key, b"%d" % part.expires_at_ms))
     return commands
 
 

@@ -21,15 +21,23 @@ from typing import Any, Final
 from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError, RequestError
 from raftkv.kv.catalog.databases import RESERVED_NAME
-from raftkv.kv.commands.generic import NO_SUCH_KEY
 from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_OF_IMPORTS, seal
 from raftkv.kv.rdb.hash_expire import EXPIRING_HASHES, read_expiring_hash
 from raftkv.kv.rdb.reader import STRING, TOO_LARGE, TOO_MANY, Reader, read_string
 from raftkv.migrate.databases import Clients
-from raftkv.migrate.importer import TRIES, Counts, is_denied, is_unsettled
-from raftkv.migrate.jsonl import Command, import_commands, staging_key
+from raftkv.migrate.importer import TRIES, Counts, is_denied
+from raftkv.migrate.jsonl import Command
 from raftkv.migrate.redis_chunks import parts_of
 from raftkv.migrate.redis_records import UNREADABLE, ImportSource, Record, kind_of
+from raftkv.migrate.staging import (
+    LOST,
+    KeyWrite,
+    Outcome,
+    Staging,
+    execute,
+    is_unsettled,
+    run_steps,
+)
 
 # Larger values are sent in parts, because a node decodes a RESTORE payload in one go and stalls its
 # clients meanwhile. Streams get a higher limit, since they have few, large elements.
@@ -39,6 +47,7 @@ _IN_PARTS: Final = (TOO_LARGE, TOO_MANY)
 _TOO_LONG: Final = "strings longer than limits.value_bytes_max of the cluster"
 # Prefixes of errors that concern only one key, and the reason to report for each.
 _REASONS: Final = {
+    "lost": LOST,
     BAD_DATA: UNREADABLE,
     "ERR key exceeds": "keys longer than limits.key_bytes_max of the cluster",
     RESERVED_NAME: "keys of database 0 whose names begin with bytes that raftkv reserves",
@@ -91,6 +100,7 @@ class RedisImporter:
         self._client = clients(0)
         self._source = source
         self._keep_existing = keep_existing
+        self._staging = Staging(keep_existing=keep_existing)
         self._into = into
         self._progress = progress
         self._on_key = on_key
@@ -173,54 +183,33 @@ class RedisImporter:
         return b"RESTORE", record.key, deadline, payload, b"ABSTTL", *replace
 
     def _execute(self, commands: Sequence[Command]) -> list[Any]:
-        """Execute commands, and return a reply or an error for each.
-
-        Raises:
-            RequestError: The outcome of a command is unknown.
-        """
-        pipeline = self._client.pipeline()
-        for command in commands:
-            pipeline.command(*command)
-        replies = pipeline.execute(raise_first=False)
-        for reply in replies:
-            if isinstance(reply, RequestError) and is_unsettled(reply):
-                raise reply
-        return replies
+        return execute(self._client, commands)
 
     def _send_large(self, record: Record) -> object:
-        """Write a large key in the first way that the user is allowed; return the reply."""
+        """Write a large key in the first way that works; return its outcome or reply."""
+        outcomes: list[Outcome] = []
+        # Beside its key, a staging key falls under the same permissions and cache rule.
         for beside in (False, True):
-            reply = self._in_parts(record, beside=beside)
-            if not is_denied(reply):
-                return reply
+            outcomes.append(outcome := self._in_parts(record, beside=beside))
+            if not (outcome == "lost" or is_denied(outcome)):
+                return outcome
         (whole,) = self._execute([self._command(record)])
         is_too_large = str(whole).startswith((*_IN_PARTS, "ERR Protocol error"))
-        return reply if is_too_large else whole
+        if "lost" in outcomes and (is_too_large or is_denied(whole)):
+            return "lost"
+        return outcome if is_too_large else whole
 
-    def _in_parts(self, record: Record, *, beside: bool) -> object:
-        """Write a large key to a temporary key and rename it; return that reply or an error."""
-        stage = staging_key(record.key, beside=beside)
-        rename: list[Command] = []
+    def _in_parts(self, record: Record, *, beside: bool) -> Outcome:
+        """Write a large key through a staging key."""
+        write = KeyWrite(self._staging, record.key, beside=beside)
         try:
             for part in parts_of(record):
-                commands = import_commands(part, keep_existing=self._keep_existing, beside=beside)
-                # Hold back the rename until all parts have been written successfully.
-                rename = [one for one in commands if one[0].startswith(b"RENAME")]
-                fill = commands[: commands.index(rename[0])] if rename else commands
-                refusals = [one for one in self._execute(fill) if isinstance(one, RaftKvError)]
-                if refusals:
-                    self._execute([(b"DEL", stage)])
-                    return refusals[0]
+                (outcome,) = run_steps(self._client, [write.add(part)])
+                if outcome != "staged":
+                    return outcome
         except ProtocolError:
-            self._execute([(b"DEL", stage)])
-            return CommandError(BAD_DATA)
-        if not rename:
-            return CommandError(BAD_DATA)  # It has no elements.
-        reply = self._execute([*rename, (b"DEL", stage)])[0]
-        if str(reply) == NO_SUCH_KEY:
-            # The key has expired, so delete the key that it would have replaced.
-            self._execute([] if self._keep_existing else [(b"DEL", record.key)])
-        return reply
+            run_steps(self._client, [write.discard()])
+        return CommandError(BAD_DATA)  # It is malformed, or has no elements.
 
     def _count(self, record: Record, reply: object, now_ms: int) -> str:
         """Count the result for one key, and return its name.
@@ -229,11 +218,11 @@ class RedisImporter:
             RaftKvError: The error is not specific to this key.
         """
         text = str(reply)
-        if reply is None or reply == 0 or text == BUSY_KEY:
+        if reply in (None, "kept") or text == BUSY_KEY:
             self.counts.kept += 1
             return "kept"
-        is_written = not isinstance(reply, RaftKvError)
-        is_overdue = 0 < record.expires_at_ms <= now_ms or text == NO_SUCH_KEY
+        is_written = not isinstance(reply, RaftKvError) and reply != "lost"
+        is_overdue = 0 < record.expires_at_ms <= now_ms or reply == "expired"
         if is_overdue or (is_written and _all_fields_expired(record, now_ms)):
             self.counts.expired += 1
             return "expired"

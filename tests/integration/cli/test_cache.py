@@ -5,6 +5,7 @@ import os
 import pty
 import subprocess
 import sys
+from itertools import chain
 
 import pytest
 import redis
@@ -153,6 +154,23 @@ def test_a_cache_that_fills_maxmemory_is_healthy(cluster, run):
         assert node.info("memory")["maxmemory_policy"] == "noeviction"
     assert "maxmemory" not in run("health") + run("status") + run("ping")
     write(cluster, "SET other 1")
+
+
+@pytest.mark.parametrize("user", [None, "plain"])
+def test_a_kept_hash_that_exceeds_the_cache_is_imported_whole(cluster, run, tmp_path, user):
+    fields = [(f"{number:020}", "v" * 40) for number in range(8000)]
+    rules = "ACL SETUSER plain reset on >secret ~* +@read +@write +@connection +time"
+    ask_leader(cluster, [("HSET", "keep:h", *chain(*fields)), tuple(rules.split())])
+    cluster.wait_until_converged()
+    run(f"backup create {tmp_path}/backup")
+    run(f"export {tmp_path}/export")
+    run("cache add --db 0 --prefix keep: --keep")
+    run("cache add --db 0 --size 100kb --yes")
+    for line in (f"restore {tmp_path}/backup --keys keep:* --replace", f"import {tmp_path}/export"):
+        write(cluster, "DEL keep:h")
+        run(line, user=user)
+        leader = cluster.wait_for_leader()
+        assert (leader.call("KEYS", "*"), leader.call("HLEN", "keep:h")) == ([b"keep:h"], 8000)
 
 
 def test_the_hit_rate_is_that_of_all_nodes_that_answer(cluster, run):

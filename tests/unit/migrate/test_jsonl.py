@@ -13,7 +13,6 @@ from raftkv.errors import RaftKvError
 from raftkv.migrate.jsonl import (
     Part,
     encode_command,
-    import_commands,
     line_of,
     part_of,
     read_command,
@@ -149,28 +148,6 @@ def test_a_replay_replaces_a_key() -> None:
     last = Part(b"z", "zset", [b"b", b"2.0"], 77, 1)
     assert replay_commands(first) == [(b"DEL", b"z"), (b"ZADD", b"z", b"1.0", b"a")]
     assert replay_commands(last) == [(b"ZADD", b"z", b"2.0", b"b"), (b"PEXPIREAT", b"z", b"77")]
-
-
-def test_a_collection_takes_its_place_at_one_moment() -> None:
-    stage = staging_key(b"l")
-    part = Part(b"l", "list", [b"a"], 77)
-    assert import_commands(part, keep_existing=False) == [
-        (b"DEL", stage), (b"RPUSH", stage, b"a"), (b"PEXPIREAT", stage, b"77"),
-        (b"RENAME", stage, b"l"),
-    ]  # fmt: skip
-    assert import_commands(part, keep_existing=True)[-2:] == [
-        (b"RENAMENX", stage, b"l"), (b"DEL", stage),
-    ]  # fmt: skip
-    string = Part(b"s", "string", [b"x"])
-    assert import_commands(string, keep_existing=True) == [(b"SET", b"s", b"x", b"NX")]
-
-
-def test_a_string_with_a_deadline_is_renamed_so_that_its_death_shows() -> None:
-    stage = staging_key(b"s")
-    string = Part(b"s", "string", [b"x"], 77)
-    kept = [(b"SET", stage, b"x", b"PXAT", b"77"), (b"RENAMENX", stage, b"s"), (b"DEL", stage)]
-    assert import_commands(string, keep_existing=True) == kept
-    assert import_commands(string, keep_existing=False) == [kept[0], (b"RENAME", stage, b"s")]
 
 
 def test_the_place_of_a_long_key_is_short_and_its_own() -> None:

@@ -1,0 +1,296 @@
+"""Writes the keys of an import. A value that takes several commands is staged, then renamed.
+
+Invariant: a staged value is renamed only if all its commands succeeded, on one staging key that
+existed throughout. A cache may evict that key at any moment, and the next command would create it
+again without the earlier parts.
+
+Each step is a KV TXN that compares the key's create revision, so the check and the rename are
+atomic. For a user who may not run that, the key gets a distant deadline as a mark, which a key that
+was created again lacks. Nothing adds to the key after the last check of the mark, so a later
+eviction makes the rename fail.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Generator, Iterator, Sequence
+from math import inf
+from typing import Any, Final, Literal, TypeAlias, TypeVar
+
+from raftkv import Client
+from raftkv.client.sessions import FENCED
+from raftkv.errors import CommandError, IndefiniteError, NotAppliedError, RaftKvError, RequestError
+from raftkv.kv.commands.generic import NO_SUCH_KEY
+from raftkv.migrate.jsonl import (
+    Command,
+    Part,
+    fill_commands,
+    flat_commands,
+    library_command,
+    set_command,
+    staging_key,
+)
+
+_T = TypeVar("_T")
+# Yields the commands for one round trip, and is sent their replies and errors.
+Steps: TypeAlias = Generator[list[Command], list[Any], _T]
+Outcome: TypeAlias = Literal["staged", "copied", "kept", "expired", "empty", "lost"] | RaftKvError
+
+# The reason to report for the outcome `lost`.
+LOST: Final = (
+    "values whose staging key was evicted or replaced before they were complete; a keep rule for "
+    "the prefix raftkv:import: prevents the eviction"
+)
+# Limits of one step, unless it is a single command.
+_STEP_ARGUMENTS: Final = 8192
+_STEP_BYTES: Final = 512 * 1024
+# A deadline in the year 3084.
+_MARK: Final = b"%d" % (1 << 45)
+
+
+class _LostError(Exception):
+    """Parts of the value are no longer in the staging key."""
+
+
+class Staging:
+    """What the writes of one import share.
+
+    Attributes:
+        keep_existing: Do not replace a key that already exists.
+        has_transactions: False once the cluster has refused KV TXN as such.
+    """
+
+    def __init__(self, *, keep_existing: bool) -> None:
+        self.keep_existing = keep_existing
+        self.has_transactions = True
+
+
+class KeyWrite:
+    """The write of one key or function library, part by part."""
+
+    def __init__(self, staging: Staging, key: bytes, *, beside: bool) -> None:
+        """Prepare the write; see `staging_key` for `beside`."""
+        self._staging = staging
+        self._key = key
+        self._stage = staging_key(key, beside=beside)
+        self._is_guarded = staging.has_transactions
+        self._create_revision = 0
+        self._is_marked = False
+        # The latest deadline of the staged elements; 0 while there are none.
+        self._lasts_until_ms: float = 0
+        self._failure: Outcome | None = None
+
+    def add(self, part: Part) -> Steps[Outcome]:
+        """Write the next part; the last one replaces the key.
+
+        An expired or empty value deletes the key. After `lost` or an error the key is unchanged,
+        and all further parts have the same outcome.
+        """
+        keeps = self._staging.keep_existing
+        if not is_staged(part):
+            command = (
+                library_command(part, replace=not keeps)
+                if part.kind == "library"
+                else (*set_command(part), *[b"NX"] * keeps)
+            )
+            (reply,) = yield [command]
+            return reply if isinstance(reply, RaftKvError) else "copied" if reply else "kept"
+        if self._failure is None:
+            try:
+                return (yield from self._add(part))
+            except _LostError:
+                self._failure = "lost"
+            except RaftKvError as error:
+                self._failure = error
+            yield from self.discard()
+        return self._failure
+
+    def discard(self) -> Steps[None]:
+        """Remove what has been staged."""
+        yield [(b"DEL", self._stage)]
+
+    def _add(self, part: Part) -> Steps[Outcome]:
+        groups = list(_groups(fill_commands(self._stage, part)))
+        # A transaction goes on after an error, so it may include the rename only if none can occur.
+        is_simple = not (part.number or part.more or part.field_deadlines or part.kind == "stream")
+        replies = None
+        if is_simple and groups and self._is_guarded:
+            replies = yield from self._begin_guarded([*groups[0], *self._ending(part)])
+        if replies is not None:
+            self._lasts_until_ms = inf
+        else:
+            for commands in groups:
+                if not (self._lasts_until_ms and (yield from self._extend(commands))):
+                    yield from self._begin(commands, marks=not is_simple)
+                self._lasts_until_ms = max(self._lasts_until_ms, _latest_deadline(part))
+            if part.more:
+                return "staged"
+            if self._lasts_until_ms:
+                replies = yield from self._publish(part)
+        return (yield from self._conclude(part, replies))
+
+    def _begin(self, commands: list[Command], *, marks: bool) -> Steps[None]:
+        """Create the staging key."""
+        replies = (yield from self._begin_guarded(commands)) if self._is_guarded else None
+        if replies is None:
+            self._is_marked = marks
+            mark = [(b"PEXPIREAT", self._stage, _MARK)] * marks
+            replies = yield [(b"DEL", self._stage), commands[0], *mark, *commands[1:]]
+        _check(replies)
+
+    def _begin_guarded(self, commands: list[Command]) -> Steps[list[Any] | None]:
+        """Run commands on a new staging key; if that is refused, go on without transactions."""
+        # This always holds, but needs the same permissions as the later conditions.
+        condition = (self._stage, b"EXISTS", b"<", b"2")
+        (reply,) = yield [_transaction(condition, [(b"DEL", self._stage), *commands])]
+        if isinstance(reply, CommandError) and reply.code not in ("OOM", "EXECABORT"):
+            self._is_guarded = False
+            if any(text in str(reply) for text in ("run the 'kv|", "ERR unknown")):
+                self._staging.has_transactions = False
+            return None
+        _check([reply])
+        _, replies, self._create_revision = reply
+        return list(replies)
+
+    def _guarded(self, commands: list[Command]) -> Steps[list[Any] | None]:
+        """Run commands if the staging key is still the one that `_begin` created."""
+        condition = (self._stage, b"CREATE", b"=", b"%d" % self._create_revision)
+        (reply,) = yield [_transaction(condition, commands)]
+        if isinstance(reply, CommandError) and "transaction_commands_max" in str(reply):
+            self._staging.has_transactions = False
+            raise _LostError
+        _check([reply])
+        return list(reply[1]) if reply[0] else None
+
+    def _extend(self, commands: list[Command]) -> Steps[bool]:
+        """Add to the staging key; return False if it has gone because all its fields expired."""
+        if self._is_guarded:
+            replies = yield from self._guarded(commands)
+        else:
+            marked = yield [*commands, (b"PEXPIREAT", self._stage, _MARK, b"XX")]
+            replies = marked if marked[-1] else None
+        if replies is None:
+            yield from _check_expired(self._lasts_until_ms)
+            return False
+        _check(replies)
+        return True
+
+    def _ending(self, part: Part) -> list[Command]:
+        """Return the command that sets the deadline, if any, and the two that publish the value."""
+        rename = b"RENAMENX" if self._staging.keep_existing else b"RENAME"
+        is_timed = bool(part.expires_at_ms) and part.kind != "string"
+        timing: list[Command] = [(b"PEXPIREAT", self._stage, b"%d" % part.expires_at_ms)] * is_timed
+        return [*timing, (rename, self._stage, self._key), (b"DEL", self._stage)]
+
+    def _publish(self, part: Part) -> Steps[list[Any] | None]:
+        """Run `_ending`; return None if the staging key has gone."""
+        ending = self._ending(part)
+        if self._is_guarded:
+            return (yield from self._guarded(ending))
+        if before := [(b"PERSIST", self._stage)] * self._is_marked + ending[:-2]:
+            replies = yield before
+            _check(replies)
+            if not replies[0]:
+                return None
+        return (yield ending[-2:])
+
+    def _conclude(self, part: Part, replies: list[Any] | None) -> Steps[Outcome]:
+        """Return the outcome for replies that end with those of `_ending`."""
+        if replies is not None and str(replies[-2]) != NO_SUCH_KEY:
+            _check(replies[:-1])
+            return "copied" if replies[-2] else "kept"
+        _check(replies[:-2] if replies else [])
+        if self._lasts_until_ms and not (replies and self._is_guarded):
+            yield from _check_expired(min(self._lasts_until_ms, part.expires_at_ms or inf))
+        _check((yield [(b"DEL", self._stage, *[self._key] * (not self._staging.keep_existing))]))
+        return "expired" if self._lasts_until_ms else "empty"
+
+
+def is_staged(part: Part) -> bool:
+    """Whether this needs a staging key; a string does if it may expire, which SET would not tell."""
+    return bool(part.expires_at_ms) if part.kind == "string" else part.kind != "library"
+
+
+def run_steps(client: Client[bytes], writes: Sequence[Steps[_T]]) -> list[_T]:
+    """Run the writes of different keys side by side, with one pipeline for each round trip.
+
+    Raises:
+        RequestError: The outcome of a command is unknown, or it was cancelled.
+    """
+    results: dict[int, _T] = {}
+    answers: dict[int, Any] = dict.fromkeys(range(len(writes)))
+    while answers:
+        asked: dict[int, list[Command]] = {}
+        for index, answer in answers.items():
+            try:
+                asked[index] = writes[index].send(answer)
+            except StopIteration as stop:
+                results[index] = stop.value
+        replies = iter(execute(client, [one for commands in asked.values() for one in commands]))
+        answers = {index: [next(replies) for _ in commands] for index, commands in asked.items()}
+    return [results[index] for index in range(len(writes))]
+
+
+def execute(client: Client[bytes], commands: Sequence[Command]) -> list[Any]:
+    """Execute commands, and return a reply or an error for each.
+
+    Raises:
+        RequestError: The outcome of a command is unknown, or it was cancelled.
+    """
+    pipeline = client.pipeline()
+    for command in commands:
+        pipeline.command(*command)
+    replies: list[Any] = pipeline.execute(raise_first=False)
+    for reply in replies:
+        if isinstance(reply, RequestError) and is_unsettled(reply):
+            raise reply
+    return replies
+
+
+def is_unsettled(error: RequestError) -> bool:
+    """Whether a command's outcome is unknown, or the client cancelled it after a lost reply."""
+    is_fenced = isinstance(error, NotAppliedError) and str(error) == FENCED
+    return is_fenced or isinstance(error, IndefiniteError)
+
+
+def _check(replies: list[Any]) -> None:
+    for reply in replies:
+        if isinstance(reply, RaftKvError):
+            raise reply
+
+
+def _check_expired(deadline_ms: float) -> Steps[None]:
+    """Raise `_LostError` unless this deadline explains why the staging key has gone."""
+    now_ms = 0.0
+    if deadline_ms < inf:
+        (reply,) = yield [(b"TIME",)]
+        is_denied = isinstance(reply, RaftKvError)
+        now_ms = time.time() * 1000 if is_denied else int(reply[0]) * 1000 + int(reply[1]) / 1000
+    if deadline_ms > now_ms:
+        raise _LostError
+
+
+def _latest_deadline(part: Part) -> float:
+    """Return when the last element of a part expires; 0 if it has none."""
+    if not part.field_deadlines:
+        return inf if part.items else 0
+    deadlines = dict(part.field_deadlines)
+    return max((max(deadlines.get(field, inf), 1) for field in part.items[::2]), default=0)
+
+
+def _groups(commands: list[Command]) -> Iterator[list[Command]]:
+    group: list[Command] = []
+    count = size = 0
+    for command in commands:
+        command_size = sum(map(len, command))
+        count, size = count + len(command) + 1, size + command_size
+        if group and (count > _STEP_ARGUMENTS or size > _STEP_BYTES):
+            yield group
+            group, count, size = [], len(command) + 1, command_size
+        group.append(command)
+    if group:
+        yield group
+
+
+def _transaction(condition: Command, commands: list[Command]) -> Command:
+    return (b"KV", b"TXN", b"1", *condition, b"%d" % len(commands), *flat_commands(commands), b"0")
