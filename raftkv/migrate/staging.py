@@ -207,7 +207,7 @@ class KeyWrite:
 
 
 def is_staged(part: Part) -> bool:
-    """Whether this needs a staging key; a string does if it may expire, which SET would not tell."""
+    """Whether this needs a staging key; a string with a deadline does, to show its expiry."""
     return bool(part.expires_at_ms) if part.kind == "string" else part.kind != "library"
 
 
@@ -265,7 +265,7 @@ def _check_expired(deadline_ms: float) -> Steps[None]:
     if deadline_ms < inf:
         (reply,) = yield [(b"TIME",)]
         is_denied = isinstance(reply, RaftKvError)
-        now_ms = time.time() * 1000 if is_denied else int(reply[0]) * 1000 + int(reply[1]) / 1000
+        now_ms = time.time_ns() / 1e6 if is_denied else int(reply[0]) * 1000 + int(reply[1]) / 1000
     if deadline_ms > now_ms:
         raise _LostError
 
