@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from raftkv.kv.acl.command_sets import NAMES, covered_by
 from raftkv.kv.acl.key_flags import USES_OF_ONE_KEY, KeyUse, key_uses
 from raftkv.kv.acl.requests import (
     CHANNELS,
@@ -23,6 +24,7 @@ from raftkv.kv.acl.requests import (
     ReadByStoredName,
     read_ranges,
     requests_in,
+    rule_name_of,
 )
 from raftkv.kv.acl.selectors import Selector, Use
 from raftkv.kv.acl.users import User
@@ -100,6 +102,22 @@ class KeyRules(NamedTuple):
 _KEY_RULES: Final = KeyRules(key_uses, read_ranges, client_name)
 
 
+class CommandRules(NamedTuple):
+    """The functions with which a checker matches commands to rules.
+
+    Attributes:
+        expand: See `covered_by`.
+        name: See `rule_name_of`.
+    """
+
+    expand: Callable[[str], frozenset[str]]
+    name: Callable[[bytes, Sequence[bytes]], bytes]
+
+
+COMMAND_RULES: Final = CommandRules(covered_by, rule_name_of)
+_KNOWN: Final = frozenset(name.upper().encode() for name in NAMES)
+
+
 class _Denial(NamedTuple):
     """The reason why one ACL selector denies a request, ranked by kind and argument position."""
 
@@ -123,8 +141,8 @@ class _CompiledSelector:
         "has_all_keys",
     )
 
-    def __init__(self, selector: Selector) -> None:
-        names, first_args = selector.allowed()
+    def __init__(self, selector: Selector, rules: CommandRules) -> None:
+        names, first_args = selector.allowed(rules.expand)
         self.commands = frozenset(name.upper().encode() for name in names) | WITHOUT_LOGIN
         self._first_args = {name.upper().encode(): args for name, args in first_args.items()}
         self.has_all_keys = selector.has_all_keys
@@ -222,13 +240,19 @@ class AclChecker:
             prefixes. A request that matches is allowed; any other must go through `refusal`.
     """
 
-    __slots__ = ("_key_rules", "_plain", "_selectors", "is_free", "key_prefixes")
+    __slots__ = ("_command_rules", "_key_rules", "_plain", "_selectors", "is_free", "key_prefixes")
 
-    def __init__(self, user: User, key_rules: KeyRules = _KEY_RULES) -> None:
+    def __init__(
+        self,
+        user: User,
+        key_rules: KeyRules = _KEY_RULES,
+        command_rules: CommandRules = COMMAND_RULES,
+    ) -> None:
+        self._command_rules = command_rules
         self._key_rules = key_rules
         own = user.selectors[0]
         self.is_free = own.commands == (b"+@all",) and own.has_all_keys and own.has_all_channels
-        self._selectors = [_CompiledSelector(selector) for selector in user.selectors]
+        self._selectors = [_CompiledSelector(one, command_rules) for one in user.selectors]
         self.key_prefixes: dict[bytes, tuple[bytes, ...]] = {}
         for name, uses in USES_OF_ONE_KEY.items():
             allowing = [one for one in self._selectors if name in one.commands]
@@ -259,8 +283,13 @@ class AclChecker:
             allowed = self.key_prefixes.get(inner_name)
             if allowed and len(inner) > 1 and inner[1].startswith(allowed):
                 continue
-            if inner_name not in self._plain:
-                refusal = self._refusal_of(inner_name, inner)
+            checked = inner_name
+            if inner_name == b"COMMAND":
+                # An unknown subcommand is left to the error of COMMAND itself.
+                whole = self._command_rules.name(inner_name, inner)
+                checked = whole if whole in _KNOWN else inner_name
+            if checked not in self._plain:
+                refusal = self._refusal_of(checked, inner)
                 if refusal is not None:
                     return refusal
         if type(args) is ReadByStoredName and not self.may_read_all_keys:

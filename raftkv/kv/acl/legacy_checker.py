@@ -1,7 +1,7 @@
-"""The ACL check of release 0.2.0, kept for ACL DRYRUN before cluster version 4.
+"""The ACL checks of earlier releases, kept for ACL DRYRUN at their cluster versions.
 
 A DRYRUN that is pipelined with writes enters the log, so its result is part of the state hash and
-must replay unchanged, bugs included. This checker never admits a real request. Keep its results.
+must replay unchanged, bugs included. They never admit a real request. Keep their results.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import AclChecker, AclRefusal, KeyRules
+from raftkv.kv.acl.checker import AclChecker, AclRefusal, CommandRules, KeyRules
+from raftkv.kv.acl.command_sets import covered_by
 from raftkv.kv.acl.key_flags import KeyUse, key_uses
 from raftkv.kv.acl.requests import MALFORMED, read_ranges
 from raftkv.kv.acl.selectors import Use
@@ -26,6 +27,19 @@ LEGACY_ARITIES: Final[dict[bytes, int | None]] = {
     **dict.fromkeys((b"ZRANK", b"ZREVRANK"), 3),
 }
 _LATER_COMMANDS: Final = frozenset(name for name, arity in LEGACY_ARITIES.items() if arity is None)
+
+
+def _covered_by(operand: str) -> frozenset[str]:
+    covered = covered_by(operand)
+    return covered - {"wait", "waitaof"} if operand == "@blocking" else covered
+
+
+def _name_as_given(name: bytes, _args: Sequence[bytes]) -> bytes:
+    return name
+
+
+# Up to release 0.4.0, WAIT is not in @blocking, and the subcommands of COMMAND count as COMMAND.
+LEGACY_COMMAND_RULES: Final = CommandRules(_covered_by, _name_as_given)
 
 
 def _key_uses(name: bytes, args: Sequence[bytes]) -> Iterable[KeyUse]:
@@ -62,7 +76,7 @@ class LegacyAclChecker(AclChecker):
     __slots__ = ()
 
     def __init__(self, user: User) -> None:
-        super().__init__(user, KeyRules(_key_uses, _wide_reads, bare))
+        super().__init__(user, KeyRules(_key_uses, _wide_reads, bare), LEGACY_COMMAND_RULES)
         self.deny_commands(_LATER_COMMANDS)
 
     def _refusal_of(self, name: bytes, args: Sequence[bytes]) -> AclRefusal | None:

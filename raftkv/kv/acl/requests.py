@@ -61,6 +61,16 @@ def requests_in(name: bytes, args: Sequence[bytes], depth: int = 0) -> Iterator[
         yield from inside(args, depth + 1)
 
 
+def rule_name_of(name: bytes, args: Sequence[bytes]) -> bytes:
+    """Return the name that rules use for a request with this `name_of`.
+
+    They differ only for COMMAND, whose subcommand is optional.
+    """
+    if name == b"COMMAND" and len(args) > 1:
+        return b"COMMAND|" + args[1].upper()
+    return name
+
+
 def _named(args: Sequence[bytes], depth: int) -> Iterator[Named]:
     """Yield the commands of a wrapped request."""
     if args:

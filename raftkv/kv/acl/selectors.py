@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from raftkv.errors import CommandError
@@ -154,8 +154,13 @@ class Selector(NamedTuple):
 
     # ------------------------------------------------------- reading the rules
 
-    def allowed(self) -> tuple[frozenset[str], Mapping[str, frozenset[bytes]]]:
+    def allowed(
+        self, expand: Callable[[str], frozenset[str]] = covered_by
+    ) -> tuple[frozenset[str], Mapping[str, frozenset[bytes]]]:
         """Expand the command rules into the allowed commands that this release knows.
+
+        Args:
+            expand: See `covered_by`.
 
         Returns:
             The allowed command names, and the allowed first arguments of commands that are
@@ -174,7 +179,7 @@ class Selector(NamedTuple):
                 known = first_args.get(container, frozenset())
                 first_args[container] = known | {rule[1:].partition(b"|")[2]}
             else:
-                covered = covered_by(operand)
+                covered = expand(operand)
                 names = names | covered if rule.startswith(b"+") else names - covered
                 for name in covered & first_args.keys():
                     del first_args[name]

@@ -87,6 +87,7 @@ SETTING_BASELINES: Final = VERSION_5
 TOMBSTONES: Final = VERSION_5  # WATCH notices a key that is created and removed again
 
 COUNTED_CHUNKS: Final = VERSION_6  # WHOLE names the number of chunks that it needs
+DRYRUN_REDIS_7_4_RULES: Final = VERSION_6  # subcommands of COMMAND; WAIT is in @blocking
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

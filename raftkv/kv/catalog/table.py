@@ -1203,10 +1203,10 @@ BGSAVE [SCHEDULE]
     server 1.0.0 O(1); admin noscript no_async_loading; own audited
 WAIT replicas timeout
     Return how many other nodes are guaranteed to have this connection's writes
-    connection 3.0.0 O(1); ; own ordered harmless
+    connection 3.0.0 O(1); ; access connection blocking; own ordered harmless
 WAITAOF local replicas timeout
     Return how many nodes are guaranteed to have this connection's writes on disk
-    connection 7.2.0 O(1); ; own ordered harmless
+    connection 7.2.0 O(1); ; access connection blocking; own ordered harmless
 LASTSAVE
     Return the Unix time at which this node's snapshot was last up to date
     server 1.0.0 O(1); loading stale fast; access admin dangerous; own harmless

@@ -10,9 +10,9 @@ from typing import Final
 
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
-from raftkv.kv.acl.checker import AclChecker
+from raftkv.kv.acl.checker import COMMAND_RULES, AclChecker
 from raftkv.kv.acl.equivalents import with_implied_denials
-from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LegacyAclChecker
+from raftkv.kv.acl.legacy_checker import LEGACY_ARITIES, LEGACY_COMMAND_RULES, LegacyAclChecker
 from raftkv.kv.acl.selectors import Selector
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.arguments import Parser
@@ -111,18 +111,21 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     if user is None:
         raise CommandError(f"ERR User '{quoted(name, keyspace.cluster_version)}' not found")
     is_legacy = keyspace.cluster_version < cluster_version.DRYRUN_KEY_CHECKS
-    arity = _ARITIES.get(name_of(args))
+    follows_7_4 = keyspace.cluster_version >= cluster_version.DRYRUN_REDIS_7_4_RULES
+    rules = COMMAND_RULES if follows_7_4 else LEGACY_COMMAND_RULES
+    asked = rules.name(name_of(args), args)
+    arity = _ARITIES.get(asked)
     if is_legacy:
-        arity = LEGACY_ARITIES.get(name_of(args), arity)
+        arity = LEGACY_ARITIES.get(asked, arity)
     knows_new = keyspace.cluster_version >= cluster_version.DRYRUN_NEW_COMMANDS
-    if arity is None or (not knows_new and name_of(args) in _NEW_COMMANDS):
+    if arity is None or (not knows_new and asked in _NEW_COMMANDS):
         raise CommandError(f"ERR Command '{quoted(args[0], keyspace.cluster_version)}' not found")
     if len(args) != arity if arity > 0 else len(args) < -arity:
-        known = name_of(args).lower().decode()
+        known = asked.lower().decode()
         raise CommandError(f"ERR wrong number of arguments for '{known}' command")
     if keyspace.cluster_version >= cluster_version.DRYRUN_IMPLIED_DENIALS:
         user = with_implied_denials(user)
-    checker = LegacyAclChecker(user) if is_legacy else AclChecker(user)
+    checker = LegacyAclChecker(user) if is_legacy else AclChecker(user, command_rules=rules)
     if not knows_new:
         checker.deny_commands(_NEW_COMMANDS)
     refusal = checker.refusal(args)

@@ -524,3 +524,22 @@ def test_rules_may_name_commands_of_redis_that_raftkv_lacks():
     for rule in ("-debugs", "-debug|sleep", "-cluster|nothing"):
         assert "Unknown command" in client.ask(f"ACL SETUSER u {rule}")
     assert client.ask("ACL DRYRUN u CLUSTER NODES") == b"OK"
+
+
+@pytest.mark.parametrize(
+    ("rules", "allowed", "denied", "name"),
+    [
+        ("+command|count", "COMMAND COUNT", "COMMAND LIST", "command|list"),
+        ("+command|count", "command count", "COMMAND", "command"),
+        ("+@all -command|count", "COMMAND HELP", "command count", "command|count"),
+        ("+@all -@blocking", "PING", "WAIT 0 0", "wait"),
+        ("+@blocking", "WAIT 0 0", "PING", "ping"),
+        ("+@all -@blocking", "PING", "WAITAOF 0 0 0", "waitaof"),
+    ],
+)
+def test_rules_on_command_and_wait_are_enforced(rules, allowed, denied, name):
+    client = Session(cluster_at(), node="n1")
+    assert client.ask(f"ACL SETUSER u on >pw ~* {rules}") == b"OK"
+    assert client.ask("AUTH u pw") == b"OK"
+    assert "NOPERM" not in str(client.ask(allowed))
+    assert f"no permissions to run the '{name}' command" in str(client.ask(denied))
