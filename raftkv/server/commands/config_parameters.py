@@ -159,6 +159,16 @@ def _ignored_number(value: int, low: int = 0, high: int = _LONG_MAX) -> ConfigPa
     return ConfigParameter(lambda _: str(value), prepare)
 
 
+def _script_limit() -> ConfigParameter:
+    """Return the time limit of scripts, which ignores a new value.
+
+    In Redis, a script goes on after this time; here it would fail.
+    """
+    return _ignored_number(0)._replace(
+        value=lambda owners: str(owners.config.timing.script_timeout_ms)
+    )
+
+
 def _ignored_switch(value: str) -> ConfigParameter:
     """Return a yes/no parameter that is validated and then ignored."""
 
@@ -356,8 +366,7 @@ SETTINGS: Final[dict[str, ConfigParameter]] = {
     "auto-aof-rewrite-min-size": _ignored_number(0),
     "auto-aof-rewrite-percentage": _ignored_number(0),
     "bind": _immutable(_listen_host),
-    # No command can block the node indefinitely, so there is no BUSY state.
-    "busy-reply-threshold": _ignored_number(0),
+    "busy-reply-threshold": _script_limit(),
     "client-output-buffer-limit": ConfigParameter(_buffer_limits, _change_buffer_limits),
     "cluster-allow-reads-when-down": _immutable(lambda _: "no"),
     "cluster-enabled": _immutable(lambda _: "yes"),
@@ -393,7 +402,7 @@ SETTINGS: Final[dict[str, ConfigParameter]] = {
     "list-max-listpack-size": _ignored_number(LISTPACK_ENTRIES_MAX, -(2**31)),
     "list-max-ziplist-size": _ignored_number(LISTPACK_ENTRIES_MAX, -(2**31)),
     "loglevel": ConfigParameter(lambda owners: owners.log_level.name, _change_log_level),
-    "lua-time-limit": _ignored_number(0),
+    "lua-time-limit": _script_limit(),
     "maxclients": ConfigParameter(lambda owners: str(owners.clients.places), _change_clients_max),
     "maxmemory": _cluster_limit("maxmemory"),
     "maxmemory-clients": _client_limit("maxmemory-clients", "clients_memory_max"),

@@ -98,3 +98,10 @@ def test_the_list_needs_the_admin_permission():
     assert client.ask("ACL SETUSER default -@admin") == b"OK"
     for line in ("RAFT SETTINGS", "CONFIG SET loglevel debug", "RAFT CONFIG RESET maxmemory"):
         assert client.ask(line).startswith("NOPERM")
+
+
+@pytest.mark.parametrize("name", ["lua-time-limit", "busy-reply-threshold"])
+def test_the_time_limit_of_scripts_is_shown_but_not_lowered(name):
+    client = Node().client()
+    assert client.ask(f"CONFIG SET {name} 1") == b"OK"
+    assert client.ask(f"CONFIG GET {name}") == [name.encode(), b"3000"]
