@@ -17,7 +17,7 @@ class CacheReads:
     Attributes:
         hits: Reads that found their key, by cache.
         misses: Reads that did not.
-        names: The keys that were found since `take_names`.
+        names: The keys that reads and writes have found since `take_names`.
     """
 
     __slots__ = ("_cache_of", "_room", "hits", "misses", "names")
@@ -44,6 +44,14 @@ class CacheReads:
             self.misses[cache] += 1
             return
         self.hits[cache] += 1
+        self._collect(key)
+
+    def note_use(self, key: bytes) -> None:
+        """Note that a write has found any key; that is neither a hit nor a miss."""
+        if self._cache_of(key) is not None:
+            self._collect(key)
+
+    def _collect(self, key: bytes) -> None:
         if self._room > 0 and key not in self.names:
             self._room -= len(key) + _NAME_BYTES
             self.names[key] = None

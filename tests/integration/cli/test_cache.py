@@ -173,6 +173,16 @@ def test_a_kept_hash_that_exceeds_the_cache_is_imported_whole(cluster, run, tmp_
         assert (leader.call("KEYS", "*"), leader.call("HLEN", "keep:h")) == ([b"keep:h"], 8000)
 
 
+def test_a_write_that_changes_nothing_keeps_a_key_in_its_cache(cluster, run):
+    run("cache add --db 2 --size 100kb --yes")
+    with redis.Redis.from_url(f"redis://{cluster.followers()[0].client}/2") as client:
+        client.mset({"used": 1, "idle": 1})
+        for number in range(40):
+            client.set(f"page:{number}", "x" * 10_000)
+            assert not client.set("used", 2, nx=True)
+        cluster.wait_until(lambda: client.type("idle") == b"none", "evictions")
+
+
 def test_the_hit_rate_is_that_of_all_nodes_that_answer(cluster, run):
     run("cache add --db 0 --prefix read --size 1mb --yes")
     write(cluster, "SET read 1")

@@ -4,6 +4,7 @@ import pytest
 
 from raftkv.config.cache_rules import RULES_MAX, CacheRule
 from raftkv.errors import CommandError
+from raftkv.kv.apply.batch_codec import encode_batch
 from raftkv.kv.catalog.cluster_version import VERSION_4
 from raftkv.kv.catalog.databases import MARK, prefix_of
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, OUT_OF_MEMORY, ErrorReply, Opcode
@@ -172,6 +173,23 @@ class TestReads:
             {b"c:": 1},
             [b"c:1"],
         )
+
+    @pytest.mark.parametrize(
+        ("first", "again"),
+        [("SET c:k v", "SET c:k w NX"), ("SET c:k v", "SETNX c:k w"), ("SET c:k v", "MSETNX c:k w"),
+         ("SET c:k v", "PERSIST c:k"), ("SET c:k v", "EXPIRE c:k 9 XX"),
+         ("SADD c:k a", "SADD c:k a"), ("SADD c:k a", "SREM c:k b"), ("PFADD c:k a", "PFADD c:k a"),
+         ("HSET c:k f v", "HSETNX c:k f w"), ("ZADD c:k 1 a", "ZADD c:k NX 2 a"),
+         ("RPUSH c:k a", "LREM c:k 0 b"), ("XADD c:k 1 f v", "XDEL c:k 2")],
+    )  # fmt: skip
+    def test_a_write_that_changes_nothing_is_a_use_but_no_hit(self, leader, reads, first, again):
+        leader.take(command(*first.split()))
+        reads.take_names()
+        store, own = leader.store, [command(*again.split())]
+        store.apply(
+            store.applied_index + 1, encode_batch(leader.now_ms, leader.now_ms, 0, own), own
+        )
+        assert (reads.hits, [*reads.names]) == ({b"c:": 0}, [b"c:k"])
 
     @pytest.mark.parametrize("name", ["TYPE", "PTTL", "MEMORY USAGE", "OBJECT ENCODING"])
     def test_inspecting_a_key_does_not_count_as_an_access(self, leader, reads, name):
