@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from zlib import crc32
 
+from raftkv import Client
 from raftkv.client._sync.connection import Connection, open_connection
 from raftkv.client.protocol import (
     LONE_WORD,
@@ -189,10 +190,19 @@ class RedisSource:
     def close(self) -> None:
         self._connection.close()
 
+    def is_reached_by(self, client: Client[bytes], addresses: Sequence[str]) -> bool:
+        """Whether this is the cluster of a client with these addresses, as far as INFO tells."""
+        if self._place in addresses:
+            return True
+        (reply,) = client.pipeline().command("INFO", "replication").execute(raise_first=False)
+        line = f"master_replid:{self._replication_id}".encode()
+        return isinstance(reply, bytes) and line in reply.splitlines()
+
     def _read_info(self, database: int | None) -> None:
         """Read the run id, cluster mode and key counts, and check that the data is complete."""
         info = self._info()
         self._run_id = info.get("run_id")
+        self._replication_id = info.get("master_replid")
         counts = {
             int(name[2:]): int(text[5:].partition(",")[0])
             for name, text in info.items()

@@ -29,11 +29,18 @@ def compare_with(file: str, choices: ImportOptions, target: Target, *, tolerance
     """Print the differences, and exit with 1 unless everything was compared and is equal."""
     with contextlib.ExitStack() as stack, file_errors(file), on_interrupt(_UNFINISHED):
         source = open_for_comparison(file, choices, stack)
+        clients = open_clients(target, stack, exactly_once=False)
         comparison = Comparison(
-            open_clients(target, stack, exactly_once=False), stack.enter_context(Findings()),
+            clients, stack.enter_context(Findings()),
             _scope_of(source, choices), tolerance_ms=tolerance_ms,
         )  # fmt: skip
         total = source.key_count if isinstance(source, RedisSource) else None
+        if (
+            isinstance(source, RedisSource)
+            and choices.into in (None, source.database)
+            and source.is_reached_by(clients(0), target.addresses)
+        ):
+            terminal.echo_warning("the source is this cluster, so it is compared with itself")
         try:
             with shown_progress("compare", total, as_bytes=False) as show:
                 comparison.run(source, show)

@@ -255,3 +255,13 @@ def test_what_was_not_compared_is_not_equal(pair: Pair, data: bytes) -> None:
 )
 def test_wrong_usage(pair: Pair, words: str) -> None:
     assert pair.run("import", *words.split()).exit_code == 2
+
+
+def test_a_comparison_of_the_cluster_with_itself_warns(pair: Pair) -> None:
+    itself = f"redis://{pair.address.replace('127.0.0.1', 'localhost')}"
+    for words, warns in (
+        ([itself], True), ([f"{itself}/1", "--into", "1"], True),
+        ([f"{itself}/1", "--into", "2"], False), ([pair.url], False),
+    ):  # fmt: skip
+        result = pair.run("import", "--compare", *words)
+        assert (result.exit_code, "compared with itself" in result.stderr) == (0, warns)
