@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+from itertools import pairwise, takewhile
 from typing import Any
 
 import click
@@ -108,6 +109,12 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
 }
 # Destructive Redis commands, which are sent only with an explicit `raftkv exec`.
 _ONLY_BY_EXEC = ("FLUSHALL", "FLUSHDB", "SHUTDOWN", "SWAPDB")
+# What other programs call a command, where a similar spelling would be the wrong advice.
+_SYNONYMS = {
+    "stop": "down", "kill": "down", "run": "start", "serve": "start", "server": "start",
+    "put": "set", "delete": "del", "remove": "del", "rm": "del", "list": "scan", "ls": "scan",
+    "shell": "cli", "repl": "cli", "version": "--version",
+}  # fmt: skip
 
 
 class LazyGroup(click.Group):
@@ -128,11 +135,33 @@ class LazyGroup(click.Group):
         command: click.Command = getattr(module, attribute)
         return command
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read `-h HOST` before the subcommand as redis-cli does."""
+        with_value = {
+            name
+            for option in self.params
+            if isinstance(option, click.Option) and not option.is_flag
+            for name in option.opts
+        }
+        args, at = list(args), 0
+        while at + 1 < len(args) and args[at].startswith("-"):
+            asks_for_help = at + 2 == len(args) and args[-1] in _COMMANDS
+            if args[at] == "-h" and not (asks_for_help or args[at + 1].startswith("-")):
+                args[at] = "--host"
+            at += 2 if args[at] in with_value else 1
+        return super().parse_args(ctx, args)
+
     def resolve_command(
         self, context: click.Context, arguments: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the subcommand, pass a Redis command to `exec`, or suggest a similar name."""
         name = arguments[0]
+        pairs = pairwise(takewhile("--".__ne__, arguments))
+        has_host = any(one == "-h" and not after.startswith("-") for one, after in pairs)
+        if has_host and not context.resilient_parsing:
+            raise click.UsageError(
+                "Write -h HOST before the command, or -- before an argument -h.", context
+            )
         if name in _COMMANDS or name.startswith("-") or context.resilient_parsing:
             return super().resolve_command(context, arguments)
         # Imported only here, for a faster start.
@@ -145,7 +174,8 @@ class LazyGroup(click.Group):
             raise click.UsageError(f"To send {name.upper()}, write `raftkv exec {name}`.", context)
         if name.lower() in of_redis:
             return name, self.get_command(context, "exec"), arguments
-        near = difflib.get_close_matches(name.lower(), _COMMANDS, n=1, cutoff=0.75)
+        near = [_SYNONYMS[name.lower()]] if name.lower() in _SYNONYMS else []
+        near = near or difflib.get_close_matches(name.lower(), _COMMANDS, n=1, cutoff=0.75)
         near = near or difflib.get_close_matches(name.lower(), of_redis, n=1, cutoff=0.75)
         advice = f"Did you mean {near[0]!r}?" if near else "`raftkv help` lists the commands."
         raise click.UsageError(f"No such command {name!r}. {advice}", context)

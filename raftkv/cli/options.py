@@ -16,6 +16,7 @@ import re
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import islice
 from typing import Any, TypeVar
 
 import click
@@ -43,22 +44,55 @@ _HOST_DEFAULT, _PORT_DEFAULT = "127.0.0.1", 7001
 _URLS = "raftkv.urls"
 _PASSWORD = "RAFTKV_PASSWORD"
 _NEGATIVE = re.compile(r"-(\d|\.\d|inf)", re.IGNORECASE)
+# -n with an address in the same word.
+_ATTACHED_NODES = re.compile(r"-n(.*[:.]|localhost$)")
+_HYPHEN_ADVICE = "Write -- before arguments that begin with a hyphen."
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class ValueCommand(click.Command):
-    """A command whose keys and values may be negative numbers such as -5."""
+    """A command whose arguments may begin with a hyphen, as -5 does.
+
+    Click would search such a word for short options, and find -n in -inf. So the words are sorted
+    here, and Click gets the arguments after `--`.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Treat negative numbers as arguments, not options."""
-        if any(_NEGATIVE.match(one) for one in args):
-            ctx.ignore_unknown_options = True
-        try:
-            return super().parse_args(ctx, args)
-        except click.NoSuchOption as error:
-            advice = "Write -- before keys and values that begin with a hyphen."
-            raise click.UsageError(f"{error.format_message()} {advice}", ctx) from error
+        """Treat negative numbers, and options that the command ignores, as arguments."""
+        is_lenient = ctx.ignore_unknown_options or any(_NEGATIVE.match(one) for one in args)
+        known = {
+            name: not option.is_flag
+            for option in self.get_params(ctx)
+            if isinstance(option, click.Option)
+            for name in (*option.opts, *option.secondary_opts)
+        }
+        options: list[str] = []
+        words: list[str] = []
+        rest = iter(args)
+        for one in rest:
+            name = one.partition("=")[0] if one.startswith("--") else one
+            if one == "--":
+                words += rest
+            elif one == "-" or not one.startswith("-") or self.is_argument(ctx, name, words):
+                words.append(one)
+            elif name in known or _ATTACHED_NODES.match(one):
+                options.append(one)
+                if known.get(one):
+                    options += islice(rest, 1)
+            elif is_lenient:
+                words.append(one)
+            elif not ctx.resilient_parsing:
+                raise click.UsageError(f"No such option: {name}. {_HYPHEN_ADVICE}", ctx)
+        # The first word may be the name of a Redis command that was typed as a subcommand.
+        if "-h" in options and words not in ([], [ctx.info_name]) and not ctx.resilient_parsing:
+            raise click.UsageError(f"-h shows the help only by itself. {_HYPHEN_ADVICE}", ctx)
+        lacks_value = bool(options) and options[-1] == args[-1] and known.get(args[-1], False)
+        return super().parse_args(ctx, options if lacks_value else [*options, "--", *words])
+
+    def is_argument(self, ctx: click.Context, name: str, before: list[str]) -> bool:
+        """Whether the name of an option is an argument after the arguments `before`."""
+        return False
 
 
 def _read_nodes(context: click.Context, parameter: click.Parameter, value: str) -> tuple[str, ...]:

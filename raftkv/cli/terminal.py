@@ -53,7 +53,7 @@ def printable_json(text: str) -> str:
 
 
 def echo_value(value: Any) -> None:
-    """Write one result: bytes unchanged, lists one item per line."""
+    """Write one result: bytes unchanged, lists and maps one item per line."""
     if value is None:
         click.echo(click.style("(nil)", dim=True) if is_terminal() else "")
     elif isinstance(value, bytes):
@@ -62,11 +62,15 @@ def echo_value(value: Any) -> None:
         click.echo("1" if value else "0")
     elif isinstance(value, list | tuple):
         for item in value:
-            echo_value(item)
+            if isinstance(item, bytes) and is_terminal():
+                click.echo(printable(item))
+            else:
+                echo_value(item)
     elif isinstance(value, dict):
         width = max((len(str(as_json(key))) for key in value), default=0)
         for key, item in value.items():
-            _echo_text(f"{as_json(key)!s:<{width}}  {as_json(item)}")
+            line = f"{as_json(key)!s:<{width}}  {as_json(item)}"
+            echo_value([line.encode("utf-8", "surrogateescape")])
     elif isinstance(value, RaftKvError):
         _echo_text(f"(error) {value}")
     else:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from itertools import pairwise
 from typing import Any
 
 import click
@@ -227,33 +226,14 @@ def incrbyfloat(key: str, amount: str, target: Target) -> None:
         target.show(client.execute("INCRBYFLOAT", key, amount))
 
 
-class _AnyCommand(click.Command):
-    """A command whose arguments may look like options.
+class _AnyCommand(ValueCommand):
+    """After `raftkv exec COMMAND`, `--host` and `--port` are arguments.
 
-    Click would find the option `-n` in `-inf`. After `raftkv exec COMMAND`, `--host` and `--port`
-    are arguments, because scripts for releases without these options may send them as values.
+    Scripts for releases without these options may send them as values.
     """
 
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        with_value = {
-            name
-            for option in self.params
-            if isinstance(option, click.Option) and not option.is_flag
-            for name in option.opts
-        }
-        escaped: list[str] = []
-        has_command = False
-        for before, one in pairwise(["", *args]):
-            is_address = one.partition("=")[0] in ("--host", "--port")
-            is_value = one.lower() == "-inf" or (
-                is_address and has_command and ctx.info_name == "exec"
-            )
-            # Hide such values from Click behind a NUL, which no real argument can contain.
-            escaped.append(f"\0{one}" if is_value else one)
-            has_command |= not one.startswith("-") and before not in with_value
-        rest = super().parse_args(ctx, escaped)
-        ctx.params["words"] = tuple(one.removeprefix("\0") for one in ctx.params["words"] or ())
-        return rest
+    def is_argument(self, ctx: click.Context, name: str, before: list[str]) -> bool:
+        return name in ("--host", "--port") and bool(before) and ctx.info_name == "exec"
 
 
 @click.command("exec", cls=_AnyCommand, context_settings={"ignore_unknown_options": True})

@@ -98,7 +98,7 @@ def scan(
     """
     with target.open() as client:
         for number, key in enumerate(client.scan_iter(match=match, count=count, kind=kind), 1):
-            target.show(key)
+            target.show(key if target.json else [key])
             if number == limit:
                 break
 

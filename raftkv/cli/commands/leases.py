@@ -19,7 +19,7 @@ import click
 from raftkv import Lock
 from raftkv.cli import terminal
 from raftkv.cli.commands.lock_guard import GRACE_S, LockGuard
-from raftkv.cli.options import Target, target_options
+from raftkv.cli.options import Target, ValueCommand, target_options
 from raftkv.errors import LeaseLostError, LockTimeoutError, OutcomeUnknownError, RaftKvError
 
 # The shell's exit codes for a command that is missing or not executable.
@@ -94,7 +94,7 @@ def list_(target: Target) -> None:
     target.show(found)
 
 
-@click.command()
+@click.command(cls=ValueCommand)
 @click.argument("name")
 @click.argument("words", nargs=-1, required=True, metavar="-- COMMAND [ARGUMENT]...")
 @click.option(

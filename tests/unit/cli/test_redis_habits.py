@@ -6,6 +6,7 @@ import io
 
 import pytest
 
+from raftkv.cli import terminal
 from raftkv.cli.shell.script_lines import read_lines
 from tests.support.cli.runner import Run, run_command
 from tests.support.client.fake_cluster import FakeCluster
@@ -59,6 +60,7 @@ def test_any_redis_command_is_a_subcommand(run: Run) -> None:
     ("words", "advice"),
     [
         ("hgetal h", "Did you mean 'hgetall'?"),
+        ("stop", "Did you mean 'down'?"),
         ("frobnicate", "`raftkv help` lists the commands"),
         ("FLUSHALL", "write `raftkv exec FLUSHALL`"),
         ("subscribe c", "subscribe with redis-py or redis-cli"),
@@ -103,3 +105,53 @@ def test_help(run: Run) -> None:
     assert run("help").stdout == run("--help").stdout
     assert run("help", "member", "add").stdout == run("member", "add", "--help").stdout
     assert run("help", "hset").stdout.startswith("HSET key field value")
+
+
+def test_the_host_option_of_redis_cli_works_before_the_command(cluster: FakeCluster) -> None:
+    host, port = cluster.addresses[0].split(":")
+    for words in (f"-h {host} -p {port} set k v", f"-p {port} --json -h {host} SET k v"):
+        assert "OK" in run_command(words.split(), env={"RAFTKV_NODES": "127.0.0.1:1"}).stdout
+
+
+@pytest.mark.parametrize("words", ["-h", "-h get", "get -h", "exec -h", "hset -h", "member add -h"])
+def test_a_lone_h_asks_for_help(run: Run, words: str) -> None:
+    result = run(*words.split())
+    assert (result.exit_code, result.stdout[:6]) == (0, "Usage:")
+
+
+@pytest.mark.parametrize(
+    "words",
+    ["get k -h db", "health -h db", "member list -h db", "set k -h", "set k -hello", "set k -nope",
+     "SADD k v -h db", "exec SET k -h", "lock name df -h"],
+)  # fmt: skip
+def test_a_word_that_resembles_an_option_is_never_a_silent_success(run: Run, words: str) -> None:
+    result = run(*words.split())
+    assert (result.exit_code, result.stdout) == (2, "")
+
+
+@pytest.mark.parametrize(
+    ("command", "value"),
+    [
+        *(("exec SET k", one) for one in ("-flushall", "-@admin", "-hset", "-nope", "--x", "-")),
+        *(("SET k", one) for one in ("-flushall", "-@admin")),
+        *(("set k", one) for one in ("-inf", "-1h", "-5min")),
+        ("setrange k 0", "-then"),
+    ],
+)
+def test_words_with_a_hyphen_reach_the_server(
+    run: Run, cluster: FakeCluster, command: str, value: str
+) -> None:
+    for options in ([], ["-n", cluster.addresses[0]], [f"-n{cluster.addresses[0]}", "--json"]):
+        run("del", "k")
+        assert run(*command.split(), value, *options).exit_code == 0
+        assert run("get", "k").stdout == f"{value}\n"
+
+
+@pytest.mark.parametrize("command", ["scan", "keys", "range"])
+def test_a_key_is_one_line_on_a_terminal(
+    run: Run, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    run("set", "a\nb", "v")
+    assert run(command).stdout == "a\nb\n"
+    monkeypatch.setattr(terminal, "is_terminal", lambda: True)
+    assert run(command).stdout == "a\\x0ab\n"
