@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -166,7 +168,8 @@ def test_times_of_writes_are_a_histogram() -> None:
 
 def test_the_process_is_shown_too() -> None:
     text = node_metrics().text()
-    assert b"process_resident_memory_bytes" in text
+    # prometheus-client reads these from /proc, which macOS lacks.
+    assert (b"process_resident_memory_bytes" in text) == os.path.exists("/proc/self/stat")
     assert b"python_gc_objects_collected_total" in text
 
 
