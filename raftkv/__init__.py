@@ -150,7 +150,12 @@ def __getattr__(name: str) -> object:
     """Import a public name on first use."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(importlib.import_module(_MODULES.get(name, "raftkv.errors")), name)
+    try:
+        module = importlib.import_module(_MODULES.get(name, "raftkv.errors"))
+    except AttributeError as error:
+        # `from raftkv import ...` would hide this error, and report that the name does not exist.
+        raise ImportError(f"cannot load raftkv.{name}: {error}") from error
+    value: object = getattr(module, name)
     globals()[name] = value
     return value
 

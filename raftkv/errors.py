@@ -102,6 +102,9 @@ class NotLeaderError(DefiniteError):
         super().__init__(f"the leader is at {address}")
         self.address = address
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.address,), vars(self)
+
 
 class NoLeaderError(DefiniteError):
     """No leader was elected in time; nothing was proposed."""
@@ -123,6 +126,9 @@ class CompactedError(DefiniteError):
         super().__init__(f"revisions below {oldest} are compacted")
         self.oldest = oldest
         self.reached = reached
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.oldest,), vars(self)
 
 
 class ConnectFailedError(DefiniteError):

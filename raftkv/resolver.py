@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftkv.threads import reset_after_fork, start_thread
+from raftkv.threads import PerProcess, start_thread
 
 # Age at which a cached result is refreshed in the background.
 FRESH_S: Final = 30.0
@@ -86,6 +86,11 @@ class _CacheEntry:
         self.lookup = _Lookup(float("-inf"))
 
 
+def _system_lookup(*arguments: Any, **options: Any) -> list[tuple[Any, ...]]:
+    # Not bound at import, because gevent may replace it later.
+    return socket.getaddrinfo(*arguments, **options)
+
+
 class HostCache:
     """Cache of resolved host names.
 
@@ -93,14 +98,14 @@ class HostCache:
         resolve: Lookup function with the signature of `socket.getaddrinfo`.
     """
 
-    def __init__(self, resolve: Resolver = socket.getaddrinfo) -> None:
+    def __init__(self, resolve: Resolver = _system_lookup) -> None:
         self.resolve = resolve
         self.begin()
-        reset_after_fork(self)
 
     def begin(self) -> None:
-        """Clear the cache: a parent's lookup threads do not survive a fork."""
-        self._names: dict[str, _CacheEntry] = {}
+        """Clear the cache."""
+        # A parent's lookup threads do not survive a fork.
+        self._names: PerProcess[dict[str, _CacheEntry]] = PerProcess(dict)
 
     def addresses(self, host: str, port: int, notify: Callable[[], object]) -> list[SocketAddress]:
         """Return the socket addresses of a node, or an empty list while the lookup is pending.
@@ -112,7 +117,7 @@ class HostCache:
         """
         with suppress(OSError):
             return _socket_addresses(_numeric(host), port)
-        name = self._names.setdefault(host, _CacheEntry())
+        name = self._names.get().setdefault(host, _CacheEntry())
         age_s = time.monotonic() - name.resolved_s
         if name.error is not None and not name.found and age_s < REFUSED_S:
             raise type(name.error)(*name.error.args)
@@ -140,12 +145,12 @@ class HostCache:
 
     def invalidate(self, host: str) -> None:
         """Refresh a host name at its next use, because connecting to it failed."""
-        if name := self._names.get(host):
+        if name := self._names.get().get(host):
             name.resolved_s = float("-inf")
 
     def refresh(self, host: str) -> None:
         """Refresh a host name now, so that its next use finds the result."""
-        if name := self._names.get(host):
+        if name := self._names.get().get(host):
             self._start_lookup(host, name)
 
     def _start_lookup(self, host: str, name: _CacheEntry) -> None:

@@ -1,8 +1,11 @@
-"""Signal-safe thread start, and state reset after a fork.
+"""Signal-safe thread start, and state that belongs to one process.
 
-A thread starts completely or not at all, whatever a signal handler does meanwhile. A forked child
-has none of its parent's threads and must not use their state, so objects that own threads register
-to be reset.
+A thread starts completely or not at all, whatever a signal handler does meanwhile.
+
+A forked child must not use its parent's connections, session, threads or locks. They are therefore
+kept in a `PerProcess`, which hands each process its own. It compares process ids, because a fork in
+C, such as uWSGI's, runs no hook. It makes the state at its first use, which is after gevent has
+patched a worker.
 """
 
 from __future__ import annotations
@@ -13,12 +16,22 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Protocol
+from typing import Any, Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class _Thread(threading.Thread):
+    def _delete(self) -> None:
+        # If gevent has patched, or the process has forked, since the thread began, `threading` no
+        # longer finds it at its end, and would print a traceback.
+        with suppress(KeyError):
+            super()._delete()  # type: ignore[misc]
 
 
 def start_thread(work: Callable[[], object], name: str) -> None:
     """Run `work` in a daemon thread."""
-    thread = threading.Thread(target=work, name=name, daemon=True)
+    thread = _Thread(target=work, name=name, daemon=True)
     # Start it from a helper thread: a signal handler that raises during `start` would kill the new
     # thread at its first step, and handlers run only in the main thread.
     _thread.start_new_thread(_start, (thread,))
@@ -30,21 +43,78 @@ def _start(thread: threading.Thread) -> None:
         thread.start()
 
 
-class _Resettable(Protocol):
-    def begin(self) -> None: ...
+class ForkedError(RuntimeError):
+    """Ends, in a forked child, what the parent was doing; gevent's threads survive a fork."""
 
 
-_registered: weakref.WeakSet[_Resettable] = weakref.WeakSet()
+class Process:
+    """The identity of a process; `current_process` returns it."""
+
+    def __init__(self) -> None:
+        self._pid: int | None = os.getpid()
+
+    def is_current(self) -> bool:
+        return self._pid == os.getpid()
+
+    def check(self) -> None:
+        """Raise `ForkedError` in any other process."""
+        if self._pid != os.getpid():
+            raise ForkedError("the process forked during this call, which goes on in the parent")
 
 
-def reset_after_fork(one: _Resettable) -> None:
-    """Register an object whose `begin` is called in every forked child."""
-    _registered.add(one)
+_processes: dict[int, Process] = {}
+_holders: weakref.WeakSet[PerProcess[Any]] = weakref.WeakSet()
 
 
-def _reset_all() -> None:
-    for one in list(_registered):
-        one.begin()
+def current_process() -> Process:
+    """Return the calling process."""
+    pid = os.getpid()
+    try:
+        return _processes[pid]
+    except KeyError:
+        process = _processes.setdefault(pid, Process())
+    for ancestor in _processes.copy().keys() - {pid}:
+        _forget(ancestor)
+    return process
 
 
-os.register_at_fork(after_in_child=_reset_all)
+def _forget(pid: int) -> None:
+    # A descendant may get the id of a process that has ended.
+    if process := _processes.pop(pid, None):
+        process._pid = None
+
+
+class PerProcess(Generic[T]):
+    """A value of which each process has its own, made by `make` at its first use there.
+
+    It takes no lock. If threads race, `make` may run twice, but all get the same value.
+    """
+
+    def __init__(self, make: Callable[[], T]) -> None:
+        self._make = make
+        self._values: dict[Process, T] = {}
+        _holders.add(self)
+
+    def get(self, process: Process | None = None) -> T:
+        """Return this process's value; passing `current_process()` saves a system call."""
+        process = process or current_process()
+        try:
+            return self._values[process]
+        except KeyError:
+            process.check()
+        value = self._values.setdefault(process, self._make())
+        for ancestor in self._values.copy().keys() - {process}:
+            self._values.pop(ancestor, None)
+        return value
+
+
+def _drop_inherited() -> None:
+    """Close inherited sockets early, before a daemon can close and reuse their numbers."""
+    for pid in tuple(_processes):
+        _forget(pid)
+    for holder in list(_holders):
+        holder._values.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_drop_inherited)

@@ -17,7 +17,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Callable, Generator, Sequence
-from typing import Literal
+from typing import Any, Literal
 
 from raftkv.client import retry_policy
 from raftkv.client.protocol import encode_request
@@ -103,6 +103,14 @@ class ReadOptions:
         if bound_ms is not None:
             self.args += (b"%d" % bound_ms,)
         self.session = session
+        self._turns = itertools.count()
+
+    def __getstate__(self) -> object:
+        # From Python 3.14 on, a counter cannot be pickled.
+        return self.level, self.args, self.session
+
+    def __setstate__(self, state: Any) -> None:
+        self.level, self.args, self.session = state
         self._turns = itertools.count()
 
     def addresses(self, route: Route, now_s: float) -> Sequence[str]:

@@ -240,10 +240,6 @@ class Sessions:
 
     def __init__(self, deadline_s: float) -> None:
         self.ttl_ms = min(TTL_MS_MAX, max(TTL_MS_MIN, int(min(deadline_s, 1e6) * 2000)))
-        self.begin()
-
-    def begin(self) -> None:
-        """Reset to the initial state, with no open session."""
         self.current: ClientSession | None = None
         self.opening: dict[object, None] = {}
         self.refused_until_s = float("-inf")

@@ -38,6 +38,9 @@ class Tls:
         self._seen = self._file_stamps()
         self._context = self._read()
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Tls, (self._cacert, self._cert, self._key)
+
     @property
     def has_certificate(self) -> bool:
         return bool(self._cert)
@@ -51,8 +54,9 @@ class Tls:
                 self._seen = seen
         return self._context
 
-    def _file_stamps(self) -> list[tuple[int, int, int]]:
-        found = []
+    def _file_stamps(self) -> list[object]:
+        # gevent replaces the class, and older contexts cannot wrap its sockets.
+        found: list[object] = [ssl.SSLContext]
         for path in filter(None, (self._cacert, self._cert, self._key)):
             with contextlib.suppress(OSError):
                 status = os.stat(path)

@@ -99,6 +99,15 @@ class Route:
         route._failures = self._failures
         return route
 
+    @property
+    def unpinned(self) -> Route:
+        """The route that this one was pinned from, or itself."""
+        return self if self._parent is None else self._parent.unpinned
+
+    def __getstate__(self) -> object:
+        # The times mean nothing on another machine's clock.
+        return vars(self) | {"_unanswered_s": None, "_failures": {}, "_leader_checked_s": None}
+
     def keep_state(self, arguments: Sequence[bytes]) -> None:
         """Remember a successful SELECT or AUTH, so new connections repeat it until a RESET."""
         name = arguments[0].upper()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import pickle
 import re
 
 import pytest
@@ -64,3 +65,11 @@ def test_damage_names_file_and_position() -> None:
 )
 def test_the_code_of_a_command_error_is_its_first_word(message: str, code: str) -> None:
     assert errors.CommandError(message).code == code
+
+
+@pytest.mark.parametrize(
+    "error", [errors.NotLeaderError("a:1"), errors.CompactedError(5, reached=2)]
+)
+def test_an_error_from_another_process_keeps_its_text_and_attributes(error: Exception) -> None:
+    received = pickle.loads(pickle.dumps(error))
+    assert (str(received), vars(received)) == (str(error), vars(error))

@@ -5,25 +5,29 @@ Single-command methods are in client._async.methods, connections in client._asyn
 
 A cancelled or interrupted call closes its connection, so a later caller cannot read its reply. A
 write that was already sent may have been executed.
+
+The connections and the session are reached only through a `PerProcess`, so a forked child has its
+own.
 """
 
 from __future__ import annotations
 
 import math
+import os
 import random
 import time
 import warnings
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypeVar, cast, overload
 
 from raftkv.client import commands, retry_policy
 from raftkv.client import exactly_once as once
 from raftkv.client._async.dicts import AsyncDict, AsyncSharedState
 from raftkv.client._async.keeper import AsyncKeeper
 from raftkv.client._async.methods import AsyncMethods
-from raftkv.client._async.pool import AsyncPool
+from raftkv.client._async.pool import AsyncLifetime, AsyncPool
 from raftkv.client._async.recipes import AsyncRecipes
 from raftkv.client._async.refresher import AsyncRefresher
 from raftkv.client._async.waiting import caller, finished, for_each, sleep
@@ -53,9 +57,20 @@ from raftkv.client.transactions import QueueCommands, Transaction, transact
 from raftkv.client.watching import WatchState
 from raftkv.cluster_ids import parse_cluster_id
 from raftkv.errors import ConnectFailedError, ConnectionLostError, RequestError
+from raftkv.threads import PerProcess, current_process
+
+if TYPE_CHECKING:
+    from raftkv.client.tls import Tls
 
 T = TypeVar("T")
 V = TypeVar("V")
+
+# Attributes that `_open` sets, and that are not pickled.
+_UNPICKLED: Final = ("_pools", "_keepers", "_dicts", "_random")
+# The clients that were last unpickled. Later copies share their connections and session, or a
+# process pool would open a session for each job.
+_received: Final[dict[bytes, AsyncClient[Any]]] = {}
+_RECEIVED_MAX: Final = 16
 
 
 class AsyncPipeline(Commands, Generic[V]):
@@ -147,12 +162,11 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         key: str | None = None, user: str | None = None, password: str | None = None,
         cluster_id: str | None = None,
     ) -> None:  # fmt: skip
-        self._random = random.Random()
         nodes = nodes if isinstance(nodes, str) else tuple(nodes)
         addresses = parse_addresses(nodes, allows_database=True)
         self._route = Route(
             addresses,
-            first=self._random.randrange(len(addresses)),
+            first=random.SystemRandom().randrange(len(addresses)),
             patience_s=reach_s_max or math.inf,
             database=parse_database(nodes),
             login=parse_login(nodes, user, password),
@@ -169,22 +183,67 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             trusted = Tls(
                 cacert or files.get("cacert"), cert or files.get("cert"), key or files.get("key")
             )
-        self._pool = AsyncPool(connections_max, keep_state=keep_state, tls=trusted)
+        self._connections_max = connections_max
+        self._tls: Tls | None = trusted
         self._keep_state = keep_state
         self._in_background = False
         self._reading: ReadOptions | None = None
-        self._sessions: Sessions | None = None
-        if exactly_once and not keep_state:
-            self._sessions = Sessions(deadline_s)
-        self._keeper: AsyncKeeper | None = None
-        self._dicts = AsyncSharedState()
+        self._session_deadline_s = deadline_s if exactly_once and not keep_state else None
+        self._identity = os.urandom(16)
         self._deadline_s = deadline_s
         self._reach_s_max = reach_s_max
         self.decode = decode
-        if self._sessions is not None:
+        self._open()
+
+    def _open(self) -> None:
+        """Prepare the connections and the session, which each process opens when it needs them."""
+        # Without state, so that forked workers do not retry in step.
+        self._random = random.SystemRandom()
+        self._pools = PerProcess(
+            partial(
+                AsyncPool, AsyncLifetime(), self._connections_max,
+                keep_state=self._keep_state, tls=self._tls,
+            )
+        )  # fmt: skip
+        self._dicts = AsyncSharedState()
+        self._keepers: PerProcess[AsyncKeeper] | None = None
+        if self._session_deadline_s is not None:
             helper = self.within(BACKGROUND_REQUEST_S_MAX).in_background()
-            helper._sessions = None
-            self._keeper = AsyncKeeper(helper.converse, self._sessions)
+            helper._route = self._route.unpinned
+            self._keepers = PerProcess(
+                partial(AsyncKeeper, helper.converse, self._session_deadline_s)
+            )
+
+    @property
+    def _pool(self) -> AsyncPool:
+        return self._pools.get()
+
+    @property
+    def _keeper(self) -> AsyncKeeper | None:
+        return None if self._keepers is None else self._keepers.get()
+
+    @property
+    def _sessions(self) -> Sessions | None:
+        return None if self._keepers is None else self._keepers.get().sessions
+
+    def __getstate__(self) -> object:
+        return {name: value for name, value in vars(self).items() if name not in _UNPICKLED}
+
+    def __setstate__(self, state: Any) -> None:
+        vars(self).update(state)
+        earlier = _received.pop(self._identity, None)
+        if earlier is None or self._keep_state or earlier._pool.lifetime.is_closed:
+            self._open()
+        else:
+            vars(self).update({name: vars(earlier)[name] for name in _UNPICKLED})
+        _received[self._identity] = self
+        for identity in tuple(_received)[:-_RECEIVED_MAX]:
+            _received.pop(identity, None)
+
+    def __copy__(self) -> Self:
+        view = object.__new__(type(self))
+        vars(view).update(vars(self))
+        return view
 
     @classmethod
     def from_url(cls, url: str, **options: Any) -> AsyncClient[Any]:
@@ -358,7 +417,7 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
             ValueError: Both or neither of `key` and `prefix` are given, or the revision is below 1.
         """
         self._enter_loop()
-        if self._pool.is_closed:
+        if self._pool.lifetime.is_closed:
             raise ConnectFailedError(retry_policy.CLOSED)
         watching: WatchState[V] = WatchState(
             self._route,
@@ -469,27 +528,32 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
 
     async def converse(self, requests: list[Request]) -> list[object]:
         """Send requests, with retries and redirects; return a reply or an error for each."""
-        self._enter_loop()
+        process = current_process()
+        pool = self._pools.get(process)
+        keeper = None if self._keepers is None else self._keepers.get(process)
+        if pool.enter_loop() and keeper is not None:
+            keeper.forget_worker()
+        sessions = None if keeper is None else keeper.sessions
         end_s = time.monotonic() + self._deadline_s + sum(one.waits_s for one in requests)
         me = caller()
 
         def begin() -> retry_policy.Conversation:
             return once.converse(
-                self._sessions, self._reading, self._route, requests,
+                sessions, self._reading, self._route, requests,
                 end_s=end_s, reach_s_max=self._reach_s_max or self._deadline_s,
                 clock=time.monotonic, rand=self._random.random, caller=me,
             )  # fmt: skip
 
         try:
             turn_s_max = None if self._in_background else max(0.0, self._deadline_s)
-            return await self._pool.converse(me, self._route, begin, turn_s_max=turn_s_max)
+            return await pool.converse(me, self._route, begin, turn_s_max=turn_s_max)
         except ConnectionLostError:
             if all(request.reads for request in requests):
                 raise ConnectFailedError(retry_policy.CLOSED) from None
             raise
         finally:
-            if self._keeper is not None:
-                self._keeper.start_if_needed()
+            if keeper is not None:
+                keeper.start_if_needed()
 
     async def outcome(self, error: RequestError) -> Outcome:
         """Return the `Outcome` of the write that raised `error`.
@@ -521,5 +585,5 @@ class AsyncClient(AsyncMethods[V], AsyncRecipes[V]):
         writer = self._view(reading=ReadOptions("linearizable", session=session))
         background = self.reading("linearizable").in_background()
         steps = DictSteps(name, codec or StrictJson())
-        new_refresher = partial(AsyncRefresher, background, self._pool)
+        new_refresher = partial(AsyncRefresher, background, self._pools)
         return AsyncDict(self, writer, steps, self._dicts, new_refresher)

@@ -5,14 +5,14 @@ or chooses a node. Sending and receiving are independent, so a long pipeline can
 server that waits for its replies to be read.
 
 Invariant: after a cancelled or timed-out exchange the caller must close the connection, because the
-replies may still arrive.
+replies may still arrive. A forked child never closes a connection of its parent: that would also
+remove it from the parent's event loop.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import select
 import socket
 import ssl
 import time
@@ -20,10 +20,12 @@ from collections.abc import Iterable
 from typing import Any, cast
 
 from raftkv.client.protocol import NOT_READY, ReplyReader, split_address
+from raftkv.client.readiness import is_ready
 from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
 from raftkv.resolver import HOST_CACHE
+from raftkv.threads import current_process
 
 _RECEIVE_BYTES = 256 * 1024
 
@@ -64,10 +66,12 @@ class AsyncChannel:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
+        self._process = current_process()
 
     def close(self) -> None:
         """Close immediately, even while a task is waiting on the stream."""
-        self._writer.transport.abort()
+        if self._process.is_current():
+            self._writer.transport.abort()
 
     async def send(self, data: bytes, *, longest_s: float) -> None:
         """Send all of `data`.
@@ -75,6 +79,7 @@ class AsyncChannel:
         Raises:
             OSError: The connection closed, or the send timed out.
         """
+        self._process.check()
         self._writer.write(data)
         async with asyncio.timeout(longest_s):
             await self._writer.drain()
@@ -143,6 +148,7 @@ class AsyncConnection(asyncio.Protocol):
         self._done: asyncio.Future[ExchangeStatus] | None = None
         self._detail = "closed by the server"
         self._transport: asyncio.Transport | None = None
+        self._process = current_process()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -180,9 +186,7 @@ class AsyncConnection(asyncio.Protocol):
         """
         if self._transport is None or self._transport.is_closing():
             return False
-        watched = select.poll()
-        watched.register(self._transport.get_extra_info("socket").fileno(), select.POLLIN)
-        return not watched.poll(0)
+        return not is_ready(self._transport.get_extra_info("socket").fileno(), 0.0)
 
     def send_and_close(self, payload: bytes) -> None:
         """Send a request and close without waiting for the reply."""
@@ -193,13 +197,14 @@ class AsyncConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Abort the connection; `closed` completes once the loop has closed it."""
-        if self._transport is not None and not self.closed.done():
+        if self._transport is not None and not self.closed.done() and self._process.is_current():
             self._transport.abort()
 
     async def exchange(
         self, payload: bytes, reply_count: int, *, reply_s_max: float
     ) -> ExchangeResult:
         """Send requests and collect their replies."""
+        self._process.check()
         if self._transport is None or self._transport.is_closing():
             return ExchangeResult(
                 ExchangeStatus.UNREACHABLE, detail=f"{self.address}: {self._detail}"

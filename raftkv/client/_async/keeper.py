@@ -12,35 +12,31 @@ import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from raftkv.client._async.waiting import Wakeup, Worker, reset_after_fork
+from raftkv.client._async.waiting import Wakeup, Worker
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.session_keepalive import background_steps
 from raftkv.client.sessions import Sessions
 from raftkv.errors import RaftKvError
+from raftkv.threads import current_process
 
 Ask = Callable[[list[Request]], Awaitable[list[object]]]
 
 
 class AsyncKeeper:
-    """Runs the background work for one client's exactly-once session.
+    """Owns the exactly-once session of one client in one process, and runs its background work.
 
     Args:
         ask: Sends requests and returns their replies.
-        sessions: The client's session state.
+        deadline_s: The client's call deadline.
     """
 
-    def __init__(self, ask: Ask, sessions: Sessions) -> None:
+    def __init__(self, ask: Ask, deadline_s: float) -> None:
         self._ask = ask
-        self._sessions = sessions
-        self.begin()
-        reset_after_fork(self)
-
-    def begin(self) -> None:
-        """Reset to having no session, so a forked child never reuses its parent's write numbers."""
+        self.sessions = Sessions(deadline_s)
         self._wakeup = Wakeup()
         self._worker: Worker | None = None
-        self._sessions.begin()
-        self._sessions.wake = self._wakeup.notify
+        self._process = current_process()
+        self.sessions.wake = self._wakeup.notify
         weakref.finalize(self, self._wakeup.stop)
 
     def forget_worker(self) -> None:
@@ -50,10 +46,11 @@ class AsyncKeeper:
 
     def start_if_needed(self) -> None:
         """Start the worker if there is a session and no worker is running."""
-        if self._sessions.current is None or self._wakeup.is_stopping:
+        if self.sessions.current is None or self._wakeup.is_stopping:
             return
         if self._worker is None or not self._worker.is_alive():
-            work = partial(_keep, self._ask, self._sessions, self._wakeup)
+            self._process.check()
+            work = partial(_keep, self._ask, self.sessions, self._wakeup)
             self._worker = Worker(work, "raftkv-session")
 
     async def stop(self) -> None:

@@ -3,14 +3,18 @@
 client.leases decides how long the lease counts as valid. `remaining` reads the clock itself, so it
 is correct even if the task has not run for a while. After each renewal the task also verifies
 the keys that recipes hold under the lease.
+
+A lease belongs to the process that was granted it. In a forked child it counts as lost, and is
+neither renewed nor revoked.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
-from typing import NamedTuple, Self
+from typing import NamedTuple, NoReturn, Self
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.waiting import Event, Wakeup, Worker
@@ -21,6 +25,7 @@ from raftkv.client.lease_commands import build_lease_attach, build_lease_revoke
 from raftkv.client.leases import LeaseState, grant, ttl_to_ms
 from raftkv.client.recipes.locks import Claim, verify_claims
 from raftkv.errors import LeaseLostError, RequestError
+from raftkv.threads import PerProcess, Process, current_process
 
 
 class _HeldKey(NamedTuple):
@@ -31,12 +36,15 @@ class _HeldKey(NamedTuple):
     on_lost: Callable[[], object]
 
 
-class AsyncLease:
-    """A lease that is renewed in the background until it is closed or lost.
+def _lost_elsewhere(process: Process) -> Event:
+    lost = Event()
+    if not process.is_current():
+        lost.set()
+    return lost
 
-    Attributes:
-        lost: Event that is set if the lease ends without being closed.
-    """
+
+class AsyncLease:
+    """A lease that is renewed in the background until it is closed or lost."""
 
     def __init__(
         self,
@@ -58,13 +66,17 @@ class AsyncLease:
         self._held: dict[Claim, _HeldKey] = {}
         self._verified_s = tenure.renewed_s
         self._wakeup = Wakeup()
-        self.lost = Event()
+        self._process = current_process()
+        self._lost = PerProcess(partial(_lost_elsewhere, self._process))
         try:
             self._worker = Worker(self._keep, f"raftkv lease {tenure.lease_id}")
         except BaseException:
             # An interrupted caller never receives the lease, so do not renew it.
             self._wakeup.stop()
             raise
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a lease or a held lock cannot leave its process; pass its client")
 
     @classmethod
     async def granted(
@@ -90,13 +102,22 @@ class AsyncLease:
         """TTL of the lease in seconds."""
         return self._tenure.ttl_s
 
+    @property
+    def lost(self) -> Event:
+        """Event that is set if the lease ends without being closed."""
+        return self._lost.get()
+
+    @property
+    def _is_inherited(self) -> bool:
+        return not self._process.is_current()
+
     def remaining(self) -> float:
         """Return how many more seconds the lease is guaranteed to last; 0 if it has ended.
 
         Measured from when the last successful renewal was sent, minus a tenth of the TTL to allow
         for clock drift.
         """
-        return self._tenure.remaining_s(boot_s())
+        return 0.0 if self._is_inherited else self._tenure.remaining_s(boot_s())
 
     def check(self) -> None:
         """Check that the lease is still valid.
@@ -104,6 +125,8 @@ class AsyncLease:
         Raises:
             LeaseLostError: The lease has ended.
         """
+        if self._is_inherited:
+            raise LeaseLostError(f"lease {self.id} belongs to the parent of this process")
         if not self.remaining():
             raise LeaseLostError(f"lease {self.id} has ended")
 
@@ -131,7 +154,8 @@ class AsyncLease:
         """Stop renewing, so that the lease expires within its TTL unless it is revoked first."""
         self._tenure.ended = True
         self._wakeup.stop()
-        self._worker.cancel()
+        if not self._is_inherited:
+            self._worker.cancel()
 
     async def close(self) -> bool:
         """Stop renewing and revoke the lease, which deletes its keys.
@@ -140,6 +164,8 @@ class AsyncLease:
             False if the revocation failed. The lease then expires within its TTL.
         """
         self.stop()
+        if self._is_inherited:
+            return False
         steps = repeat(
             build_lease_revoke(self.id),
             end_s=boot_s() + self._client.deadline_s, env=REAL_ENV,
@@ -191,7 +217,7 @@ class AsyncLease:
             await drive(self._client.in_background(), steps, self._between_renewals)
         finally:
             self._tenure.ended = True
-            if not self._wakeup.is_stopping:
+            if not self._wakeup.is_stopping and not self._is_inherited:
                 self.lost.set()
                 for on_lost in tuple(self._callbacks.values()):
                     on_lost(self)

@@ -22,7 +22,6 @@ from raftkv.client._async.waiting import (
     at_loop_end,
     current_loop,
     has_ended,
-    reset_after_fork,
     sleep,
 )
 from raftkv.client.cluster_check import ClusterCheck
@@ -56,17 +55,33 @@ async def wait_for_turn(permits: Permits[Wakeup], caller: object, longest_s: flo
     return True
 
 
+class AsyncLifetime:
+    """What the pools of one client have in common, across forks.
+
+    Attributes:
+        is_closed: The client is closed.
+        watches: The watches and mirrors to close with it.
+    """
+
+    def __init__(self) -> None:
+        self.is_closed = False
+        self.watches: WeakRegistry[_Closable] = WeakRegistry()
+
+
 class AsyncPool:
-    """The connections shared by a client and its views.
+    """The connections that a client and its views share in one process.
 
     Args:
+        lifetime: That of the client.
         connections_max: Maximum number of concurrent callers.
         keep_state: See `AsyncClient`.
         tls: TLS settings, or None for plaintext.
     """
 
-    def __init__(self, connections_max: int, *, keep_state: bool, tls: Tls | None = None) -> None:
-        self.is_closed = False
+    def __init__(
+        self, lifetime: AsyncLifetime, connections_max: int, *, keep_state: bool, tls: Tls | None
+    ) -> None:
+        self.lifetime = lifetime
         self.tls = tls
         # Number of connections opened so far.
         self.opened = 0
@@ -75,16 +90,13 @@ class AsyncPool:
         self._loop: object = None
         self._moving = threading.Lock()
         self._cancel_loop_end: Callable[[], object] = lambda: None
-        self.begin()
-        reset_after_fork(self)
+        self._begin()
 
-    def begin(self) -> None:
-        """Reset the pool to empty, so that a forked child never uses its parent's connections."""
+    def _begin(self) -> None:
         self._permits: Permits[Wakeup] = Permits(self._connections_max)
         self._connecting: dict[str, ConnectPermits[Wakeup]] = {}
         self._idle: IdleConnections[AsyncConnection] = IdleConnections()
         self._open: WeakRegistry[AsyncConnection] = WeakRegistry()
-        self._watches: WeakRegistry[_Closable] = WeakRegistry()
 
     def enter_loop(self) -> bool:
         """Bind the pool to the caller's event loop; return True if it was not bound to it yet.
@@ -99,26 +111,28 @@ class AsyncPool:
             if self._loop is not None and not has_ended(self._loop):
                 raise RuntimeError(retry_policy.WRONG_LOOP)
             self._cancel_loop_end()
-            self.begin()
+            if self._loop is not None:
+                self.lifetime.watches = WeakRegistry()
+            self._begin()
             self._cancel_loop_end = at_loop_end(self._disconnect)
             self._loop = here
         return True
 
     async def keep(self, watch: _Closable) -> None:
-        """Register a watch or mirror to be closed with the pool.
+        """Register a watch to be closed with the pool.
 
         Raises:
             ConnectFailedError: The client is already closed; the watch is closed too.
         """
-        self._watches.add(watch)
-        if self.is_closed:
+        self.lifetime.watches.add(watch)
+        if self.lifetime.is_closed:
             await watch.close()
             raise ConnectFailedError(retry_policy.CLOSED)
 
     async def close(self) -> None:
         """Close all watches and connections."""
-        self.is_closed = True
-        watches = iter(self._watches.all())
+        self.lifetime.is_closed = True
+        watches = iter(self.lifetime.watches.all())
         try:
             for watch in watches:
                 await watch.close()
@@ -160,7 +174,7 @@ class AsyncPool:
         Raises:
             ConnectFailedError: The client is closed, or the wait timed out.
         """
-        if self.is_closed:
+        if self.lifetime.is_closed:
             raise ConnectFailedError(retry_policy.CLOSED)
         permits = self._permits
         if turn_s_max is None or caller in permits.callers:
@@ -194,7 +208,7 @@ class AsyncPool:
         if isinstance(effect, Pause):
             await sleep(effect.seconds)
             return ExchangeResult(ExchangeStatus.COMPLETE)
-        if self.is_closed:
+        if self.lifetime.is_closed:
             raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
         now_s = time.monotonic()
         # A connection that keeps its state may be inside MULTI, and must stay with its node.
@@ -240,7 +254,7 @@ class AsyncPool:
 
     def _close_late(self) -> None:
         """Close connections that were returned after the client was closed."""
-        if self.is_closed:
+        if self.lifetime.is_closed:
             self._idle.close()
 
     async def _connect_in_turn(
@@ -257,7 +271,7 @@ class AsyncPool:
         try:
             if not await wait_for_turn(permits, caller, end_s - time.monotonic()):
                 raise TimeoutError
-            if self.is_closed:
+            if self.lifetime.is_closed:
                 raise ConnectionLostError(retry_policy.CLOSED_DURING_CALL)
             if connection := self._idle.take(effect.address):
                 return connection

@@ -2,22 +2,24 @@
 
 They are separate so that a watch on a frozen or cut-off node never delays a refresh. They hold no
 reference to the mirror, and end once it is closed or garbage collected. The logic is in
-client.recipes.mirrors.
+client.recipes.mirrors. A forked child starts its own at its first use of the mirror.
 """
 
 from __future__ import annotations
 
 import math
 from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 from raftkv.client._async.driver import AsyncCallRunner, drive
 from raftkv.client._async.pool import AsyncPool
-from raftkv.client._async.waiting import Wakeup, Worker, reset_after_fork, sleep
+from raftkv.client._async.waiting import Wakeup, Worker, can_start_workers, sleep
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client.environment import boot_s
 from raftkv.client.recipes.mirrors import POLL_S_MAX, LocalCopy
 from raftkv.errors import CommandError, RaftKvError
+from raftkv.threads import PerProcess, current_process
 
 
 class AsyncWatchRunner(AsyncCallRunner, Protocol):
@@ -27,41 +29,57 @@ class AsyncWatchRunner(AsyncCallRunner, Protocol):
         """Watch a key for changes."""
 
 
+class _Run:
+    """The workers of a mirror in one process, and the callers that wait for them."""
+
+    def __init__(self) -> None:
+        self.process = current_process()
+        self.wakeup = Wakeup()
+        self.workers: list[Worker] = []
+        # Taking this item is atomic, so only one caller starts the workers.
+        self.start_permit = {"start": True}
+        # Callers that wait for a refresh, each with the time after which it must have begun.
+        self.waiting: dict[Wakeup, float] = {}
+        self.has_started = False
+
+    def wake_waiting(self) -> None:
+        for wakeup in self.waiting.copy():
+            wakeup.notify()
+
+
 class AsyncRefresher:
     """Keeps one local copy up to date.
 
     Args:
         client: A client view with linearizable reads that never waits for a free connection.
-        pool: The client's pool, with which this is closed.
+        pools: The client's pools, with which this is closed.
         copy: The copy.
     """
 
-    def __init__(self, client: AsyncWatchRunner, pool: AsyncPool, copy: LocalCopy) -> None:
+    def __init__(
+        self, client: AsyncWatchRunner, pools: PerProcess[AsyncPool], copy: LocalCopy
+    ) -> None:
         self.copy = copy
         self._client = client
-        self._pool = pool
+        self._pools = pools
         self._is_stopped = False
         self._may_watch = True
         self._opened = 0
-        self.begin()
-        reset_after_fork(self)
+        self._runs = PerProcess(_Run)
+        self._first_process = current_process()
 
-    def begin(self) -> None:
-        """Reset to having no workers; in a forked child, the first use starts new ones."""
-        self._wakeup = Wakeup()
-        self._workers: list[Worker] = []
-        # Taking this item is atomic, so only one caller starts the workers.
-        self._start_permit = {"start": True}
-        # Callers that wait for a refresh, each with the time after which it must have begun.
-        self._waiting: dict[Wakeup, float] = {}
-        self.has_started = False
-        # A forked child has no watch until its first use.
-        self.copy.needs_reload = True
+    @property
+    def has_started(self) -> bool:
+        """Whether this process has started the workers, and waited for them."""
+        return self._runs.get().has_started
 
     async def load(self) -> None:
         """Load the copy and raise any error; the first `catch_up` then starts the workers."""
         await drive(self._client, self.copy.refresh())
-        self._opened = self._pool.opened
+        pool = self._pools.get()
+        self._opened = pool.opened
+        with suppress(RaftKvError):  # A closed pool closes this too.
+            await pool.keep(self)
 
     async def resume(self, longest_s: float) -> None:
         """Start the workers of a forked child; wait briefly if the copy is within its bound."""
@@ -70,11 +88,11 @@ class AsyncRefresher:
 
     async def catch_up(self, longest_s: float, *, is_required: bool = True) -> None:
         """Wait until the copy holds all writes so far; if required, it refuses reads till then."""
-        now_s, wakeup = boot_s(), Wakeup()
+        run, now_s, wakeup = self._runs.get(), boot_s(), Wakeup()
         try:
-            self._waiting[wakeup] = now_s
-            await self._start_workers()
-            self._wakeup.notify()
+            run.waiting[wakeup] = now_s
+            self.start_workers()
+            run.wakeup.notify()
             while self.copy.confirmed_s <= now_s and not self._is_stopped:
                 left_s = now_s + longest_s - boot_s()
                 if left_s <= 0:
@@ -82,55 +100,56 @@ class AsyncRefresher:
                         self.copy.require(now_s)
                     break
                 await wakeup.wait(min(left_s, POLL_S_MAX))
-            self.has_started = True
+            run.has_started = True
         finally:
-            self._waiting.pop(wakeup, None)
+            run.waiting.pop(wakeup, None)
 
-    async def _start_workers(self) -> None:
-        if not self._is_stopped and self._start_permit.pop("start", False):
-            self._workers = [
-                Worker(self._refresh, "raftkv mirror"),
+    def start_workers(self) -> None:
+        """Start the workers, unless this process has them already."""
+        run = self._runs.get()
+        if not self._is_stopped and can_start_workers() and run.start_permit.pop("start", False):
+            if run.process is not self._first_process:
+                # No watch has told this process whether the nodes have restarted.
+                self.copy.needs_reload = True
+            run.workers = [
+                Worker(partial(self._refresh, run), "raftkv mirror"),
                 Worker(self._watch, "raftkv mirror watch"),
             ]
-            with suppress(RaftKvError):  # A closed pool closes this too.
-                await self._pool.keep(self)
 
     def stop(self) -> None:
         """Refuse reads and let the workers end. Safe in any thread, as garbage collection needs."""
         self._is_stopped = True
         self.copy.require(math.inf)
-        self._wakeup.stop()
+        self._runs.get().wakeup.stop()
 
     async def close(self) -> None:
         """Stop the workers, abandoning any request in flight."""
         self.stop()
-        self._wake_waiting()
-        for worker in self._workers:
+        run = self._runs.get()
+        run.wake_waiting()
+        for worker in run.workers:
             if worker.is_alive():
                 await worker.end()
 
-    def _wake_waiting(self) -> None:
-        for wakeup in self._waiting.copy():
-            wakeup.notify()
-
-    async def _refresh(self) -> None:
+    async def _refresh(self, run: _Run) -> None:
         copy = self.copy
         try:
             while not self._is_stopped:
-                awaited_s = max(self._waiting.copy().values(), default=-math.inf)
+                awaited_s = max(run.waiting.copy().values(), default=-math.inf)
                 if (wait_s := copy.due_s(awaited_s) - boot_s()) > 0:
-                    await self._wakeup.wait(wait_s)
+                    await run.wakeup.wait(wait_s)
                     continue
                 with suppress(RaftKvError):
                     client = self._client.within_at_most(copy.timeout_s())
                     await drive(client, copy.refresh(self._has_reconnected))
-                self._wake_waiting()
+                run.wake_waiting()
         finally:
-            self.stop()
+            if run.process.is_current():
+                self.stop()
 
     def _has_reconnected(self) -> bool:
         """Whether the nodes may have restarted since the last call, with no watch to notice it."""
-        before, self._opened = self._opened, self._pool.opened
+        before, self._opened = self._opened, self._pools.get().opened
         return self._opened != before and not self._may_watch
 
     async def _watch(self) -> None:
@@ -157,4 +176,4 @@ class AsyncRefresher:
     def _note_change(self) -> None:
         if not self.copy.is_changed:
             self.copy.is_changed = True
-            self._wakeup.notify()
+            self._runs.get().wakeup.notify()

@@ -76,8 +76,13 @@ async def finished(value: object) -> object:
     return await value if inspect.isawaitable(value) else value
 
 
-def reset_after_fork(one: object) -> None:
-    """Do nothing: an event loop does not survive a fork."""
+def can_start_workers() -> bool:
+    """Whether an event loop is running."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 class Wakeup:

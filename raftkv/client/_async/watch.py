@@ -1,25 +1,33 @@
 """A watch for asyncio: an asynchronous iterator over changes, with its own connection.
 
 client.watching decides what to send and when to switch nodes. Only one task at a time may use a
-watch, but another may close it.
+watch, but another may close it. A forked child continues from the same change, on its own
+connection.
 """
 
 from __future__ import annotations
 
 import time
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Generic, NoReturn, Self, TypeVar
 
 from raftkv.client._async.connection import AsyncChannel, open_channel
 from raftkv.client._async.waiting import INTERRUPTIONS, sleep
 from raftkv.client.retry_policy import CLOSED, CONNECT_S_MAX
 from raftkv.client.watching import Change, WatchState
 from raftkv.errors import ConnectFailedError
+from raftkv.threads import PerProcess
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
 V = TypeVar("V")
+
+
+class _Link:
+    """The connection of a watch in one process."""
+
+    channel: AsyncChannel | None = None
 
 
 class AsyncWatch(Generic[V]):
@@ -32,9 +40,12 @@ class AsyncWatch(Generic[V]):
     def __init__(self, watching: WatchState[V], tls: Tls | None = None) -> None:
         self._watching = watching
         self._tls = tls
-        self._channel: AsyncChannel | None = None
+        self._links = PerProcess(_Link)
         self._is_closed = False
         self._was_disconnected = False
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a watch cannot leave its process; pass its client and its revision")
 
     async def start(self) -> None:
         """Connect; called by `AsyncClient.watch`."""
@@ -106,14 +117,16 @@ class AsyncWatch(Generic[V]):
 
     def _disconnect(self) -> None:
         self._was_disconnected = True
-        channel, self._channel = self._channel, None
+        link = self._links.get()
+        channel, link.channel = link.channel, None
         if channel is not None:
             channel.close()
 
     async def _advance(self, end_s: float) -> bool:
         """Connect if necessary and wait for data; return whether any arrived."""
+        link = self._links.get()
         try:
-            channel = self._channel or await self._connect()
+            channel = link.channel or await self._connect(link)
             return await self._receive(channel, end_s)
         except OSError as error:
             self._disconnect()
@@ -123,16 +136,16 @@ class AsyncWatch(Generic[V]):
         except INTERRUPTIONS:
             # Data already read may be lost, so reconnect and receive it again. Drop the reference
             # before calling anything, because that call may be interrupted too.
-            torn, self._channel = self._channel, None
+            torn, link.channel = link.channel, None
             if torn is not None:
                 torn.close()
             raise
 
-    async def _connect(self) -> AsyncChannel:
+    async def _connect(self, link: _Link) -> AsyncChannel:
         channel = await open_channel(
             self._watching.choose(), connect_s_max=CONNECT_S_MAX, tls=self._tls
         )
-        self._channel = channel
+        link.channel = channel
         if self._is_closed:
             raise ConnectionError("closed")
         request = self._watching.connected(time.monotonic())

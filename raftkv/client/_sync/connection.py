@@ -6,13 +6,14 @@ chooses a node. The caller must close the connection after an incomplete exchang
 Invariant: sending and receiving overlap, so a long pipeline cannot deadlock with a server that
 waits for its replies to be read.
 
+A forked child can neither use nor shut down a socket of its parent.
+
 client._sync.pool lends each connection to one thread at a time.
 """
 
 from __future__ import annotations
 
 import contextlib
-import select
 import socket
 import time
 from collections.abc import Iterable
@@ -20,9 +21,11 @@ from typing import TYPE_CHECKING
 
 from raftkv.client._sync.waiting import Wakeup
 from raftkv.client.protocol import NOT_READY, ReplyReader, split_address, unreachable
+from raftkv.client.readiness import is_ready
 from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.errors import ProtocolError
 from raftkv.resolver import HOST_CACHE, SocketAddress
+from raftkv.threads import Process, current_process
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
@@ -35,11 +38,11 @@ _POLL_S = 0.5
 class Channel:
     """A connected socket; created by `open_channel`."""
 
-    def __init__(self, connected: socket.socket) -> None:
+    def __init__(self, connected: socket.socket, process: Process) -> None:
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connected.setblocking(False)
         self._socket = connected
-        self._poll = select.poll()
+        self._process = process
 
     def __del__(self) -> None:
         # A signal handler can raise anywhere, so the owner may never call `close`.
@@ -48,8 +51,9 @@ class Channel:
 
     def close(self) -> None:
         """Close the socket, even while a thread is waiting on it."""
-        with contextlib.suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
+        if self._process.is_current():
+            with contextlib.suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
 
     def is_silent(self) -> bool:
@@ -64,6 +68,7 @@ class Channel:
 
     def send_some(self, data: memoryview | bytes) -> int:
         """Send without blocking and return the number of bytes sent."""
+        self._process.check()
         try:
             return self._socket.send(data)
         except BlockingIOError:
@@ -78,16 +83,17 @@ class Channel:
         end_s = time.monotonic() + longest_s
         unsent = memoryview(data)
         while unsent := unsent[self.send_some(unsent) :]:
-            if not self.wait(end_s - time.monotonic(), select.POLLOUT):
+            if not self.wait(end_s - time.monotonic(), reads=False, writes=True):
                 raise TimeoutError("timed out sending to the node")
 
-    def wait(self, seconds: float, events: int = select.POLLIN) -> bool:
+    def wait(self, seconds: float, *, reads: bool = True, writes: bool = False) -> bool:
         """Wait until the socket is ready; return False on timeout."""
-        try:
-            self._poll.register(self._socket, events)
-        except ValueError:
-            raise ConnectionError("closed by another thread") from None
-        return bool(self._poll.poll(max(0.0, seconds) * 1000))
+        if (descriptor := self._socket.fileno()) < 0:
+            self._process.check()
+            raise ConnectionError("closed by another thread")
+        is_in_time = is_ready(descriptor, seconds, reads=reads, writes=writes)
+        self._process.check()
+        return is_in_time
 
     def receive(self, *, longest_s: float = 0.0) -> bytes:
         """Return the bytes received within `longest_s`, possibly none.
@@ -95,8 +101,10 @@ class Channel:
         Raises:
             OSError: The connection closed.
         """
-        if longest_s > 0 and not self.wait(longest_s):
-            return b""
+        return self._read() if self.wait(longest_s) else b""
+
+    def _read(self) -> bytes:
+        """Return what has arrived; call `wait` first, which checks the process."""
         try:
             data = self._socket.recv(_RECEIVE_BYTES)
         except BlockingIOError:
@@ -119,19 +127,22 @@ def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) 
     """
     end_s = time.monotonic() + connect_s_max
     failure: OSError | None = None
+    process = current_process()
     for target in _socket_addresses(address, end_s):
         connected = socket.socket(target.family, socket.SOCK_STREAM)
         try:
             connected.settimeout(max(0.001, end_s - time.monotonic()))
             connected.connect(target.address)
+            process.check()
             if tls is None:
-                return Channel(connected)
+                return Channel(connected, process)
             # Imported lazily: ssl takes longer to load than the rest of the client.
             from raftkv.client.tls import encrypted
 
-            return Channel(encrypted(connected, address, tls, end_s - time.monotonic()))
+            return Channel(encrypted(connected, address, tls, end_s - time.monotonic()), process)
         except OSError as error:
             connected.close()
+            process.check()
             failure = error
         except BaseException:
             connected.close()
@@ -197,13 +208,12 @@ class Connection:
                         )
                     # The server may have sent an error before it closed.
                     unsent = unsent[:0]
-            wanted = select.POLLIN | (select.POLLOUT if unsent else 0)
             try:
-                if not self._channel.wait(end_s - time.monotonic(), wanted):
+                if not self._channel.wait(end_s - time.monotonic(), writes=bool(unsent)):
                     return ExchangeResult(
                         ExchangeStatus.TIMED_OUT, replies, f"{self.address}: no reply in time"
                     )
-                self._reader.feed(self._channel.receive())
+                self._reader.feed(self._channel._read())
                 while (reply := self._reader.next_reply()) is not NOT_READY:
                     replies.append(reply)
             except (OSError, ProtocolError) as error:

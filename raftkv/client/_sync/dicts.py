@@ -7,6 +7,8 @@ dict or a mirror.
 
 from __future__ import annotations
 
+import importlib
+import warnings
 import weakref
 from collections.abc import (
     Callable,
@@ -17,25 +19,29 @@ from collections.abc import (
     MutableMapping,
     ValuesView,
 )
+from types import ModuleType
 from typing import Any, Final, Self, TypeVar
 
 from raftkv.client._sync.driver import CallRunner, drive
 from raftkv.client._sync.pool import wait_for_turn
 from raftkv.client._sync.refresher import Refresher
-from raftkv.client._sync.waiting import Wakeup, finished, reset_after_fork
+from raftkv.client._sync.waiting import Wakeup, finished
 from raftkv.client.conversations import Steps
 from raftkv.client.environment import REAL_ENV, boot_s, new_mark
 from raftkv.client.pool import Permits, WeakRegistry
 from raftkv.client.protocol import decode_text
-from raftkv.client.recipes.dict_values import Encoded, decode_value
+from raftkv.client.recipes.dict_values import Codec, Encoded, decode_value, is_mutable, plain_value
 from raftkv.client.recipes.dicts import MISSING, DictSteps, Modification
 from raftkv.client.recipes.mirrors import LocalCopy
 from raftkv.errors import DecodeError
+from raftkv.threads import PerProcess
 
 T = TypeVar("T")
 
 # Timeout for releasing the turn of a `modify` that has failed.
 _GIVE_UP_S: Final = 1.0
+# How often reads of a mirror look for a fork. That takes a system call, and the bound holds anyway.
+_FORK_CHECK_S: Final = 0.001
 
 
 class SharedState:
@@ -46,16 +52,11 @@ class SharedState:
         queues: The callers of `modify`, by hash and key.
     """
 
-    queues: weakref.WeakValueDictionary[tuple[bytes, str], Permits[Wakeup]]
+    queues: PerProcess[weakref.WeakValueDictionary[tuple[bytes, str], Permits[Wakeup]]]
 
     def __init__(self) -> None:
         self.refreshers: WeakRegistry[Refresher] = WeakRegistry()
-        self.begin()
-        reset_after_fork(self)
-
-    def begin(self) -> None:
-        """Forget the callers, which a forked child does not have."""
-        self.queues = weakref.WeakValueDictionary()
+        self.queues = PerProcess(weakref.WeakValueDictionary)
 
 
 class _Writable(MutableMapping[str, Any]):
@@ -145,13 +146,20 @@ class _Writable(MutableMapping[str, Any]):
         """
         end_s = boot_s() + self._writer.deadline_s
         change = Modification(self._steps, key, new_mark(), end_s=end_s, env=REAL_ENV)
-        queue = self._shared.queues.setdefault((self._steps.name, key), Permits(1))
+        queue = self._shared.queues.get().setdefault((self._steps.name, key), Permits(1))
         ticket = object()
         try:
             # The queue only avoids conflicts, so a caller may go on without its turn.
             wait_for_turn(queue, ticket, self._writer.deadline_s / 2)
             while True:
-                value = finished(function(self._run(change.read(default))))
+                old = self._run(change.read(default))
+                value = finished(function(old))
+                if value is None and is_mutable(old):
+                    warnings.warn(
+                        f"modify() stores None in place of the {type(old).__name__} at {key!r}: "
+                        "its function must return the new value, even if it changed the old one",
+                        stacklevel=2,
+                    )
                 if drive(self._writer, change.write(value)):
                     break
         except Exception:
@@ -179,6 +187,12 @@ class Dict(_Writable):
         super().__init__(writer, steps, shared)
         self._reader = reader
         self._new_refresher = new_refresher
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        codec: object = self._steps.codec
+        if isinstance(codec, ModuleType):
+            codec = codec.__name__  # A module cannot be pickled.
+        return _reopen, (self._reader, self._steps.name, codec)
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return the value of a key, or `default` if it is missing."""
@@ -238,6 +252,12 @@ class Dict(_Writable):
         return mirror
 
 
+def _reopen(client: Any, name: bytes, codec: Codec | str) -> Any:
+    return client.dict(
+        name, codec=importlib.import_module(codec) if isinstance(codec, str) else codec
+    )
+
+
 class Mirror(_Writable, Mapping[str, Any]):
     """A replicated dict that is read from a local copy; created by `Dict.mirror`.
 
@@ -252,13 +272,21 @@ class Mirror(_Writable, Mapping[str, Any]):
         super().__init__(writer, steps, shared)
         self._refresher = refresher
         self._copy = refresher.copy
+        self._fork_check_s = 0.0
         weakref.finalize(self, refresher.stop).atexit = False
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        raise TypeError("a mirror cannot leave its process; pass its dict, or its copy()")
+
     def _values(self) -> dict[str, Any]:
-        if not self._refresher.has_started:  # This is a forked child.
-            self._refresher.resume(self._writer.deadline_s)
-        copy = self._copy
-        if not copy.required_s < copy.confirmed_s > boot_s() - copy.bound_s:
+        copy, now_s = self._copy, boot_s()
+        if now_s > self._fork_check_s:
+            if not self._refresher.has_started:  # This is a forked child.
+                self._refresher.start_workers()
+                self._refresher.resume(self._writer.deadline_s)
+                now_s = boot_s()
+            self._fork_check_s = now_s + _FORK_CHECK_S
+        if not copy.required_s < copy.confirmed_s > now_s - copy.bound_s:
             copy.check()
         return copy.values
 
@@ -284,7 +312,10 @@ class Mirror(_Writable, Mapping[str, Any]):
         return iter(self._values())
 
     def copy(self) -> dict[str, Any]:
-        """Return the content at one moment, as a plain dict."""
+        """Return the content at one moment, as a plain dict with plain lists and dicts."""
+        return {key: plain_value(value) for key, value in self._content().items()}
+
+    def _content(self) -> dict[str, Any]:
         return {
             key: self._decoded(key, value) if type(value) is Encoded else value
             for key, value in self._values().items()
@@ -296,11 +327,11 @@ class Mirror(_Writable, Mapping[str, Any]):
 
     def values(self) -> ValuesView[Any]:
         """Return the values at one moment."""
-        return self.copy().values()
+        return self._content().values()
 
     def items(self) -> ItemsView[str, Any]:
         """Return the items at one moment."""
-        return self.copy().items()
+        return self._content().items()
 
     @property
     def staleness_s(self) -> float:

@@ -30,6 +30,7 @@ from raftkv.client.recipes.queues import ID_BYTES, QueueSteps, Taken
 from raftkv.client.redis_py import explained
 from raftkv.client.replies import decoded
 from raftkv.errors import LeaseLostError, LockTimeoutError, RaftKvError, RequestError
+from raftkv.threads import current_process
 
 OnLost = Callable[[Lease], object]
 T = TypeVar("T")
@@ -83,6 +84,7 @@ class _Holder:
             self._shared.check()
         end_s = _end_s(self.wait_s if wait_s is None else wait_s)
         claim = self._new_claim(value)
+        process = current_process()
         try:
             while not self._drive(claim.take(end_s=end_s, env=REAL_ENV)):
                 if end_s is not None:
@@ -96,7 +98,8 @@ class _Holder:
         except RaftKvError:
             raise
         except BaseException:
-            self._abandon(claim)
+            if process.is_current():
+                self._abandon(claim)
             raise
         return True
 
@@ -148,6 +151,8 @@ class _Holder:
         was_held = self.is_held
         try:
             self._claim = self._lease = None
+            if lease._is_inherited:
+                return False
             lease._unwatch_claim(claim)
             steps = claim.release(end_s=self._end_of_request_s, env=REAL_ENV)
             if lease is self._shared:
@@ -165,7 +170,8 @@ class _Holder:
         except BaseException:
             if lease is not self._shared:
                 lease.stop()
-            self._abandon(claim)
+            if not lease._is_inherited:
+                self._abandon(claim)
             raise
 
     @property
@@ -286,13 +292,13 @@ class Lock(_Guard):
             RequestError: A request was certainly not executed.
             LeaseLostError: This is a reentrant acquire, and the lock has been lost.
         """
-        if self._reentrant and self._owner == caller():
+        if self._reentrant and self._owner == (current_process(), caller()):
             self.check()
             self._depth += 1
             return True
         if not self._take(b"", wait_s):
             return False
-        self._owner, self._depth = caller(), 1
+        self._owner, self._depth = (current_process(), caller()), 1
         return True
 
     def release(self) -> None:
@@ -441,6 +447,9 @@ class Queue(Generic[V]):
         self._client = client
         self._name = name
         self._steps = QueueSteps(name, request_s_max=client.deadline_s, env=REAL_ENV)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self._client, self._name)
 
     def put(self, value: Argument) -> None:
         """Append an item.

@@ -3,23 +3,24 @@
 client._async.waiting implements the same names with tasks. Both modules are written by hand.
 
 A signal handler can run between any two steps of the main thread, call the same client, and raise.
-So no lock is held while Python code runs: shared state is a queue or a dict, whose methods a
-handler cannot interrupt. Where a raising handler could lose a wake-up, the waiter polls every
-`POLL_S`.
+So no lock is held while Python code runs: shared state is a flag or a dict, whose methods a handler
+cannot interrupt. Where a raising handler could lose a wake-up, the waiter polls every `POLL_S`.
+
+gevent may patch the standard library at any time, so nothing that blocks is bound at import or kept
+between waits. Its threads survive a fork: in the child, their waits raise `ForkedError`.
 """
 
 from __future__ import annotations
 
+import _thread
 import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Final, TypeVar, cast
 
-from raftkv.threads import reset_after_fork as reset_after_fork
-from raftkv.threads import start_thread
+from raftkv.threads import ForkedError, current_process, start_thread
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -27,7 +28,17 @@ S = TypeVar("S")
 POLL_S: Final = 0.5
 # Exceptions that a signal handler can raise at any point.
 INTERRUPTIONS: Final[tuple[type[BaseException], ...]] = (BaseException,)
-sleep = time.sleep
+
+
+def sleep(seconds: float) -> None:
+    process = current_process()
+    time.sleep(seconds)
+    process.check()
+
+
+def can_start_workers() -> bool:
+    """Return True: a thread needs no event loop."""
+    return True
 
 
 def caller() -> object:
@@ -53,19 +64,22 @@ def at_loop_end(method: Callable[[], None]) -> Callable[[], object]:
 def for_each(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
     """Apply `function` to all items concurrently and return the results."""
     asked = list(items)
-    answers: SimpleQueue[tuple[int, T | BaseException]] = SimpleQueue()
+    results: dict[int, T | BaseException] = {}
+    answered = Wakeup()
 
     def answer(position: int) -> None:
         try:
-            answers.put((position, function(asked[position])))
+            results[position] = function(asked[position])
         except BaseException as error:
-            answers.put((position, error))
+            results[position] = error
+        answered.notify()
 
     for position in range(1, len(asked)):
         start_thread(partial(answer, position), "raftkv question")
     if asked:
         answer(0)
-    results = dict(answers.get() for _ in asked)
+    while len(results) < len(asked):
+        answered.wait(POLL_S)
     for result in results.values():
         if isinstance(result, BaseException):
             raise result
@@ -77,38 +91,58 @@ def finished(value: object) -> object:
     return value
 
 
+class _Flag:
+    """A flag that threads and greenlets can wait for.
+
+    Each waiter blocks on a new lock, which is of the kind that suits it and which any thread may
+    release.
+    """
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._waiters: dict[_thread.LockType, None] = {}
+
+    def set(self) -> None:
+        self.is_set = True
+        for lock in self._waiters.copy():
+            with suppress(RuntimeError):  # It was released before.
+                lock.release()
+
+    def wait(self, seconds: float) -> None:
+        lock = _thread.allocate_lock()
+        lock.acquire()
+        try:
+            self._waiters[lock] = None
+            if not self.is_set and seconds > 0:
+                lock.acquire(timeout=seconds)
+        finally:
+            self._waiters.pop(lock, None)
+
+
 class Event(threading.Event):
     """A `threading.Event` that is safe to set or wait for in a signal handler."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._is_set = False
-        self._waiting: SimpleQueue[None] = SimpleQueue()
+        self._state = _Flag()
 
     def is_set(self) -> bool:
-        return self._is_set
+        return self._state.is_set
 
     def set(self) -> None:
-        self._is_set = True
-        self._waiting.put(None)
+        self._state.set()
 
     def clear(self) -> None:
-        self._is_set = False
-        with suppress(Empty):
-            while True:
-                self._waiting.get_nowait()
+        self._state.is_set = False
 
     def wait(self, timeout: float | None = None) -> bool:
         end_s = None if timeout is None else time.monotonic() + timeout
-        while not self._is_set:
+        while not self._state.is_set:
             left_s = POLL_S if end_s is None else min(POLL_S, end_s - time.monotonic())
             if left_s <= 0:
                 break
-            with suppress(Empty):
-                self._waiting.get(timeout=left_s)
-                # Pass the wake-up on to the next waiter.
-                self._waiting.put(None)
-        return self._is_set
+            self._state.wait(left_s)
+        return self._state.is_set
 
 
 class Wakeup:
@@ -120,26 +154,28 @@ class Wakeup:
 
     def __init__(self) -> None:
         self.is_stopping = False
-        self._signals: SimpleQueue[None] = SimpleQueue()
+        self._notified = _Flag()
+        self._process = current_process()
 
     def reset(self) -> None:
         """Do nothing: unlike the asyncio version, this is not bound to an event loop."""
 
     def notify(self) -> None:
         """Wake the waiter."""
-        self._signals.put(None)
+        self._notified.set()
 
     def stop(self) -> None:
         """Wake the waiter and make it exit."""
         self.is_stopping = True
-        self._signals.put(None)
+        # A child collects what it has inherited, possibly before gevent is ready for it.
+        if self._process.is_current():
+            self._notified.set()
 
     def wait(self, seconds: float) -> None:
         """Wait until `notify` is called, for at most `seconds`."""
-        with suppress(Empty):
-            self._signals.get(timeout=max(0.0, seconds))
-            while True:
-                self._signals.get_nowait()
+        self._notified.wait(seconds)
+        self._notified.is_set = False
+        self._process.check()
 
 
 class Worker:
@@ -148,11 +184,14 @@ class Worker:
     def __init__(self, work: Callable[[], None], name: str) -> None:
         self._work = work
         self._has_ended = False
+        self._process = current_process()
         start_thread(self._run, name)
 
     def _run(self) -> None:
         try:
-            self._work()
+            with suppress(ForkedError):
+                self._process.check()
+                self._work()
         finally:
             self._has_ended = True
 

@@ -2,25 +2,33 @@
 """A watch for threads: an iterator over changes, with its own connection.
 
 client.watching decides what to send and when to switch nodes. Only one thread at a time may use a
-watch, but another may close it.
+watch, but another may close it. A forked child continues from the same change, on its own
+connection.
 """
 
 from __future__ import annotations
 
 import time
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Generic, NoReturn, Self, TypeVar
 
 from raftkv.client._sync.connection import Channel, open_channel
 from raftkv.client._sync.waiting import INTERRUPTIONS, sleep
 from raftkv.client.retry_policy import CLOSED, CONNECT_S_MAX
 from raftkv.client.watching import Change, WatchState
 from raftkv.errors import ConnectFailedError
+from raftkv.threads import PerProcess
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
 
 V = TypeVar("V")
+
+
+class _Link:
+    """The connection of a watch in one process."""
+
+    channel: Channel | None = None
 
 
 class Watch(Generic[V]):
@@ -33,9 +41,12 @@ class Watch(Generic[V]):
     def __init__(self, watching: WatchState[V], tls: Tls | None = None) -> None:
         self._watching = watching
         self._tls = tls
-        self._channel: Channel | None = None
+        self._links = PerProcess(_Link)
         self._is_closed = False
         self._was_disconnected = False
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a watch cannot leave its process; pass its client and its revision")
 
     def start(self) -> None:
         """Connect; called by `Client.watch`."""
@@ -107,14 +118,16 @@ class Watch(Generic[V]):
 
     def _disconnect(self) -> None:
         self._was_disconnected = True
-        channel, self._channel = self._channel, None
+        link = self._links.get()
+        channel, link.channel = link.channel, None
         if channel is not None:
             channel.close()
 
     def _advance(self, end_s: float) -> bool:
         """Connect if necessary and wait for data; return whether any arrived."""
+        link = self._links.get()
         try:
-            channel = self._channel or self._connect()
+            channel = link.channel or self._connect(link)
             return self._receive(channel, end_s)
         except OSError as error:
             self._disconnect()
@@ -124,14 +137,14 @@ class Watch(Generic[V]):
         except INTERRUPTIONS:
             # Data already read may be lost, so reconnect and receive it again. Drop the reference
             # before calling anything, because that call may be interrupted too.
-            torn, self._channel = self._channel, None
+            torn, link.channel = link.channel, None
             if torn is not None:
                 torn.close()
             raise
 
-    def _connect(self) -> Channel:
+    def _connect(self, link: _Link) -> Channel:
         channel = open_channel(self._watching.choose(), connect_s_max=CONNECT_S_MAX, tls=self._tls)
-        self._channel = channel
+        link.channel = channel
         if self._is_closed:
             raise ConnectionError("closed")
         request = self._watching.connected(time.monotonic())

@@ -76,6 +76,9 @@ class ReadOnlyDict(dict[Any, Any]):
     __slots__ = ()
     __setitem__ = __delitem__ = __ior__ = clear = pop = popitem = setdefault = update = _refuse
 
+    def copy(self) -> dict[Any, Any]:
+        return {key: plain_value(item) for key, item in self.items()}
+
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (dict(self),)
 
@@ -87,8 +90,20 @@ class ReadOnlyList(list[Any]):
     __setitem__ = __delitem__ = __iadd__ = __imul__ = _refuse
     append = clear = extend = insert = pop = remove = reverse = sort = _refuse
 
+    def copy(self) -> list[Any]:
+        return list(map(plain_value, self))
+
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (list(self),)
+
+
+def plain_value(value: Any) -> Any:
+    """Return a mirrored value with plain lists and dicts at every depth."""
+    return value.copy() if type(value) in (ReadOnlyDict, ReadOnlyList) else value
+
+
+def is_mutable(value: object) -> bool:
+    return type(value) not in _IMMUTABLE
 
 
 def shared_value(codec: Codec, data: bytes) -> Any:

@@ -186,6 +186,50 @@ def test_modify_passes_a_copy_of_the_default(client):
     assert default == []
 
 
+def test_modify_warns_if_its_function_returns_nothing(client):
+    shared = client.dict("d")
+    shared.update(list=[1], number=1)
+    with pytest.warns(UserWarning, match="must return the new value") as caught:
+        shared.modify("list", lambda items: items.append(2))
+    assert caught[0].filename == __file__
+    shared.modify("number", lambda _: None)
+    assert shared == {"list": None, "number": None}
+
+
+def test_copies_of_a_mirror_are_plain_at_every_depth(client):
+    with client.dict("d").mirror() as mirror:
+        mirror["k"] = {"hosts": [{"name": "a"}]}
+        for value in (mirror.copy()["k"], mirror["k"].copy()):
+            kinds = [type(one) for one in (value, value["hosts"], value["hosts"][0])]
+            assert kinds == [dict, list, dict]
+            value["hosts"].clear()
+        assert mirror["k"]["hosts"].copy() == [{"name": "a"}]
+
+
+def test_a_pickled_client_keeps_its_options_but_not_its_connections(address):
+    with Client(f"redis://{address}/3", decode=True) as original:
+        original.set("k", "v")
+        data = pickle.dumps(original.session().within(7))
+        with pickle.loads(data) as first:
+            assert (first.get("k"), first.deadline_s) == ("v", 7)
+            assert pickle.loads(data)._pool is first._pool is not original._pool
+        with pickle.loads(data) as after_close:
+            assert after_close.delete("k") == 1
+        assert copy.copy(original)._pool is original._pool
+        assert original.get("k") is None
+
+
+def test_dicts_and_recipes_can_be_pickled_unless_they_hold_something(client):
+    client.dict("d", codec=pickle)["k"] = {1}
+    sent = client, client.dict("d", codec=pickle), client.queue("q"), client.lock("l")
+    other, shared, queue, lock = pickle.loads(pickle.dumps(sent))
+    with other, lock, shared.mirror() as mirror, other.watch("k") as watch:
+        assert (shared["k"], len(queue)) == ({1}, 0)
+        for held in (lock, lock.lease, mirror, watch):
+            with pytest.raises(TypeError, match="cannot leave its process"):
+                pickle.dumps(held)
+
+
 def test_no_reader_can_change_a_mirrored_value(client):
     mirror = client.dict("d", codec=pickle).mirror()
     mirror.update(nested={"hosts": ["a"]}, other={1})

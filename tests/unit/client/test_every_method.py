@@ -272,6 +272,7 @@ OBJECTS: dict[str, tuple[Callable[[Any], Any], Any]] = {
     "Client.lease": (lambda w: keep(w, lease=w.client.lease(60)), type),
     "Lease.id": (lambda w: w.lease.id, int),
     "Lease.ttl_s": (lambda w: w.lease.ttl_s, 60.0),
+    "Lease.lost": (lambda w: w.lease.lost.is_set(), False),
     "Lease.remaining": (lambda w: w.lease.remaining(), float),
     "Lease.check": (lambda w: w.lease.check(), None),
     "Lease.attach": (lambda w: w.lease.attach("e"), 1),
