@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import _thread
 import os
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -41,6 +42,20 @@ def _start(thread: threading.Thread) -> None:
     # The interpreter may be shutting down, in which case the thread is not needed.
     with suppress(RuntimeError):
         thread.start()
+
+
+def may_fork_in_c() -> bool:
+    """Whether this is the process from which uWSGI forks its workers.
+
+    It forks without regard to Python. If another thread holds or awaits the interpreter's lock at
+    that moment, the worker hangs for good.
+    """
+    uwsgi = sys.modules.get("uwsgi")
+    return (
+        uwsgi is not None
+        and hasattr(uwsgi, "mule_id")
+        and uwsgi.worker_id() == uwsgi.mule_id() == 0
+    )
 
 
 class ForkedError(RuntimeError):

@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.client._sync.waiting import Wakeup, Worker
+from raftkv.client._sync.waiting import Wakeup, Worker, can_start_workers
 from raftkv.client.retry_policy import Pause, Request
 from raftkv.client.session_keepalive import background_steps
 from raftkv.client.sessions import Sessions
@@ -49,7 +49,8 @@ class Keeper:
         """Start the worker if there is a session and no worker is running."""
         if self.sessions.current is None or self._wakeup.is_stopping:
             return
-        if self._worker is None or not self._worker.is_alive():
+        # Without the worker, an idle session expires, and the next write opens another.
+        if (self._worker is None or not self._worker.is_alive()) and can_start_workers():
             self._process.check()
             work = partial(_keep, self._ask, self.sessions, self._wakeup)
             self._worker = Worker(work, "raftkv-session")

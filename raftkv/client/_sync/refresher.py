@@ -3,7 +3,8 @@
 
 They are separate so that a watch on a frozen or cut-off node never delays a refresh. They hold no
 reference to the mirror, and end once it is closed or garbage collected. The logic is in
-client.recipes.mirrors. A forked child starts its own at its first use of the mirror.
+client.recipes.mirrors. A forked child starts its own at its first use of the mirror. Where
+workers cannot run, the callers refresh the copy.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from raftkv.client._sync.driver import CallRunner, drive
 from raftkv.client._sync.pool import Pool
@@ -21,6 +22,9 @@ from raftkv.client.environment import boot_s
 from raftkv.client.recipes.mirrors import POLL_S_MAX, LocalCopy
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.threads import PerProcess, current_process
+
+# Pause of a caller whose own refresh has failed, or that waits for that of another.
+_RETRY_S: Final = 0.05
 
 
 class WatchRunner(CallRunner, Protocol):
@@ -65,7 +69,8 @@ class Refresher:
         self._may_watch = True
         self._opened = 0
         self._runs = PerProcess(_Run)
-        self._first_process = current_process()
+        # The process that has loaded the copy and will watch it at once.
+        self._first_process = current_process() if can_start_workers() else None
 
     @property
     def has_started(self) -> bool:
@@ -82,6 +87,8 @@ class Refresher:
 
     def resume(self, longest_s: float) -> None:
         """Start the workers of a forked child; wait briefly if the copy is within its bound."""
+        if not can_start_workers() and boot_s() < self.copy.due_s(-math.inf):
+            return
         is_usable = boot_s() + POLL_S_MAX - self.copy.confirmed_s < self.copy.bound_s
         self.catch_up(POLL_S_MAX if is_usable else longest_s, is_required=False)
 
@@ -98,10 +105,24 @@ class Refresher:
                     if is_required:
                         self.copy.require(now_s)
                     break
-                wakeup.wait(min(left_s, POLL_S_MAX))
-            run.has_started = True
+                if can_start_workers():
+                    wakeup.wait(min(left_s, POLL_S_MAX))
+                else:
+                    self._refresh_as_caller(run, left_s)
+            run.has_started = can_start_workers()
         finally:
             run.waiting.pop(wakeup, None)
+
+    def _refresh_as_caller(self, run: _Run, longest_s: float) -> None:
+        if run.start_permit.pop("start", False):  # Refreshes must not overlap.
+            try:
+                self.copy.needs_reload = True
+                with suppress(RaftKvError):
+                    drive(self._client.within_at_most(longest_s), self.copy.refresh())
+                    return
+            finally:
+                run.start_permit["start"] = True
+        sleep(min(longest_s, _RETRY_S))
 
     def start_workers(self) -> None:
         """Start the workers, unless this process has them already."""

@@ -20,12 +20,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar, cast
 
-from raftkv.threads import ForkedError, current_process, start_thread
+from raftkv.threads import ForkedError, current_process, may_fork_in_c, start_thread
 
 T = TypeVar("T")
 S = TypeVar("S")
 
 POLL_S: Final = 0.5
+# Time for a new thread to reach its first wait, in a process that may fork in C.
+_SETTLE_S: Final = 0.1
 # Exceptions that a signal handler can raise at any point.
 INTERRUPTIONS: Final[tuple[type[BaseException], ...]] = (BaseException,)
 
@@ -37,8 +39,8 @@ def sleep(seconds: float) -> None:
 
 
 def can_start_workers() -> bool:
-    """Return True: a thread needs no event loop."""
-    return True
+    """Whether to start the workers that a client can do without."""
+    return not may_fork_in_c()
 
 
 def caller() -> object:
@@ -186,6 +188,8 @@ class Worker:
         self._has_ended = False
         self._process = current_process()
         start_thread(self._run, name)
+        if may_fork_in_c():
+            time.sleep(_SETTLE_S)
 
     def _run(self) -> None:
         try:

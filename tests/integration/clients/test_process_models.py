@@ -19,13 +19,14 @@ from tests.support.cluster.processes import WAIT_S, node_environment
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import url_of
 from tests.support.free_ports import free_port
-from tests.support.programs import require_application
+from tests.support.programs import require_application, require_tool
 from tests.support.repo import ROOT
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 PYTHON_OF_APPS = os.environ.get("PYTHON_OF_APPS", sys.executable)
+PREFIX = os.path.dirname(os.path.dirname(PYTHON_OF_APPS))
 PROGRAMS = ROOT / "tests" / "support" / "client"
 FORKS = ["requests", "closing", "locks", "dead_parent", "watches", "mirrors", "waiting_calls"]
 
@@ -86,7 +87,7 @@ SERVERS = {
     "uwsgi-threads": f"{UWSGI} --master --threads 4",
     "uwsgi-no-master": UWSGI,
     "uwsgi-lazy": f"{UWSGI} --master --lazy-apps",
-    "uwsgi-gevent": f"{UWSGI} --master --gevent 20 --gevent-monkey-patch",
+    "uwsgi-gevent": f"env PATCH_LATER=1 {UWSGI} --master --gevent 20 --gevent-monkey-patch",
     "gunicorn-sync": GUNICORN,
     "gunicorn-sync-preload": f"{GUNICORN} --preload",
     "gunicorn-threads": f"{GUNICORN} --threads 4",
@@ -136,6 +137,10 @@ def start(killable, store, tmp_path):
         yield start
 
 
+def require_uwsgi():
+    require_tool(f"{PREFIX}/bin/uwsgi")
+
+
 def check_load(cluster, store, ask, count=REQUESTS):
     """Send mixed requests through a leader kill; `ask` returns a process id and result for each."""
     requests = [(ACTIONS[n % len(ACTIONS)], user) for n, user in enumerate(USERS[:count])]
@@ -178,9 +183,9 @@ def check_load(cluster, store, ask, count=REQUESTS):
 @pytest.mark.parametrize("server", [*list(SERVERS)[:2], *long(list(SERVERS)[2:])])
 def test_web_workers_lose_no_write_and_see_no_foreign_value(killable, store, start, server):
     require_application("gunicorn, gevent")
+    require_uwsgi()
     port = free_port()
-    prefix = os.path.dirname(os.path.dirname(PYTHON_OF_APPS))
-    process = start(SERVERS[server].format(address=f"127.0.0.1:{port}", prefix=prefix))
+    process = start(SERVERS[server].format(address=f"127.0.0.1:{port}", prefix=PREFIX))
 
     def listens():
         assert process.poll() is None
@@ -195,6 +200,31 @@ def test_web_workers_lose_no_write_and_see_no_foreign_value(killable, store, sta
     wait_until(listens, "the server listens", WAIT_S)
     with ThreadPoolExecutor(8) as users:
         check_load(killable, store, lambda requests: list(users.map(get, requests)))
+
+
+BUSY_AT_IMPORT = """
+import os, time, raftkv, uwsgi
+client = raftkv.Client(os.environ["STORE_URLS"])
+mirror = client.dict("d").mirror()
+client.hset("d", "k", 1)
+while "k" not in mirror:
+    time.sleep(0.01)
+mirror = client.dict("d").mirror()
+client.lock("lock", ttl_s=600).acquire()
+uwsgi.post_fork_hook = lambda: client.incr("started", mirror["k"])
+application = print
+"""
+
+
+@pytest.mark.parametrize("master", ["--master", *long([""])])
+def test_uwsgi_starts_every_worker_right_after_the_client_was_busy(store, start, tmp_path, master):
+    require_uwsgi()
+    (tmp_path / "busy.py").write_text(BUSY_AT_IMPORT)
+    start(
+        f"uwsgi {master} --processes 8 --enable-threads --socket 127.0.0.1:{free_port()} "
+        f"--wsgi-file {tmp_path}/busy.py --virtualenv {PREFIX}"
+    )
+    wait_until(lambda: store.get("started") == "8", "every worker starts", WAIT_S)
 
 
 @pytest.mark.long
