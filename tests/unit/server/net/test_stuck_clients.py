@@ -115,6 +115,18 @@ def test_closing_one_stuck_client_makes_room_for_the_next():
     assert send_while_read(second) > 5
 
 
+def test_a_rate_limit_paces_what_was_read_ahead_and_refuses_none_of_it():
+    node = Node(limits=Limits(user_input_bytes_per_second_max=500_000))
+    client = stall(node.client())
+    assert send_while_read(client, 20) == 20
+    replies = read(client, 2)
+    assert len(replies) < 10
+    for _ in range(10):
+        node.wait(500)
+        replies += read(client, 1)
+    assert replies == list(range(1, 21))
+
+
 def test_a_stuck_client_with_nothing_more_to_send_stays():
     node = Node()
     client = stall(node.client())
