@@ -73,12 +73,12 @@ def test_a_transaction_and_a_blocking_command_may_be_part_of_it(entry):
     with Wire(entry) as wire:
         assert wire.call("SET", "large", VALUE) == b"OK"
         wire.send(
-            encode("GET", "large") * 200 + encode("BLPOP", "jobs", "0.1") + encode("MULTI")
-            + filler(24) + encode("EXEC") + encode("SUBSCRIBE", "news")
+            encode("GET", "large") * 200 + encode("BLPOP", "jobs", "0.1") + filler(24)
+            + encode("MULTI") + filler(2) + encode("EXEC") + encode("SUBSCRIBE", "news")
             + encode("PING", VALUE) * 200
         )  # fmt: skip
-        assert [wire.read() for _ in range(428)] == [
-            *[VALUE] * 200, None, b"OK", *[b"QUEUED"] * 24, [0] * 24,
+        assert [wire.read() for _ in range(430)] == [
+            *[VALUE] * 200, None, *[0] * 24, b"OK", b"QUEUED", b"QUEUED", [0, 0],
             [b"subscribe", b"news", 1], *[[b"pong", VALUE]] * 200,
         ]  # fmt: skip
 
