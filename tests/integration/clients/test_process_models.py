@@ -148,14 +148,13 @@ def check_load(cluster, store, ask, count=REQUESTS):
 
     def mirrors_follow(version):
         store.dict("settings")["version"] = version
-        current = set()
+        current = {}
 
         def all_follow():
-            answers = ask([("mirror", "")] * 24)
-            current.update(pid for pid, seen in answers if seen == version)
-            return len(current) == WORKERS
+            current.update(ask([("mirror", "")] * 24))
+            return list(current.values()) == [version] * WORKERS
 
-        wait_until(all_follow, "every worker's mirror follows", WAIT_S)
+        wait_until(all_follow, "every worker's mirror follows", WAIT_S, details=current.__str__)
         workers.update(current)
 
     mirrors_follow(1)

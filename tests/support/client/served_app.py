@@ -12,6 +12,7 @@ if os.environ.get("PATCH_FIRST"):
     monkey.patch_all()
 
 import json
+import time
 
 import raftkv
 from raftkv.contrib.redis import Redis
@@ -66,7 +67,12 @@ if os.environ.get("WITH_CELERY"):
     url = os.environ["GATEWAY_URL"] + "&ssl_cert_reqs=required"
     celery = Celery(broker=url, backend=f"raftkv.contrib.celery:Backend+{url}")
     celery.conf.update(broker_transport="raftkv.contrib.celery:Transport")
-    task = celery.task(handle, name="handle")
+
+    @celery.task(name="handle")
+    def task(action, user):
+        if action == "mirror":
+            time.sleep(0.1)  # Celery gives quick tasks to the same few processes.
+        return handle(action, user)
 
     if __name__ == "__main__":
         # Reads requests as a line of JSON, and answers with their results.
