@@ -621,5 +621,6 @@ def _refuse(pipeline: RequestPipeline, arguments: list[bytes], reply: bytes) -> 
 
 def _note_refusal(pipeline: RequestPipeline, arguments: list[bytes], reply: bytes) -> None:
     pipeline.refuse_rest(reply)
-    if pipeline.transaction is not None and arguments[0].lower() == b"watch":
-        pipeline.transaction.has_refused_watch = True
+    transaction = pipeline.transaction
+    if transaction is not None and arguments[0].lower() == b"watch":
+        transaction.has_refused_watch = True
