@@ -42,7 +42,8 @@ def test_arity_flags_and_key_positions_are_those_of_redis(
     # Scripts may call these in Redis 7.4.
     dropped = {"noscript"} if "blocking" in spec.flags or name == "wait" else set()
     assert set(spec.flags) == words(theirs[2]) - dropped
-    assert {f"@{category}" for category in spec.categories} == words(theirs[6])
+    added = {"@blocking"} if name == "wait" else set()  # as in Redis 7.4
+    assert {f"@{category}" for category in spec.categories} == words(theirs[6]) | added
     assert [spec.first_key, spec.last_key, spec.key_step] == theirs[3:6]
     if len(theirs[8]) == 1:
         specification = dict(zip(theirs[8][0][::2], theirs[8][0][1::2], strict=True))

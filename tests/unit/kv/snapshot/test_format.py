@@ -102,6 +102,7 @@ HISTORY_DERIVED = {
     "_recent_is_plain",  # from the changes
     *("dropped", "dropped_bytes", "dropped_keys", "dropped_plain"),  # memory to be freed
     "_is_cut_back",  # false between entries
+    "_spared",  # only for the watches of this node
 }
 
 
