@@ -25,7 +25,7 @@ from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.client.tls import Tls, explained, server_name
 from raftkv.errors import ProtocolError
 from raftkv.resolver import HOST_CACHE
-from raftkv.threads import current_process
+from raftkv.threads import Process, current_process
 
 _RECEIVE_BYTES = 256 * 1024
 
@@ -58,6 +58,16 @@ def _tls_options(address: str, tls: Tls | None, left_s: float) -> dict[str, Any]
         "server_hostname": server_name(address),
         "ssl_handshake_timeout": max(0.001, left_s),
     }
+
+
+class _OwnWriter(asyncio.StreamWriter):
+    """A writer that a forked child can drop; asyncio's own would close the parent's transport."""
+
+    process: Process
+
+    def __del__(self) -> None:
+        if self.process.is_current() and (finalize := getattr(super(), "__del__", None)):
+            finalize()
 
 
 class AsyncChannel:
@@ -121,12 +131,17 @@ async def open_streams(
     connected: socket.socket, address: str, tls: Tls | None, handshake_s_max: float
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Wrap a socket that is connected to the node at `address`."""
+    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(reader)
     try:
-        return await asyncio.open_connection(
-            sock=connected, **_tls_options(address, tls, handshake_s_max)
+        transport, _ = await loop.create_connection(
+            lambda: protocol, sock=connected, **_tls_options(address, tls, handshake_s_max)
         )
     except ssl.SSLError as error:
         raise explained(error) from None
+    writer = _OwnWriter(transport, protocol, reader, loop)
+    writer.process = current_process()
+    return reader, writer
 
 
 class AsyncConnection(asyncio.Protocol):

@@ -49,6 +49,11 @@ def test_a_forked_child_takes_nothing_from_its_parent(production, scenario, hook
     run(production, scenario, hooks)
 
 
+def test_a_child_that_drops_an_asyncio_watch_leaves_it_in_the_parents_loop(cluster):
+    # Without TLS, so that the parent gets no sign that its connection has become useless.
+    run(cluster, "asyncio_beside_an_idle_child", "hooks")
+
+
 @pytest.mark.parametrize("scenario", ["dead_parent", "mirrors", "waiting_calls", *long(FORKS[:3])])
 def test_greenlets_that_survive_a_fork_take_nothing_from_the_parent(production, scenario):
     require_application("gevent")

@@ -250,6 +250,18 @@ def asyncio_after_its_loop(client):
     assert client.get("n") == b"4"
 
 
+def asyncio_beside_an_idle_child(client):
+    async def main():
+        async with raftkv.AsyncClient(URL) as other:
+            watch = await other.watch("n")
+            fork(gc.collect)()
+            await other.incr("n")
+            # Well before the watch would give up its connection and open another.
+            assert await watch.next_change(timeout_s=2.5) is not None
+
+    asyncio.run(main())
+
+
 def asyncio_within_its_loop(client):
     async def main():
         async with raftkv.AsyncClient(URL) as other, other.lock("lock") as lock:
