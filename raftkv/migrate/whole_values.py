@@ -170,8 +170,8 @@ def _is_replaced(error: RaftKvError) -> bool:
 
 def _is_too_large(error: RaftKvError) -> bool:
     texts = ("output_buffer_bytes_max", "command_memory_bytes_max", "64 MiB", "too large")
-    # A reply with a few long strings is not refused: the node closes the connection. If an outage
-    # was the cause instead, the next request raises.
+    # A long DUMP is not refused: the node closes the connection. If an outage was the cause
+    # instead, the next request raises.
     return not isinstance(error, CommandError) or any(text in str(error) for text in texts)
 
 

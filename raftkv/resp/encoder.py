@@ -140,7 +140,8 @@ def encode_results(
         protocol: RESP version, 2 or 3.
         parts: Receives the bytes; the client is sent their concatenation.
         room: Byte budget for large values and collections; small replies do not count. Encoding
-            stops after the reply that exhausts it, and before one that `is_bulky`.
+            stops after the reply that exhausts it, and before one that `is_bulky`, or is a list
+            of more than half of `bytes_max`.
         bytes_max: Limit on `copied_bytes` for one reply.
 
     Returns:
@@ -183,7 +184,11 @@ def encode_results(
                 raise ReplyTooLargeError
             before = len(parts)
             encode_into(value, protocol, parts)
-            room -= sum(map(len, parts[before:]))
+            size = sum(map(len, parts[before:]))
+            if 2 * size > bytes_max and isinstance(value, list):
+                del parts[before:]
+                return len(results) - length_hint(remaining) - 1, room
+            room -= size
             if room <= 0:
                 break
     else:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import copy
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from raftkv.kv.catalog.opcodes import RESULT_LOST, ErrorReply
@@ -282,7 +282,7 @@ class ReplyQueue:
         return ready
 
     def _start_slices(self, run: Any) -> None:
-        """Move a run's next result, which is bulky, into a run of its own before it."""
+        """Move a run's next result, which is bulky or long, into a run of its own before it."""
         result, own = run.results[0], copy.copy(run)
         own.end = run.first = run.first + 1
         run.results = run.results[1:]
@@ -294,7 +294,9 @@ class ReplyQueue:
             own.results, own.sizes = [self._too_large(run)], None
             return
         own.count_errors([result])
-        own.results, own.replies, own.slices = None, [], encode_bulky(result, run.protocol)
+        piece_bytes = min(_PIECE_BYTES_MAX, self._bytes_max // 4)
+        own.results, own.replies = None, []
+        own.slices = _in_pieces(encode_bulky(result, run.protocol), piece_bytes)
         own.sizes = [(copied + shared, copied + count * _ELEMENT_BYTES)]
 
     def _too_large(self, run: Run) -> ErrorReply:
@@ -424,6 +426,19 @@ class ReplyQueue:
         run.asker.refuse_rest(NOT_LEADER_REPLY)
         ready += [NOT_LEADER_REPLY] * (run.end - run.first)
         return True
+
+
+def _in_pieces(slices: Iterator[list[bytes]], piece_bytes: int) -> Iterator[list[bytes]]:
+    """Cut the slices of a reply to about this size, so that none exceeds the output limit."""
+    for parts in slices:
+        first = size = 0
+        if sum(map(len, parts)) > piece_bytes:
+            for position, part in enumerate(parts):
+                if size >= piece_bytes:
+                    yield parts[first:position]
+                    first, size = position, 0
+                size += len(part)
+        yield parts[first:]
 
 
 def is_large(result: list[object]) -> bool:

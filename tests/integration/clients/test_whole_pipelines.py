@@ -51,6 +51,20 @@ def test_redis_py_sends_many_small_reads(entry):
         assert pipeline.execute() == [1, *[value] * 100_000]
 
 
+def test_redis_py_runs_a_transaction_once_whose_reply_exceeds_the_output_limit(entry, request):
+    with plain_redis_py(entry) as client:
+        client.set("large", VALUE)
+        pipeline = client.pipeline().incr("n")
+        for _ in range(700):
+            pipeline.get("large")
+        if request.node.callspec.params["entry"] == "follower":
+            with pytest.raises(redis.ResponseError, match="UNKNOWN reply too large to be proxied"):
+                pipeline.execute()
+        else:
+            assert pipeline.execute() == [1, *[VALUE] * 700]
+        assert client.get("n") == b"1"
+
+
 def filler(mebibytes):
     """Return requests of this size, each of which has the reply 0."""
     return encode("EXISTS", *[b"k" * 32_700] * 32) * mebibytes

@@ -90,7 +90,9 @@ def test_a_large_value_is_passed_on_without_a_copy() -> None:
 
 @pytest.mark.parametrize("value", [[b"x" * 1000] * 10 + [None, 7], [[b"x" * 1000] * 10]])
 def test_a_reply_may_copy_exactly_as_much_as_the_limit(value: list[object]) -> None:
-    assert encode_results([value], 2, [], bytes_max=10_000)[0] == 1
+    parts: list[bytes] = []
+    # It is not refused, but left to be sent in pieces.
+    assert (encode_results([value], 2, parts, bytes_max=10_000)[0], parts) == (0, [])
     with pytest.raises(ReplyTooLargeError):
         encode_results([value], 2, [], bytes_max=9_999)
 

@@ -407,12 +407,25 @@ class TestBackPressure:
         assert replies[-1] == b"OK"
         assert client.transport.closed
 
-    def test_one_answer_over_the_limit_cuts_off(self) -> None:
+    def test_one_reply_over_the_limit_is_sent_in_pieces(self) -> None:
         node = Node(limits=Limits(output_buffer_bytes_max=1_000_000))
         client = node.client()
         client.ask(encode("SET", "k", b"x" * 300_000))
         client.send(encode("MGET", *["k"] * 4))
         node.replica.turn()
+        for _ in range(8):
+            node.service.turn_ended()
+        assert client.replies() == [[b"x" * 300_000] * 4]
+        assert not client.transport.aborted
+
+    def test_one_reply_over_the_limit_cuts_off_a_client_that_does_not_read(self) -> None:
+        node = Node(limits=Limits(output_buffer_bytes_max=1_000_000))
+        client = node.client()
+        client.ask(encode("SET", "k", b"x" * 300_000))
+        client.send(encode("MGET", *["k"] * 8))
+        client.connection.pause_writing()
+        node.replica.turn()
+        wait(node, STALLED_MS + 1000)
         assert client.transport.aborted
 
 
