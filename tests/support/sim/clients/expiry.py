@@ -34,7 +34,7 @@ _VALUE = b"value"
 
 
 @dataclass
-class _Mortal:
+class _Expiring:
     """A value with a deadline: in lease time if it has a lease, otherwise in log time."""
 
     kind: str
@@ -86,7 +86,7 @@ class ExpiryReaders:
         self._world = cluster.world
         self._dice = random.Random(f"expiry of seed {cluster.world.seed}")
         self._clocks = LeaderClocks(cluster)
-        self._mortals: deque[_Mortal] = deque(maxlen=_KEPT)
+        self._values: deque[_Expiring] = deque(maxlen=_KEPT)
         self._written = 0
         self._running = True
         self.counts: Counter[str] = Counter()
@@ -127,11 +127,11 @@ class ExpiryReaders:
                 return
             store = leader.replica.store
             stamp_ms = store.lease_time_ms if kind == "lease" else store.log_time_ms
-            mortal = _Mortal(kind, key, stamp_ms + ttl_ms, due_ms)
-            self._mortals.append(mortal)
+            value = _Expiring(kind, key, stamp_ms + ttl_ms, due_ms)
+            self._values.append(value)
             for late_ms in (4, 8, 60):
                 self._world.after(
-                    max(0, due_ms + late_ms - self._world.now_ms), lambda: self._read(mortal)
+                    max(0, due_ms + late_ms - self._world.now_ms), lambda: self._read(value)
                 )
 
         slot = SimSlot(written, asked=leader)
@@ -141,32 +141,32 @@ class ExpiryReaders:
         if not self._running:
             return
         self._world.after(self._dice.uniform(20, 300), self._read_any)
-        if self._mortals:
-            unseen = [one for one in self._mortals if not one.is_reported_missing]
-            self._read(self._dice.choice(unseen or self._mortals))
+        if self._values:
+            unseen = [one for one in self._values if not one.is_reported_missing]
+            self._read(self._dice.choice(unseen or self._values))
 
-    def _read(self, mortal: _Mortal) -> None:
+    def _read(self, value: _Expiring) -> None:
         node = self._cluster.nodes[self._dice.choice(sorted(self._cluster.nodes))]
         if self._dice.random() < 0.5:
             node = self._cluster.leader() or node
         if not self._running or not node.alive or node.is_witness:
             return
-        life, began_ms, was_missing = node.life, self._world.now_ms, mortal.is_reported_missing
-        request = self._request(mortal)
+        life, began_ms, was_missing = node.life, self._world.now_ms, value.is_reported_missing
+        request = self._request(value)
 
         def answered(results: list[Any] | None, _failure: Failure | None) -> None:
             if results is None or isinstance(results[0], ErrorReply):
                 self.counts["expiry_refused"] += results == [CANNOT_EXPIRE]
-            elif not _shows(request, results[0], mortal.key):
+            elif not _shows(request, results[0], value.key):
                 self.counts["expiry_missing"] += 1
-                mortal.is_reported_missing = True
+                value.is_reported_missing = True
             elif was_missing:
                 raise Violation(
-                    f"{node.name} returns {mortal}, which had been reported missing",
+                    f"{node.name} returns {value}, which had been reported missing",
                     invariant="expired_keys_do_not_come_back",
                 )
             elif request[0] not in (Opcode.KEYS, Opcode.SCAN) or not self._has_full_disk():
-                self._judge_live(node, mortal, began_ms)
+                self._judge_live(node, value, began_ms)
 
         def arrive() -> None:
             if node.alive and node.life == life:
@@ -174,9 +174,9 @@ class ExpiryReaders:
 
         self._world.after(node.frozen_for_ms, arrive)
 
-    def _request(self, mortal: _Mortal) -> Command:
-        key = mortal.key
-        if mortal.kind == "field":
+    def _request(self, value: _Expiring) -> Command:
+        key = value.key
+        if value.kind == "field":
             return self._dice.choice([command("HGET", key, "f"), command("HVALS", key)])
         return self._dice.choice(
             [
@@ -209,14 +209,14 @@ class ExpiryReaders:
         ]
         return any(not one.replica._core.takes_entries for one in leaders)
 
-    def _judge_live(self, node: SimNode, mortal: _Mortal, began_ms: float) -> None:
+    def _judge_live(self, node: SimNode, value: _Expiring, began_ms: float) -> None:
         self.counts["expiry_live"] += 1
-        of_leases = mortal.kind == "lease"
+        of_leases = value.kind == "lease"
         clock_ms = self._clocks.at_least_ms(node.replica.term, began_ms, of_leases=of_leases)
-        if clock_ms > mortal.deadline_ms + GRACE_MS:
+        if clock_ms > value.deadline_ms + GRACE_MS:
             raise Violation(
-                f"{node.name} returns {mortal} to a read that began "
-                f"{clock_ms - mortal.deadline_ms:.0f} ms after its deadline",
+                f"{node.name} returns {value} to a read that began "
+                f"{clock_ms - value.deadline_ms:.0f} ms after its deadline",
                 invariant="reads_do_not_see_expired_keys",
             )
 
