@@ -146,8 +146,8 @@ def test_without_space_an_expired_key_is_refused_and_an_export_goes_on(cluster: 
     fill_disk(leader)
     with Wire(leader.client) as wire:
         wire.call("HSET", "session", "user", "ada", "code", "1234")
-        wire.call("HPEXPIRE", "session", 5000, "FIELDS", 1, "code")
-        wire.call("SET", "token", "x", "PX", 5000)
+        wire.call("HPEXPIRE", "session", 12_000, "FIELDS", 1, "code")
+        wire.call("SET", "token", "x", "PX", 12_000)
     written, _ = write_until_refused(leader)
     refusal = "NOTAPPLIED disk full: an expired key cannot be removed"
     cluster.wait_until(lambda: leader.call("GET", "token") != b"x", "the deadline has passed")
