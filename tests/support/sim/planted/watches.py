@@ -62,7 +62,7 @@ def _progress_of_the_store(hub: Any, watch: Watch) -> int:
     return int(hub._history().revision)
 
 
-def _never_compacted(history: History, revision: int) -> None:
+def _never_compacted(history: History, revision: int, _database: int | None = None) -> None:
     if revision < 0:
         raise CompactedError(history.compacted)
 
