@@ -366,8 +366,9 @@ def test_a_value_that_cannot_be_read_fails_the_export_also_after_a_resume(
         run("export", file, user="reader", code=1)
     errors = run("export", file, user="reader", code=1).stderr
     assert "resuming" in errors
-    assert re.search("left out: 2 keys, such as (queue|long): it keeps changing", errors)
-    assert list(values_in(file.read_text())) == ["other"]
+    assert re.search("left out: 1 key, such as queue: it keeps changing", errors)
+    # Long values are not copied, so a reply of them may exceed the limit.
+    assert sorted(values_in(file.read_text())) == ["long", "other"]
 
 
 def test_a_backup_gives_the_same_export_as_its_cluster(client, run, tmp_path):
