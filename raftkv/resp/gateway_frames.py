@@ -10,6 +10,11 @@ from typing import Final
 
 from raftkv.errors import ProtocolError
 
+# What gateway and node announce to each other. It does not depend on the cluster's version.
+PROTOCOL: Final = 6
+# That of release 0.4.0, which announces none.
+FIRST_PROTOCOL: Final = 5
+
 # A mark, the kind, a count whose meaning depends on the kind, and the size of the body.
 HEADER: Final = struct.Struct("<cBHQ")
 MARK: Final = b"@"

@@ -19,7 +19,7 @@ from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.probe import Probe
 from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
-from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
+from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, FIRST_PROTOCOL
 
 _HEARTBEAT_S: Final = 1.0
 _RETRY_S: Final = 0.02
@@ -36,6 +36,7 @@ class Leader:
             cannot resume clients.
         client_cas: The CAs of the certificates that it requires of clients, if it does.
         refusal: Why it does not serve this gateway.
+        protocol: Its version of the gateway protocol.
     """
 
     node: WatchedNode
@@ -45,6 +46,7 @@ class Leader:
     limits: tuple[int, int] | None = None
     client_cas: frozenset[bytes] | None = None
     refusal: str = ""
+    protocol: int = FIRST_PROTOCOL
 
     def shares_cluster_with(self, other: Leader) -> bool:
         """Whether no ids tell the two clusters apart. Release 0.3.0 names none."""
@@ -179,9 +181,12 @@ def _results(reply: Any) -> list[object]:
 def _leader_in(reply: Any, node: WatchedNode, report: ProbeAnswer) -> Leader:
     """Interpret the reply to RAFT GATEWAY INFO; raise `ConnectionError` if it is no leader's."""
     if isinstance(reply, list):
-        cluster_id, term, bytes_max, arguments_max, cas, *_ = reply
+        cluster_id, term, bytes_max, arguments_max, cas, *announced = reply
         limits, client_cas = (bytes_max, arguments_max), None if cas is None else frozenset(cas)
-        return Leader(node, report.endpoint, cluster_id.decode(), term, limits, client_cas)
+        protocol = announced[0] if announced else FIRST_PROTOCOL
+        return Leader(
+            node, report.endpoint, cluster_id.decode(), term, limits, client_cas, protocol=protocol
+        )
     if "unknown subcommand" in str(reply):
         return Leader(node, report.endpoint, report.cluster_id)
     if str(reply).startswith(("NOAUTH", "NOPERM")) and not report.is_leaderless:

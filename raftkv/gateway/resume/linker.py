@@ -13,6 +13,7 @@ from raftkv.client.tls import Tls, server_name
 from raftkv.gateway.probe import REPLY_S
 from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.node_link import NodeLink
+from raftkv.resp.gateway_frames import FIRST_PROTOCOL, PROTOCOL
 
 _TEMPORARY: Final = (b"-NOTAPPLIED", b"-CLUSTERDOWN", b"-UNKNOWN", b"-LOADING")
 _FULL: Final = b"-ERR max number of clients"
@@ -69,7 +70,9 @@ class Linker:
     async def _handshake(
         self, link: NodeLink, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
     ) -> str:
-        operands = (leader.cluster_id.encode(), *addresses, b"%d" % is_resumed)
+        operands = [leader.cluster_id.encode(), *addresses, b"%d" % is_resumed]
+        if leader.protocol > FIRST_PROTOCOL:
+            operands.append(b"%d" % PROTOCOL)
         requests = [encode_request((b"RAFT", b"GATEWAY", b"CONNECT", *operands))]
         if self._login is not None:
             requests.insert(0, encode_request((b"AUTH", *self._login)))

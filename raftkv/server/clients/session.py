@@ -59,6 +59,8 @@ class ClientSession:
         is_page: The client is a browser page, which cannot follow redirects.
         is_standalone: The client sees a single Redis master, so the default routing is `proxy`.
         gateway: Address of the resuming gateway that the client comes through, or empty.
+        gateway_protocol: The protocol version of that gateway; 0 without one.
+        gateway_id: Names that gateway in its heartbeats; empty if it sends none.
     """
 
     __slots__ = (
@@ -68,6 +70,8 @@ class ClientSession:
         "database",
         "floor_index",
         "gateway",
+        "gateway_id",
+        "gateway_protocol",
         "is_logged_in",
         "is_on_observer",
         "is_page",
@@ -100,6 +104,8 @@ class ClientSession:
         self.is_tracking = self.is_on_observer = self.is_remote = False
         self.is_standalone = config.clients.redis_mode == "standalone"
         self.gateway = ""
+        self.gateway_protocol = 0
+        self.gateway_id = b""
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()

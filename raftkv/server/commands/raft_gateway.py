@@ -8,7 +8,7 @@ from functools import partial
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.catalog.arguments import NOT_AN_INTEGER, SYNTAX_ERROR
-from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX
+from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, FIRST_PROTOCOL, PROTOCOL
 from raftkv.server.clients.runs import DeferredResult
 from raftkv.server.commands.context import CommandContext
 
@@ -25,8 +25,8 @@ def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
         # All clients of the gateway depend on this connection.
         context.client.exempt_from_quotas()
         return _describe(context)
-    if action == b"CONNECT" and len(operands) == 5:
-        return _connect(context, *operands)
+    if action == b"CONNECT" and len(operands) >= 5:
+        return _connect(context, operands)
     if not 0 < len(operands) <= 2 * BATCH_REQUESTS_MAX:
         raise CommandError(SYNTAX_ERROR)
     numbers, sessions = [*map(_number, operands)], node.gateway_sessions
@@ -50,18 +50,13 @@ def _describe(context: CommandContext) -> list[object]:
         config.limits.request_bytes_max,
         config.limits.request_arguments_max,
         node.gateway_sessions.trusted_cas() if needs_certificates else None,
+        PROTOCOL,
     ]
 
 
-def _connect(
-    context: CommandContext,
-    cluster_id: bytes,
-    listen_port: bytes,
-    ip: bytes,
-    port: bytes,
-    resumed: bytes,
-) -> str:
+def _connect(context: CommandContext, operands: list[bytes]) -> str:
     """Hand the connection to a client. An empty `ip` and port 0 stand for the gateway's own."""
+    cluster_id, listen_port, ip, port, resumed, *announced = operands
     if cluster_id != context.node.replica.configuration.cluster_id.encode():
         raise CommandError("NOTAPPLIED this node belongs to another cluster")
     host, _, own_port = context.client.address.rpartition(":")
@@ -73,7 +68,9 @@ def _connect(
             raise CommandError("ERR the client's address must be an IP address") from None
         host = f"[{parsed}]" if parsed.version == 6 else str(parsed)
     address = f"{host}:{_number(port) or own_port}"
-    context.client.serve_gateway(gateway, address, is_resumed=_number(resumed) > 0)
+    is_resumed, session = _number(resumed) > 0, context.client.session
+    session.gateway_protocol = _number(announced[0]) if announced else FIRST_PROTOCOL
+    context.client.serve_gateway(gateway, address, is_resumed=is_resumed)
     return "OK"
 
 

@@ -15,7 +15,10 @@ class ResumedClient:
         ended: CLOSE or RELAY, once the node has sent that.
     """
 
-    def __init__(self, cluster, gateway_user="", pool=None):
+    def __init__(
+        self, cluster, gateway_user="", pool=None, protocol=frames.PROTOCOL, gateway_id=""
+    ):
+        self._announced = f" {protocol} {gateway_id}" if protocol > frames.FIRST_PROTOCOL else ""
         self.cluster, self._gateway_user = cluster, gateway_user
         if pool is None:
             pool = SessionPool(lambda: None)
@@ -35,7 +38,7 @@ class ResumedClient:
         connect = (
             f"RAFT GATEWAY CONNECT {server.replica.configuration.cluster_id} 6379 10.0.0.9 7 0"
         )
-        assert self.cluster.ask(self.link, connect) == [b"OK"]
+        assert self.cluster.ask(self.link, connect + self._announced) == [b"OK"]
         self._reader = frames.FrameReader()
         if state := self.conversation.saved_state():
             self._send(state)

@@ -395,7 +395,16 @@ class TestLimits:
         assert (client.replies()[0][:18], client.ended) == ("ERR Protocol error", frames.CLOSE)
 
 
-def test_the_frames_keep_their_format(cluster, client):
+@pytest.mark.parametrize("protocol", [5, 6])
+def test_gateway_and_node_learn_each_others_protocol(cluster, protocol):
+    assert cluster.ask(cluster.client("leader"), "RAFT GATEWAY INFO")[0][5] == frames.PROTOCOL
+    client = ResumedClient(cluster, protocol=protocol)
+    client.ask("RESET")
+    assert client.link.connection.session.gateway_protocol == protocol
+
+
+def test_the_frames_keep_their_format(cluster):
+    client = ResumedClient(cluster, protocol=5)
     cluster.set_user("app", "~* &* +@all")
     client.start()
     path = GOLDEN / "gateway-frames-v5.txt"
