@@ -29,7 +29,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.chaos.job_queues import Application
+from tests.support.chaos.application import Application
 from tests.support.chaos.script import Script
 from tests.support.cluster.one_url import PAGE, code_block
 from tests.support.cluster.processes import Cluster, run_raftkv

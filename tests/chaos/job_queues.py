@@ -15,23 +15,16 @@ Exit code 0: all promises held. 1: one was broken; data and logs are kept.
 
 from __future__ import annotations
 
-import contextlib
-import os
-import subprocess
 import sys
-import time
-from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from tests.support.chaos.application import PYTHON, Application
 from tests.support.chaos.retries import ask_leader
 from tests.support.chaos.script import Script
-from tests.support.cluster.one_url import end_group
 from tests.support.cluster.processes import Cluster
-from tests.support.programs import node_path
 from tests.support.repo import ROOT
 
 
@@ -53,7 +46,7 @@ class Library(NamedTuple):
 
 _PROGRAMS = ROOT / "tests" / "support" / "chaos" / "jobs"
 _SIDEKIQ = _PROGRAMS / "sidekiq_jobs.rb"
-_RQ = [os.environ.get("PYTHON_OF_APPS", sys.executable), _PROGRAMS / "rq_jobs.py"]
+_RQ = [PYTHON, _PROGRAMS / "rq_jobs.py"]
 _BULLMQ = ["node", _PROGRAMS / "bullmq_jobs.js"]
 LIBRARIES = {
     "sidekiq": Library(
@@ -62,40 +55,6 @@ LIBRARIES = {
     "rq": Library(_RQ, [_RQ] * 4, 100, ("ZCARD", "rq:finished:default")),
     "bullmq": Library(_BULLMQ, [_BULLMQ] * 2, 1000, ("ZCARD", "bull:jobs:completed")),
 }
-
-
-class Application(contextlib.ExitStack):
-    """The processes of one library, which end with the `with` block."""
-
-    def __init__(self, cluster: Cluster, patience_s: float) -> None:
-        super().__init__()
-        self._directory = cluster.directory
-        self.environment = os.environ | node_path() | {"REDIS_URL": cluster.urls[0]}
-        self._patience_s = patience_s
-        self._runs = cluster.directory / "runs"
-        self._runs.touch()
-
-    def start(self, *command: object) -> subprocess.Popen[bytes]:
-        with (self._directory / "application.log").open("ab") as log:
-            process = subprocess.Popen(
-                list(map(str, command)), cwd=self._directory, env=self.environment,
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
-            )  # fmt: skip
-        self.callback(end_group, process)
-        return process
-
-    def runs(self) -> Counter[str]:
-        """Return how often each job has run."""
-        return Counter(self._runs.read_text().split())
-
-    def wait_for(self, count: Callable[[], int], goal: float) -> int:
-        """Return a count once it has reached the goal, or has stopped growing."""
-        last, changed_s = 0, time.monotonic()
-        while (now := count()) < goal and time.monotonic() - changed_s < self._patience_s:
-            if now != last:
-                last, changed_s = now, time.monotonic()
-            time.sleep(0.05)
-        return now
 
 
 def work_through_kills(script: Script, cluster: Cluster, library: Library) -> tuple[bool, str]:

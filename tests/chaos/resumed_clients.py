@@ -17,13 +17,13 @@ from __future__ import annotations
 import contextlib
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos import network
+from tests.support.chaos.leader_faults import ClusterWithLinks, schedule, strike
 from tests.support.chaos.plain_clients import TIMEOUT_S, IoRedis, RedisPy, running_ioredis
 from tests.support.chaos.plain_load import SHARING, WORKS, Ledger, Worker
 from tests.support.chaos.script import Script
@@ -36,10 +36,6 @@ FAULTS = ("kill", "stop", "freeze", "cut", "silence")
 # Restarted nodes then get the sessions from snapshots too.
 SETTINGS = ("limits.snapshot_log_bytes=1048576",)
 CHECK_S_MAX = 120.0
-
-
-class ClusterWithLinks(ProductionCluster):
-    needs_links = True
 
 
 @contextlib.contextmanager
@@ -77,30 +73,6 @@ def wait_for_all(cluster: ProductionCluster, workers: list[Worker]) -> None:
         )
 
 
-def strike(script: Script, cluster: ProductionCluster, fault: str, workers: list[Worker]) -> None:
-    """Disable the leader until another node leads, and bring it back."""
-    leader = cluster.wait_for_leader()
-    time.sleep(script.random.uniform(0.0, 1.0))
-    with contextlib.ExitStack() as repairs:
-        if fault in ("kill", "stop"):
-            getattr(leader, fault)()
-            repairs.callback(leader.start)
-        elif fault == "freeze":
-            leader.pause()
-            repairs.callback(leader.resume)
-        elif fault == "cut":
-            cluster.links.cut(cluster.links.of(leader.id))
-            repairs.callback(cluster.links.restore)
-        else:
-            repairs.enter_context(cluster.links.silenced(leader.id))
-        cluster.wait_for_leader(other_than=leader)
-        # Otherwise the old leader may return while connections are still moving.
-        if script.random.random() < 0.5:
-            wait_for_all(cluster, workers)
-    cluster.wait_until_caught_up(leader)
-    wait_for_all(cluster, workers)
-
-
 def judge(script: Script, ledger: Ledger, faults: int) -> str:
     history = History(operations=tuple(ledger.operations), comment=script.title)
     history.save(script.directory / "history.jsonl")
@@ -120,7 +92,7 @@ def judge(script: Script, ledger: Ledger, faults: int) -> str:
 
 
 def run(script: Script) -> str:
-    ledger, faults, order = Ledger(), 0, []
+    ledger, faults = Ledger(), 0
     with ClusterWithLinks(
         script.directory, script.profile, size=script.arguments.nodes, overrides=SETTINGS
     ) as cluster:
@@ -131,9 +103,8 @@ def run(script: Script) -> str:
         try:
             with working(script, url, ledger) as workers:
                 wait_for_all(cluster, workers)
-                while faults < script.arguments.faults or not script.is_over:
-                    order = order or script.random.sample(FAULTS, len(FAULTS))
-                    strike(script, cluster, fault := order.pop(), workers)
+                for fault in schedule(script, FAULTS):
+                    strike(script, cluster, fault, lambda: wait_for_all(cluster, workers))
                     faults += 1
                     script.say(
                         f"{fault}: {len(ledger.operations)} operations, {len(ledger.errors)} errors"

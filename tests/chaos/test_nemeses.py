@@ -18,7 +18,7 @@ import pytest
 from tests.chaos import failover
 from tests.support.chaos import network
 from tests.support.chaos.load import PLANTS
-from tests.support.programs import require_node_package
+from tests.support.programs import require_application, require_node_package
 
 pytestmark = pytest.mark.slow
 DIRECTORY = Path(__file__).resolve().parent
@@ -127,3 +127,34 @@ def test_clients_of_a_plain_gateway_get_errors_and_lose_replies(tmp_path: Path) 
     code, last = run("resumed_clients", tmp_path, *options, limit_s=4 * LIMIT_S)
     assert code == 1
     assert re.search(r" [1-9]\d* errors;.* [1-9]\d* lost.* history illegal", last), last
+
+
+def run_subscribers(tmp_path: Path, options: str) -> tuple[int, str]:
+    require_application("channels_redis")
+    for name in ("ioredis", "socket.io", "socket.io-client", "@socket.io/redis-adapter"):
+        require_node_package(name)
+    return run("resumed_subscribers", tmp_path, *options.split(), limit_s=3 * LIMIT_S)
+
+
+@pytest.mark.long
+def test_subscribers_get_each_message_once_through_every_fault(tmp_path: Path) -> None:
+    code, last = run_subscribers(tmp_path, "--seed 5900001 --faults 5")
+    assert code == 0, last
+
+
+@pytest.mark.long
+def test_subscribers_are_closed_without_durable_pubsub(tmp_path: Path) -> None:
+    options = "--seed 5900002 --faults 2 --only kill --no-durable-pubsub"
+    code, last = run_subscribers(tmp_path, options)
+    assert code == 1
+    assert re.search(r" [1-9]\d* errors or closed connections", last), last
+
+
+@pytest.mark.long
+def test_celery_counters_and_caches_stay_exact_through_every_fault(tmp_path: Path) -> None:
+    require_application("celery")
+    for name in ("ioredis", "redis"):
+        require_node_package(name)
+    options = ("--seed", "5900003", "--faults", "5")
+    code, last = run("default_clients", tmp_path, *options, limit_s=3 * LIMIT_S)
+    assert code == 0, last

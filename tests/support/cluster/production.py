@@ -115,11 +115,13 @@ class ProductionCluster(Cluster):
 
     def __init__(
         self, directory: Path, profile: Profile = UNSHAPED, *, size: int = 3,
-        overrides: Sequence[str] = (),
+        overrides: Sequence[str] = (), durable_pubsub: bool = False,
     ) -> None:  # fmt: skip
         self.directory = directory
         self.profile = profile
         self.overrides = tuple(overrides)
+        if durable_pubsub:
+            self.overrides += ("notifications.durable_pubsub=true",)
         self.files = directory / "new-cluster"
         self.peer_secret = self.files / "peer.secret"
         self.app = Access(self.files / "ca.pem", "app", "APP_PASSWORD")
