@@ -64,6 +64,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "clients_refused": logging.WARNING,
     "clock_error": logging.WARNING,
     "command_failed": logging.ERROR,
+    "gateway_silent": logging.WARNING,
     "hung": logging.ERROR,
     "entry_interrupted": logging.WARNING,
     "command_refused": logging.WARNING,

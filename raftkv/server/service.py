@@ -58,6 +58,7 @@ from raftkv.server.pipeline.run_builder import RunBuilder
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.push.delivery import PushDelivery
+from raftkv.server.resume.liveness import GatewayLiveness
 from raftkv.server.resume.session_requests import GatewaySessions
 from raftkv.server.statistics import Statistics
 
@@ -145,6 +146,7 @@ class Service(Generic[C]):
             context, self.clients, self.blocked, self.push.tracking
         )
         self.gateway_sessions = GatewaySessions(replica)
+        self._gateway_liveness = GatewayLiveness(self.client_services)
         self._gather = RunBuilder(context).gather
         self._dispatcher = RequestDispatcher(
             context,
@@ -197,6 +199,7 @@ class Service(Generic[C]):
             shared_settings=SharedSettings(self.replica, requests),
             internal_requests=requests,
             gateway_sessions=self.gateway_sessions,
+            gateway_liveness=self._gateway_liveness,
         )
 
     def _command_context(self, client: ReplySink) -> CommandContext:
@@ -355,6 +358,7 @@ class Service(Generic[C]):
         self.client_services.pauses.tick(now_ms)
         self.context.holding.retry()
         self.context.holding.refuse_late(now_ms)
+        self._gateway_liveness.tick(now_ms)
         self.client_services.tick(now_ms)
         self.peers.forwarder.expire(now_ms)
         self.peers.relay.tick()

@@ -1,7 +1,7 @@
 """The gateway's own connection to the leader: it confirms the leader, and keeps up the sessions.
 
 Clients are linked only to a leader that has answered here, so an election is waited out by one
-connection instead of all.
+connection instead of all. Its questions are also the gateway's heartbeat.
 """
 
 from __future__ import annotations
@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from raftkv.errors import ProtocolError
@@ -37,6 +38,7 @@ class Leader:
         client_cas: The CAs of the certificates that it requires of clients, if it does.
         refusal: Why it does not serve this gateway.
         protocol: Its version of the gateway protocol.
+        gateway_id: The number by which it knows this gateway, after the first protocol.
     """
 
     node: WatchedNode
@@ -47,6 +49,7 @@ class Leader:
     client_cas: frozenset[bytes] | None = None
     refusal: str = ""
     protocol: int = FIRST_PROTOCOL
+    gateway_id: int = 0
 
     def shares_cluster_with(self, other: Leader) -> bool:
         """Whether no ids tell the two clusters apart. Release 0.3.0 names none."""
@@ -65,6 +68,7 @@ class LeaderWatch:
         self.leader: Leader | None = None
         self._wake = asyncio.Event()
         self.pool = SessionPool(self._wake.set)
+        self._id = secrets.randbits(63)
         self._discovery = discovery
         self._on_leader = on_leader
         self._previous: Leader | None = None
@@ -106,10 +110,16 @@ class LeaderWatch:
         self._address = node.address
         with contextlib.closing(self._discovery.probe_of(node.address)) as probe:
             report = await probe.ask()
+            own_id: tuple[int, ...] = ()
             while report.status is None or report.status.is_leader:
                 self._wake.clear()
                 asked_s = time.monotonic()
-                leader = _leader_in(await _ask(probe, b"INFO"), node, report)
+                leader = _leader_in(await _ask(probe, b"INFO", *own_id), node, report)
+                if leader.protocol > FIRST_PROTOCOL and not own_id:
+                    # Only now is it known that the node takes one.
+                    own_id = (self._id,)
+                    continue
+                leader = replace(leader, gateway_id=self._id)
                 self._confirm(leader, asked_s)
                 if self._is_closing:
                     self.pool.clear()

@@ -72,7 +72,7 @@ class Linker:
     ) -> str:
         operands = [leader.cluster_id.encode(), *addresses, b"%d" % is_resumed]
         if leader.protocol > FIRST_PROTOCOL:
-            operands.append(b"%d" % PROTOCOL)
+            operands += (b"%d" % PROTOCOL, b"%d" % leader.gateway_id)
         requests = [encode_request((b"RAFT", b"GATEWAY", b"CONNECT", *operands))]
         if self._login is not None:
             requests.insert(0, encode_request((b"AUTH", *self._login)))

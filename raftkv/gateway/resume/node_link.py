@@ -8,7 +8,7 @@ from typing import Final, Protocol, cast
 
 from raftkv.errors import ProtocolError
 from raftkv.resp.gateway_frames import FrameReader
-from raftkv.transport.keepalive import keep_alive
+from raftkv.transport.keepalive import probe_eagerly
 
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 
@@ -89,7 +89,7 @@ class NodeLink(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         with contextlib.suppress(OSError):
-            keep_alive(transport.get_extra_info("socket"))
+            probe_eagerly(transport.get_extra_info("socket"))
 
     def data_received(self, data: bytes) -> None:
         owner = self._owner

@@ -66,6 +66,10 @@ class BlockedRun(Run):
         if pop.timeout_ms:
             self.deadline_ms = asker.clock.now_ms() + pop.timeout_ms
 
+    @property
+    def is_absent(self) -> bool:
+        return self.asker.session.is_absent
+
     def resolve(self, results: Sequence[object]) -> None:
         """Handle the result of a pop attempt; keep waiting if it found nothing."""
         (result,) = results

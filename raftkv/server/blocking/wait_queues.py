@@ -33,6 +33,11 @@ class Waiter(Protocol):
     tried: bytes | None
     size: int
 
+    @property
+    def is_absent(self) -> bool:
+        """Whether its client may be dead. It keeps its position, but is not served."""
+        ...
+
 
 W = TypeVar("W", bound=Waiter)
 
@@ -128,7 +133,7 @@ class WaitList(Generic[W]):
                 break
             if waiter.tried == key:
                 count -= 1
-            elif waiter.tried is None and waiter.type_name == type_name:
+            elif waiter.tried is None and waiter.type_name == type_name and not waiter.is_absent:
                 chosen.append(waiter)
                 count -= 1
         return chosen

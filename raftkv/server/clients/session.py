@@ -61,6 +61,7 @@ class ClientSession:
         gateway: Address of the resuming gateway that the client comes through, or empty.
         gateway_protocol: The protocol version of that gateway; 0 without one.
         gateway_id: Names that gateway in its heartbeats; empty if it sends none.
+        is_absent: That gateway is silent, so blocking commands pass the client over.
     """
 
     __slots__ = (
@@ -72,6 +73,7 @@ class ClientSession:
         "gateway",
         "gateway_id",
         "gateway_protocol",
+        "is_absent",
         "is_logged_in",
         "is_on_observer",
         "is_page",
@@ -106,6 +108,7 @@ class ClientSession:
         self.gateway = ""
         self.gateway_protocol = 0
         self.gateway_id = b""
+        self.is_absent = False
         self.selected: SelectedDatabase | None = None
         self.acl_checker: AclChecker | None = None
         self.reset()

@@ -31,6 +31,7 @@ from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import ReplicaControl
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.pubsub_relay import PubSubRelay
+from raftkv.server.resume.liveness import GatewayLiveness
 from raftkv.server.resume.session_requests import GatewaySessions
 from raftkv.types import Member
 
@@ -57,6 +58,7 @@ class NodeContext:
         shared_settings: For CONFIG SET of a cluster-wide parameter.
         internal_requests: For RAFT BACKUP DONE.
         gateway_sessions: For RAFT GATEWAY.
+        gateway_liveness: Likewise.
     """
 
     config: Config
@@ -79,6 +81,7 @@ class NodeContext:
     shared_settings: SharedSettings
     internal_requests: InternalRequests
     gateway_sessions: GatewaySessions
+    gateway_liveness: GatewayLiveness
 
 
 @dataclass(slots=True)

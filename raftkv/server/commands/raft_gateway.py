@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from functools import partial
+from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.numbers import parse_integer
@@ -12,16 +13,20 @@ from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, FIRST_PROTOCOL, PROTO
 from raftkv.server.clients.runs import DeferredResult
 from raftkv.server.commands.context import CommandContext
 
+_ID_BYTES_MAX: Final = 64
+
 
 def handle_gateway(context: CommandContext, arguments: list[bytes]) -> object:
-    """RAFT GATEWAY INFO | CONNECT ... | OPEN count | RENEW ... | CLOSE ..."""
+    """RAFT GATEWAY INFO [id] | CONNECT ... | OPEN count | RENEW ... | CLOSE ..."""
     node, session = context.node, context.client.session
     action, operands = arguments[2].upper(), arguments[3:]
     if session.gateway or session.is_page:
         raise CommandError("ERR RAFT GATEWAY needs a direct connection to a client port")
     if not node.leader_tracker.leads or node.leader_tracker.draining:
         raise CommandError("NOTAPPLIED not leader")
-    if action == b"INFO" and not operands:
+    if action == b"INFO" and len(operands) <= 1:
+        if operands:
+            _watch(context, operands[0])
         # All clients of the gateway depend on this connection.
         context.client.exempt_from_quotas()
         return _describe(context)
@@ -70,8 +75,16 @@ def _connect(context: CommandContext, operands: list[bytes]) -> str:
     address = f"{host}:{_number(port) or own_port}"
     is_resumed, session = _number(resumed) > 0, context.client.session
     session.gateway_protocol = _number(announced[0]) if announced else FIRST_PROTOCOL
+    _watch(context, announced[1] if announced[1:] else b"")
     context.client.serve_gateway(gateway, address, is_resumed=is_resumed)
     return "OK"
+
+
+def _watch(context: CommandContext, gateway_id: bytes) -> None:
+    if len(gateway_id) > _ID_BYTES_MAX:
+        raise CommandError(f"ERR a gateway's id has at most {_ID_BYTES_MAX} bytes")
+    context.client.session.gateway_id = gateway_id
+    context.node.gateway_liveness.watch(context.client.id)
 
 
 def _number(argument: bytes) -> int:

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
 from raftkv.kv.catalog.databases import MARK
 from raftkv.resp.encoder import encode_error
@@ -485,6 +485,11 @@ class ClientConnection(asyncio.Protocol):
         is_kept = bool(self._waiting_input) or self._parser.carried or self.is_paused
         return is_kept or has_unread_input(transport)
 
+    def opened_socket(self) -> Any:
+        """Return the transport's stand-in for its socket; None if there is none."""
+        transport = self._transport
+        return None if transport is None else transport.get_extra_info("socket")
+
     def unsubmitted(self) -> list[Request]:
         """Return the requests that wait in the MULTI queue or the backlog."""
         return [*(self.transaction.queue or ()), *self.stream.backlog.requests]
@@ -593,7 +598,7 @@ class ClientConnection(asyncio.Protocol):
     def buffers(self) -> Buffers:
         """Return the buffer sizes that CLIENT LIST shows."""
         transport = self._transport
-        opened = None if transport is None else transport.get_extra_info("socket")
+        opened = self.opened_socket()
         unsent = 0 if transport is None else transport.get_write_buffer_size()
         return Buffers(
             -1 if opened is None else opened.fileno(),
@@ -709,8 +714,7 @@ class ClientConnection(asyncio.Protocol):
         elsewhere, so what it has sent here should not be executed when the disk returns.
         """
         self.stream.quitting = True
-        transport = self._transport
-        opened = None if transport is None else transport.get_extra_info("socket")
+        opened = self.opened_socket()
         return -1 if opened is None else int(opened.fileno())
 
     def _forget_input(self) -> None:

@@ -69,6 +69,11 @@ class Numbering:
         self.admitted = 0
         self.owed: set[int] | None = None
 
+    @property
+    def lacks_session(self) -> bool:
+        """Whether the latest batch came without a session, and so cannot be resent."""
+        return self._first > 0 and not self._session_id
+
     def end(self) -> None:
         self._positions.clear()
         self._requests.clear()

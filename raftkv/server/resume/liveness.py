@@ -1,0 +1,123 @@
+"""Keeps the clients of a dead or frozen gateway from taking elements that nobody would receive.
+
+A gateway names itself on its links and on its own connection, where it asks for INFO each second.
+Input on any of them shows that it lives. Release 0.4.0 names no id, and gets TCP keepalive instead.
+
+Invariants:
+* Only a link that can be resumed is ended. The others are passed over by blocking commands, until
+  their gateway is heard again.
+* Silence is counted in looks, not in time, so a stall of this node counts as one at most. A look
+  does not count while the gateway waits for this node.
+
+Runs only on the event loop thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import defaultdict
+from typing import Final, NamedTuple
+
+from raftkv.server.client_control import ClientServices, ManagedConnection
+from raftkv.transport.keepalive import keep_alive, reset_on_close
+
+_LOOK_MS: Final = 500
+_SILENT_LOOKS: Final = 7
+# With its three probes, this finds a dead machine in 4 s.
+_SHORT_KEEPALIVE_SECONDS: Final = 1
+
+
+class _Silence(NamedTuple):
+    """The second of a gateway's last input, and the looks since it was seen."""
+
+    since_second: int = -1
+    looks: int = 0
+
+
+class GatewayLiveness:
+    """Watches the connections of the resuming gateways on one node."""
+
+    def __init__(self, services: ClientServices) -> None:
+        self._services = services
+        self._watched: set[int] = set()
+        self._probed: set[int] = set()  # those with the short keepalive
+        self._silences: dict[bytes, _Silence] = {}
+        self._due_ms = 0
+
+    def watch(self, client_id: int) -> None:
+        """Include a link or a gateway's own connection, for as long as it is open."""
+        self._watched.add(client_id)
+
+    def tick(self, now_ms: int) -> None:
+        if now_ms < self._due_ms or not self._watched:
+            return
+        self._due_ms = now_ms + _LOOK_MS
+        by_number = self._services.clients.by_number
+        self._watched = by_number.keys() & self._watched
+        self._probed &= self._watched
+        gateways: defaultdict[bytes, list[ManagedConnection]] = defaultdict(list)
+        for connection in map(by_number.__getitem__, self._watched):
+            gateways[connection.session.gateway_id].append(connection)
+        for link in gateways.pop(b"", ()):
+            self._choose_keepalive(link)
+        self._silences = {
+            id_: self._look(connections, self._silences.get(id_, _Silence()))
+            for id_, connections in gateways.items()
+        }
+
+    def _look(self, connections: list[ManagedConnection], before: _Silence) -> _Silence:
+        context = self._services.context
+        second = max(one.usage.active_second for one in connections)
+        # Only the leader gets heartbeats.
+        if second > before.since_second or not context.leader_tracker.leads:
+            if before.looks >= _SILENT_LOOKS:
+                self._serve_again(connections)
+            return _Silence(second)
+        if self._keeps_waiting(connections):
+            return before
+        looks = before.looks + 1
+        if looks >= _SILENT_LOOKS:
+            links = [one for one in connections if one.session.gateway]
+            if links and looks == _SILENT_LOOKS:
+                gateway = links[0].session.gateway
+                context.observer.event("gateway_silent", gateway=gateway, clients=len(links))
+            for link in links:
+                _give_up(link)
+        return _Silence(before.since_second, looks)
+
+    def _keeps_waiting(self, connections: list[ManagedConnection]) -> bool:
+        """Whether this node holds up a gateway's heartbeat, or the connection that it needs."""
+        if own := [one for one in connections if not one.session.gateway]:
+            return any(not one.stream.is_idle or one.has_unread_input() for one in own)
+        return bool(self._services.pauses) or not self._services.context.replica.accepting
+
+    def _serve_again(self, connections: list[ManagedConnection]) -> None:
+        for connection in connections:
+            connection.session.is_absent = False
+            if (run := connection.stream.backlog.blocked) is not None:
+                for key in run.keys:
+                    self._services.blocked.look_later(key)
+
+    def _choose_keepalive(self, link: ManagedConnection) -> None:
+        is_short = _can_be_resumed(link)
+        if is_short != (link.number in self._probed) and (opened := link.opened_socket()):
+            self._probed ^= {link.number}
+            usual_seconds = self._services.clients.keepalive_seconds
+            with contextlib.suppress(OSError):
+                keep_alive(opened, _SHORT_KEEPALIVE_SECONDS if is_short else usual_seconds)
+
+
+def _can_be_resumed(link: ManagedConnection) -> bool:
+    numbering = link.stream.numbering
+    # An answer that fills the buffers may be too large to repeat.
+    return numbering is not None and not numbering.lacks_session and link.writable
+
+
+def _give_up(link: ManagedConnection) -> None:
+    link.session.is_absent = True
+    numbering = link.stream.numbering
+    if numbering is not None and _can_be_resumed(link):
+        if opened := link.opened_socket():
+            # A gateway that was only cut off then learns of it from its next keepalive probe.
+            reset_on_close(opened)
+        numbering.source.hand_back()

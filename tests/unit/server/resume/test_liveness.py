@@ -1,0 +1,126 @@
+"""What the leader does with the links of a silent gateway, on simulated nodes."""
+
+import socket
+
+import pytest
+
+from raftkv.gateway.resume.session_pool import SessionPool
+from raftkv.resp import gateway_frames as frames
+from tests.support.server.resumed import ResumedClient
+from tests.support.server.simulated import ServedCluster
+
+JOB = [b"jobs", b"a"]
+
+
+@pytest.fixture
+def cluster():
+    return ServedCluster()
+
+
+def direct(cluster, request):
+    return cluster.ask(cluster.client("leader"), request)[0]
+
+
+def heartbeat(cluster, gateway_id="g"):
+    own = cluster.client("leader")
+    cluster.ask(own, f"RAFT GATEWAY INFO {gateway_id}")
+    return own
+
+
+def worker_of(cluster, kind="resumable", gateway_id="g", request="BRPOP jobs 0", **options):
+    if kind == "without a session":
+        options["pool"] = SessionPool(lambda: None)
+        options["pool"].add([], 0)
+    worker = ResumedClient(cluster, gateway_id=gateway_id, **options)
+    if kind == "relayed":
+        relay(worker)
+        worker.link.send(request)
+    else:
+        worker.start(request)
+    cluster.sim.run(50)
+    return worker
+
+
+def relay(worker):
+    worker.ask("CLIENT REPLY ON")
+    worker.link.send(frames.encode_frame(frames.RELAY))
+
+
+def test_only_the_silent_gateway_loses_its_links_and_its_clients_resume(cluster):
+    heartbeat(cluster)
+    silent, living = worker_of(cluster), worker_of(cluster, gateway_id="other")
+    for _ in range(5):
+        heartbeat(cluster, "other")
+        cluster.sim.run(950)
+    assert (silent.link.transport.closed, living.link.transport.closed) == (True, False)
+    assert [one[0] for one in silent.link.node.observer.events].count("gateway_silent") == 1
+    direct(cluster, "LPUSH jobs a b")
+    assert (living.replies(), silent.replies()) == ([JOB], [[b"jobs", b"b"]])
+
+
+@pytest.mark.parametrize("kind", ["relayed", "without a session"])
+def test_a_link_that_cannot_be_resumed_is_passed_over_until_its_gateway_is_back(cluster, kind):
+    transport = worker_of(cluster, kind).link.transport
+    cluster.sim.run(5000)
+    direct(cluster, "LPUSH jobs a second")
+    assert direct(cluster, "BRPOP jobs 0") == JOB
+    assert (transport.closed, transport.written) == (False, b"")
+    heartbeat(cluster)
+    cluster.sim.run_until(lambda: b"second" in transport.written)
+
+
+def test_an_absent_consumer_gets_no_entry_of_its_group(cluster):
+    read = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"
+    direct(cluster, "XGROUP CREATE s g $ MKSTREAM")
+    worker_of(cluster, "relayed", request=read)
+    cluster.sim.run(5000)
+    direct(cluster, "XADD s * f v")
+    cluster.sim.run(100)
+    assert direct(cluster, "XPENDING s g")[0] == 0
+
+
+def test_requests_on_any_link_count_as_heartbeats(cluster):
+    worker, busy = worker_of(cluster), ResumedClient(cluster, gateway_id="g")
+    for _ in range(5):
+        busy.ask("PING")
+        cluster.sim.run(1000)
+    assert not worker.link.transport.closed
+
+
+@pytest.mark.parametrize("delay", ["unanswered", "unread", "reconnecting in a pause"])
+def test_a_gateway_that_waits_for_the_node_keeps_its_links(cluster, delay):
+    own, worker = heartbeat(cluster), worker_of(cluster)
+    if delay == "unanswered":
+        own.send("BLPOP as-slow-as-a-commit 0")
+    elif delay == "unread":
+        own.transport.get_read_buffer_size = lambda: 1
+    else:
+        own.lose()
+        direct(cluster, "CLIENT PAUSE 9000 ALL")
+    cluster.sim.run(5000)
+    assert not worker.link.transport.closed
+
+
+def test_a_stall_of_the_node_is_no_silence(cluster):
+    worker, server = worker_of(cluster), cluster.server("leader")
+    cluster.sim.run(1000)
+    server.service._gateway_liveness.tick(server.node.clock.now_ms() + 60_000)
+    assert not worker.link.transport.closed
+
+
+def test_release_0_4_0_needs_no_heartbeat_and_is_probed_while_it_can_resume(cluster):
+    idle = getattr(socket, "TCP_KEEPIDLE", None) or socket.TCP_KEEPALIVE
+    worker = ResumedClient(cluster, protocol=5)
+    worker.ask("PING")
+    with socket.socket() as opened:
+        worker.link.transport.get_extra_info = {"socket": opened}.get
+        cluster.sim.run(5000)
+        assert not worker.link.transport.closed
+        assert opened.getsockopt(socket.IPPROTO_TCP, idle) == 1
+        relay(worker)
+        cluster.sim.run(600)
+        assert opened.getsockopt(socket.IPPROTO_TCP, idle) == 300
+
+
+def test_a_long_id_is_refused(cluster):
+    assert "at most 64 bytes" in direct(cluster, f"RAFT GATEWAY INFO {'x' * 65}")
