@@ -25,13 +25,13 @@ COMPILED: Final = _names("""
     kv.apply: state_hash tentative transactions
     kv.catalog: arguments cluster_version databases key_specs request_keys
     kv.commands: counters expire generic hash_value hashes lists sets sorted_set_ranges sorted_sets
-    kv.commands: strings
+    kv.commands: messages strings
     kv.commands.streams: entries packing value
     kv.lua: calls dry_run effects interpreter runner runtime script_state
     kv.scripts: eval
     kv.state: batch buckets caches collection database_counts deadline_index edits entries
     kv.state: entry_memory event_queue history hot_loops keyspace leases memory_accounting
-    kv.state: node_local savepoints script_cache sessions system tombstones undo
+    kv.state: node_local recent_messages savepoints script_cache sessions system tombstones undo
     observe: latencies
     replica: applier cache_manager cluster_manager context durable_log event_loop housekeeping
     replica: incremental_work peer_input read_path read_turns replica snapshot_manager tracing

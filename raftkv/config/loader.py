@@ -56,6 +56,7 @@ from raftkv.config.validation import (
     one_line,
     type_name,
 )
+from raftkv.config.value_types import Switch
 from raftkv.errors import ConfigError
 from raftkv.types import Member, MemberRole, NodeId
 
@@ -395,8 +396,13 @@ class _Reader:
             self.problems.append(f"{key}{where}: {problem}")
 
 
+_BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+
+
 def _value_of_text(kind: SettingKind, text: str) -> object:
-    """Split the text of a number pair at its comma; return any other text unchanged."""
+    """Convert a boolean, and split a number pair at its comma; return other text unchanged."""
+    if isinstance(kind, Switch):
+        return _BOOLEANS.get(text.lower(), text)
     if isinstance(kind, NumberPair) and "," in text:
         return [part.strip(" \"'") for part in text.strip("[]").split(",")]
     return text

@@ -43,6 +43,7 @@ CHANGEABLE: Final[dict[str, Changeable]] = {
     "history-revisions": Changeable("limits.history_revisions", Scope.CLUSTER),
     "history-bytes-max": Changeable("limits.history_bytes_max", Scope.CLUSTER),
     "notify-keyspace-events": Changeable("notifications.keyspace_events", Scope.CLUSTER),
+    "durable-pubsub": Changeable("notifications.durable_pubsub", Scope.CLUSTER),
     "loglevel": Changeable("log.level"),
     "maxclients": Changeable("limits.clients_max"),
     "maxmemory-clients": Changeable("limits.maxmemory_clients"),
@@ -82,6 +83,13 @@ def parse_number(text: str, low: int, high: int, unit: str = "") -> int:
     if not low <= number <= high:
         raise ValueError(f"argument must be between {low} and {high} inclusive")
     return number
+
+
+def parse_switch(text: str) -> str:
+    """Return `yes` or `no`; raise `ValueError` in Redis' words for anything else."""
+    if text.lower() not in ("yes", "no"):
+        raise ValueError("argument must be 'yes' or 'no'")
+    return text.lower()
 
 
 def parse_limit(name: str, text: str, limits: Limits) -> int:

@@ -28,6 +28,7 @@ from raftkv.config.value_types import (
     Number,
     NumberPair,
     SettingKind,
+    Switch,
     is_loopback,
     is_node_id,
     is_wildcard,
@@ -378,7 +379,7 @@ class TlsConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NotificationsConfig:
-    """[notifications]: keyspace notifications. The leader's value applies to all nodes."""
+    """[notifications]: keyspace events and Pub/Sub. The leader's value applies to all nodes."""
 
     keyspace_events: Annotated[
         str,
@@ -387,6 +388,14 @@ class NotificationsConfig:
             "`CONFIG SET` overrides it until `RAFT CONFIG RESET notify-keyspace-events`."
         ),
     ] = ""
+    durable_pubsub: Annotated[
+        bool,
+        Switch(
+            "Whether messages go through the log, so that the subscribers of a resuming gateway "
+            "survive a failover. Once a leader has turned it on, only "
+            "`CONFIG SET durable-pubsub no` turns it off."
+        ),
+    ] = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,7 +27,7 @@ from raftkv.config.schema import (
     is_node_id,
     split_address,
 )
-from raftkv.config.value_types import ClusterId, EventFlags, UserOverrides
+from raftkv.config.value_types import ClusterId, EventFlags, Switch, UserOverrides
 from raftkv.types import Configuration, Member
 
 MEMBERS = "members"
@@ -48,6 +48,9 @@ def check_value(kind: SettingKind, value: object) -> str:
         if problem:
             return problem
         return "" if value[0] < value[1] else f"{_short_repr(value)} is not in ascending order"
+    if isinstance(kind, Switch):
+        is_valid = isinstance(value, bool)
+        return "" if is_valid else f"{_short_repr(value)} is {type_name(value)}, not a boolean"
     if not isinstance(value, str):
         return f"{_short_repr(value)} is {type_name(value)}, not a string"
     return _check_text(kind, value)

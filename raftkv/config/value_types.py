@@ -124,6 +124,18 @@ class Choice:
 
 
 @dataclass(frozen=True, slots=True)
+class Switch:
+    """A boolean."""
+
+    meaning: str
+    unit: str = ""
+
+    @property
+    def allowed(self) -> str:
+        return "true | false"
+
+
+@dataclass(frozen=True, slots=True)
 class Address:
     """`host:port` or `[IPv6]:port`."""
 
@@ -202,6 +214,7 @@ SettingKind = (
     Number
     | NumberPair
     | Choice
+    | Switch
     | Address
     | Name
     | ClusterId

@@ -59,6 +59,6 @@ def _escape_control(char: str) -> str:
 def _toml(value: str | int | tuple[int, int]) -> str:
     if isinstance(value, str):
         return quoted(value)
-    if value is True:
-        return "true"
+    if isinstance(value, bool):
+        return str(value).lower()
     return str(list(value) if isinstance(value, tuple) else value)

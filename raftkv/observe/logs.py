@@ -57,6 +57,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "certificate_expires": logging.WARNING,
     "client_accept_failed": logging.ERROR,
     "client_not_resumed": logging.WARNING,
+    "subscribers_closed": logging.WARNING,
     "client_stuck": logging.WARNING,
     "client_too_slow": logging.WARNING,
     "clients_evicted": logging.WARNING,

@@ -81,6 +81,7 @@ class ReplicaContext:
         """Continue with a store that was loaded from a snapshot."""
         store.inherit_counts(self.store.counts)
         store.event_queue = self.store.event_queue
+        store.event_queue.skip_to(store.applied_index, store.settings)
         self.store = store
         store.measure_idle_times_with(self.time_keeper.present_ms)
 

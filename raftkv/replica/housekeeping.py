@@ -15,7 +15,7 @@ from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.maxmemory import MaxmemoryProposal
-from raftkv.replica.writes.settings import BaselineProposal, SettingsProposal
+from raftkv.replica.writes.settings import BaselineProposal, DurablePubSubProposal, SettingsProposal
 
 # Interval between checks for infrequent periodic work. Heartbeats wake the replica often enough.
 UPKEEP_INTERVAL_MS: Final = 20
@@ -55,6 +55,7 @@ class Housekeeping:
             HistoryCompaction(limits),
             MaxmemoryProposal(limits.maxmemory),
             SettingsProposal(config.notifications.keyspace_events),
+            DurablePubSubProposal(config),
             BaselineProposal(config),
             SeedProposal(config.caches),
         )

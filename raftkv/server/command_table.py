@@ -4,7 +4,7 @@
 handlers. Every request is looked up here once. COMMAND, COMMAND DOCS, INFO commandstats, MOVED and
 docs/reference/commands.md use the same rows.
 
-The only state is the call counters of each row.
+The only state is the call counters of each row, and whether messages are writes.
 """
 
 from __future__ import annotations
@@ -94,6 +94,7 @@ class CommandSpec:
         categories: ACL categories.
         traits: The `own` field of the catalog row.
         is_audited: Logged with its user and result, and therefore never grouped with others.
+        is_message: PUBLISH or SPUBLISH, whose `kind` depends on `durable-pubsub`.
         parse: Converts the arguments of a store command to a `Command`.
         parse_run: Parses many consecutive requests at once; only for the shortest form of the most
             frequent commands.
@@ -101,7 +102,7 @@ class CommandSpec:
         long_form: The variant used with optional arguments, if that is executed differently.
         once_form: The `KV ONCE` variant that wraps this command, so that it is counted here.
         audited_form: The variant for a transaction that contains an audited command.
-        internal_form: The write that a local command is when a node submits it itself.
+        internal_form: The write that a local command is when a node submits or forwards it.
         calls: Executions, for INFO commandstats.
         failed: Executions that ended with an error, for INFO commandstats.
         rejected: Requests rejected for their arity, permissions or context, likewise.
@@ -122,6 +123,7 @@ class CommandSpec:
         "high",
         "internal_form",
         "is_audited",
+        "is_message",
         "key_count_at",
         "key_flags",
         "key_step",
@@ -163,6 +165,7 @@ class CommandSpec:
         self.categories = categories_of(row)
         self.traits = row.traits
         self.is_audited = "audited" in row.traits
+        self.is_message = self.name in ("publish", "spublish")
         self.kind = int(_kind_of(row))
         self.ordered = "ordered" in row.traits
         self.grows = "denyoom" in row.flags and row.traits.isdisjoint(_GROWING_PERHAPS)
@@ -233,7 +236,7 @@ def check_allowed_in_transaction(spec: CommandSpec) -> None:
     if spec.kind in _DATA_KINDS:
         if "outside" not in spec.traits:
             return
-    elif "inside" in spec.traits:
+    elif "inside" in spec.traits or (spec.is_message and spec.internal_form is not None):
         return
     raise CommandError("ERR Command not allowed inside a transaction")
 
@@ -275,6 +278,7 @@ class CommandTable:
             script, no subcommand, no other form.
         top: Top-level commands, in catalog order.
         errors: The error replies that this node has produced.
+        logs_messages: PUBLISH and SPUBLISH are writes.
     """
 
     def __init__(
@@ -294,6 +298,7 @@ class CommandTable:
         self.by_command: dict[bytes, CommandSpec] = {}
         self.top: list[CommandSpec] = []
         self.errors = ErrorCounts()
+        self.logs_messages = False
         # Containers come before their subcommands.
         for row in sorted(ROWS, key=lambda row: "|" in row.name):
             spec = CommandSpec(row)
@@ -327,6 +332,23 @@ class CommandTable:
             self.top.append(spec)
             self.by_command[container.encode()] = spec
             self.by_command[container.upper().encode()] = spec
+
+    def log_messages(self, parser: Parser | None) -> None:
+        """Make PUBLISH and SPUBLISH writes with this parser, or else local commands again.
+
+        They keep an `internal_form`, for requests that were queued or forwarded as writes.
+        """
+        self.logs_messages = parser is not None
+        for name, spec in self.by_command.items():
+            if not spec.is_message:
+                continue
+            if parser is None:
+                spec.kind = int(Kind.LOCAL)
+                self.plain.pop(name, None)
+            else:
+                spec.kind, spec.parse, spec.internal_form = int(Kind.WRITE), parser, None
+                spec.make_internal_form(parser)
+                self.plain[name] = spec
 
     def find(self, args: list[bytes]) -> CommandSpec | None:
         """Return the spec of a command or subcommand, without checking the arity."""

@@ -40,7 +40,9 @@ class PeerServices:
         self._context = context
         self._sentinel_events = push.sentinel_events
         self.publications = PubSubRelay(context, push.subscriptions, network)
-        self.remote_subscriptions = RemoteSubscriptions(context, push.subscriptions, network)
+        self.remote_subscriptions = RemoteSubscriptions(
+            context, push.subscriptions, network, push.count_delay
+        )
         push.subscriptions.elsewhere = self.remote_subscriptions
         self.remote_clients = RemoteClients(context, network, named_clients)
         execution = RemoteExecution(context, open_pipeline)

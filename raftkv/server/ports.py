@@ -114,6 +114,11 @@ class Store(Protocol):
         ...
 
     @property
+    def present_ms(self) -> int:
+        """The cluster's time, as this node estimates it."""
+        ...
+
+    @property
     def session_count(self) -> int:
         """Number of exactly-once sessions."""
         ...

@@ -154,6 +154,7 @@ class Service(Generic[C]):
             blocked=self.blocked,
             redirected_clients=self.redirected_clients,
             publish=self.peers.publications.publish_request,
+            may_count=self.push.count_delay.is_over,
             user_changes=UserChanges(self.accounts, self.client_services.logins, self.flush_queue),
             slow_requests=self.slow_requests,
             command_context=self._command_context,
@@ -174,7 +175,7 @@ class Service(Generic[C]):
             quotas=self.client_services.quotas,
             slow_requests=self.slow_requests,
             info=self.info,
-            keyspace_events=self.push.keyspace_events,
+            events=self.push.events,
             senders=self.push.senders,
             log_level=self.log_level,
         )
@@ -188,6 +189,7 @@ class Service(Generic[C]):
             parameters=ConfigParameters(owners),
             info=self.info,
             subscriptions=self.push.subscriptions,
+            events=self.push.events,
             publications=self.peers.publications,
             slow_requests=self.slow_requests,
             saves=SaveTracker(self.replica, self.context.clock),
@@ -273,6 +275,7 @@ class Service(Generic[C]):
             client.stream.disconnect()
 
     def _end_turn(self) -> None:
+        self.push.follow_setting()
         for user, refusal in self.replica.store.take_denied():
             self.context.denials.add_from_store(refusal, user=user, leads=self.leader_tracker.leads)
         if self.leader_tracker.is_catching_up and self.leader_tracker.catch_up():
@@ -328,7 +331,9 @@ class Service(Generic[C]):
             self.blocked.end_all(NOT_LEADER)
             for client in self.clients.all():
                 client.close_if_redirected()
+        self.push.follow_setting()
         self.push.sentinel_events.leader_changed()
+        self.peers.remote_subscriptions.leader_changed()
         self.context.holding.retry()
 
     def accepting_changed(self) -> None:

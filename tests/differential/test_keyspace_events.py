@@ -17,6 +17,7 @@ from tests.support.differential.pair import words
 from tests.support.differential.redis_process import RedisConnection, running_redis
 from tests.support.differential.run import Stream
 from tests.support.differential.side_by_side import NEVER_INSIDE, SideBySide
+from tests.support.kv.driver import take_events
 
 
 class Sides(SideBySide):
@@ -43,7 +44,7 @@ class Sides(SideBySide):
         assert queue.failure is None
         return [
             (f"__keyevent@{database_of(key)}__:{name.decode()}", client_name(key))
-            for key, name in queue.take(1 << 30)
+            for key, name in take_events(self.ours.store)
         ]
 
     def check_events(self, request):

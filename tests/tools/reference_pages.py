@@ -137,6 +137,8 @@ DECISION_SUBJECTS = (
 
 def shown(value: object) -> str:
     """Format a default as it would appear in the config file."""
+    if isinstance(value, bool):
+        return f"`{str(value).lower()}`"
     if value is MISSING:
         return "required"
     if isinstance(value, str):

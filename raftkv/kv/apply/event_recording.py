@@ -64,7 +64,7 @@ def _recording(handler: Handler, rule: Rule) -> Handler:
         except MACHINE_ERRORS:
             raise
         except Exception as error:
-            queue.failure = error
+            queue.fail(error)
         return result
 
     return run

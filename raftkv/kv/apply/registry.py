@@ -26,6 +26,7 @@ from raftkv.kv.commands import (
     hyperloglog,
     leases,
     lists,
+    messages,
     mvcc_reads,
     ranges,
     scan,
@@ -65,7 +66,7 @@ _DATA: Final = (
     sorted_sets, sorted_set_ranges, sorted_set_algebra, geo, hyperloglog, bitmaps, sort,
     entries, delivery, claims, groups, info, dump_restore, scripts, functions, acl,
 )  # fmt: skip
-_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings, backup_times, caches)
+_ALL: Final = (*_DATA, exec_reads, mvcc_reads, leases, settings, backup_times, caches, messages)
 
 # Request parsers by uppercase command name.
 PARSERS: Final[dict[bytes, Parser]] = {

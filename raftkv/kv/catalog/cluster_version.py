@@ -88,6 +88,8 @@ TOMBSTONES: Final = VERSION_5  # WATCH notices a key that is created and removed
 
 COUNTED_CHUNKS: Final = VERSION_6  # WHOLE names the number of chunks that it needs
 DRYRUN_REDIS_7_4_RULES: Final = VERSION_6  # subcommands of COMMAND; WAIT is in @blocking
+DURABLE_PUBSUB: Final = VERSION_6
+GATEWAY_PUSHES: Final = VERSION_6  # links carry push messages, and the state that resumes them
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

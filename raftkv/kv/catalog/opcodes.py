@@ -54,10 +54,13 @@ _LEGACY_OPCODES: Final = frozenset((Opcode.EXPIRE_IF,))
 # These grow the dataset only if a command inside them does.
 _COMPOUND: Final = frozenset((Opcode.EXEC, Opcode.TXN, Opcode.ONCE, Opcode.EVAL))
 
-# Commands that go through the log: they may change the store or, like reads of leases, depend on
-# their position in the log.
+# Commands that go through the log: they may change the store or, like messages and reads of leases,
+# depend on their position in the log.
 WRITE_OPCODES: Final = (
-    _LEADER_OPCODES | _LEGACY_OPCODES | {Opcode[name] for row in ROWS for name in row.logged}
+    _LEADER_OPCODES
+    | _LEGACY_OPCODES
+    | {Opcode.PUBLISH}
+    | {Opcode[name] for row in ROWS for name in row.logged}
 )
 
 # Writes that are rejected while the dataset exceeds `maxmemory`: those with Redis' `denyoom` flag,

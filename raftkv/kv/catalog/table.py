@@ -309,6 +309,9 @@ class Opcode(enum.IntEnum):
     CACHE_FULL = 373
     EVICT = 374
 
+    # Also SPUBLISH. Their rows name no opcode, because they are logged only with `durable-pubsub`.
+    PUBLISH = 380
+
 
 _COMMANDS: Final = """\
 SET key value [NX | XX | IFEQ value | IFNE value] [GET] \

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.config.event_flags import normalize_event_flags
-from raftkv.config.run_time import CLUSTER_WIDE, parse_limit
+from raftkv.config.run_time import CLUSTER_WIDE, parse_limit, parse_switch
 from raftkv.config.schema import Limits
 from raftkv.errors import CommandError
 from raftkv.kv.catalog import cluster_version
@@ -15,6 +15,8 @@ from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.settings import (
+    DURABLE_PUBSUB,
+    FROM_FILES,
     KEYSPACE_EVENTS,
     MAXMEMORY,
     UNSET,
@@ -40,13 +42,15 @@ def configure(keyspace: Keyspace, command: Command) -> object:
     Operands: SettingOrigin, then one or more of: name, value or nil to reset a run-time value.
     """
     source, names = SettingOrigin(command[1]), command[2::2]
-    if not names or (source is SettingOrigin.FILE and names != (KEYSPACE_EVENTS,)):
+    if not names or (source is SettingOrigin.FILE and (names[1:] or names[0] not in FROM_FILES)):
         raise TypeError("no setting, or one whose file value is logged by another command")
     if (
         source is SettingOrigin.BASELINE
         and keyspace.cluster_version < cluster_version.SETTING_BASELINES
     ):
         raise TypeError("a baseline before cluster version 5")
+    if DURABLE_PUBSUB in names and keyspace.cluster_version < cluster_version.DURABLE_PUBSUB:
+        raise TypeError("durable-pubsub before cluster version 6")
     values = [checked_value(*pair) for pair in zip(names, command[3::2], strict=True)]
     for name, value in zip(names, values, strict=True):
         before = keyspace.system.settings.get(name, UNSET)
@@ -91,6 +95,8 @@ def logged_value(name: str, text: str, limits: Limits) -> bytes:
     """
     if name == KEYSPACE_EVENTS.decode():
         return normalize_event_flags(text).encode()
+    if name == DURABLE_PUBSUB.decode():
+        return parse_switch(text).encode()
     return b"%d" % parse_limit(name, text, limits)
 
 

@@ -44,6 +44,7 @@ class NodeLocal:
         met_overdue: That read has met something that has, but is still live by the log.
         denied: ACL denials from scripts, sessions and leases, as (user name, reason).
         events: Receives keyspace events; set only during a batch whose events are recorded.
+        published: The channel, text and kind of each message of the current command.
         forward_markers: Markers of the forwarded requests in the last batch.
         at_checkpoint: Whether the last batch asked all nodes to compare their snapshot hashes.
     """
@@ -64,6 +65,7 @@ class NodeLocal:
         "met_overdue",
         "misses",
         "present_ms",
+        "published",
         "ready",
         "was_flushed",
     )
@@ -82,6 +84,7 @@ class NodeLocal:
         self.met_overdue = False
         self.denied: list[tuple[bytes, AclRefusal]] = []
         self.events: EventQueue | None = None
+        self.published: list[tuple[bytes, bytes, int]] = []
         self.forward_markers: list[bytes] = []
         self.at_checkpoint = False
 

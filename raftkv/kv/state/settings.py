@@ -16,10 +16,13 @@ from typing import Final, NamedTuple, TypeAlias
 from raftkv.config.event_flags import normalize_event_flags
 
 KEYSPACE_EVENTS: Final = b"notify-keyspace-events"
+DURABLE_PUBSUB: Final = b"durable-pubsub"
 MAXMEMORY: Final = b"maxmemory"
 HISTORY_REVISIONS: Final = b"history-revisions"
 HISTORY_BYTES: Final = b"history-bytes-max"
 _LIMITS: Final = (MAXMEMORY, HISTORY_REVISIONS, HISTORY_BYTES)
+# Those whose file value CONFIGURE logs.
+FROM_FILES: Final = (KEYSPACE_EVENTS, DURABLE_PUBSUB)
 _DIGITS_MAX: Final = 18
 
 
@@ -50,12 +53,16 @@ def checked_value(name: object, value: object) -> bytes | None:
     Raises:
         TypeError, ValueError: The setting is unknown, or the value is invalid.
     """
-    if name not in (KEYSPACE_EVENTS, *_LIMITS) or not (value is None or type(value) is bytes):
+    if name not in (*FROM_FILES, *_LIMITS) or not (value is None or type(value) is bytes):
         raise TypeError("unknown setting, or a value of a wrong type")
     if value is None:
         return None
     if name == KEYSPACE_EVENTS:
         return normalize_event_flags(value.decode()).encode()
+    if name == DURABLE_PUBSUB:
+        if value not in (b"", b"no", b"yes"):
+            raise ValueError("a switch is neither yes nor no")
+        return value
     if not value.isdigit() or len(value) > _DIGITS_MAX:
         raise ValueError("a limit is not a non-negative integer")
     return b"%d" % int(value)
@@ -67,7 +74,7 @@ def checked_setting(
     """Return a setting that was read from a snapshot; raises like `checked_value`."""
     if name in _LIMITS and override is None:
         raise ValueError("a limit is stored without a run-time value")
-    is_kept = name in (KEYSPACE_EVENTS, MAXMEMORY)
+    is_kept = name in (*FROM_FILES, MAXMEMORY)
     return SettingValues(
         checked_value(name, configured if is_kept else None) or b"",
         checked_value(name, override),
@@ -79,6 +86,12 @@ def limit_in_force(settings: Settings, name: bytes, configured: int) -> int:
     """Return the run-time value of a limit, or `configured` if it has none."""
     override = settings.get(name, UNSET).override
     return configured if override is None else int(override)
+
+
+def logs_messages(settings: Settings) -> bool:
+    """Whether `durable-pubsub` is on."""
+    setting = settings.get(DURABLE_PUBSUB, UNSET)
+    return (setting.override or setting.configured) == b"yes"
 
 
 def with_setting(settings: Settings, name: bytes, setting: SettingValues) -> Settings:

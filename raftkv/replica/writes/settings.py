@@ -15,7 +15,7 @@ from raftkv.config.schema import Config
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.commands.settings import SettingOrigin
-from raftkv.kv.state.settings import KEYSPACE_EVENTS, UNSET, Settings
+from raftkv.kv.state.settings import DURABLE_PUBSUB, KEYSPACE_EVENTS, UNSET, Settings
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.leader_proposals import LeaderProposal
 from raftkv.types import Configuration, MemberRole
@@ -37,6 +37,29 @@ class SettingsProposal(LeaderProposal):
         ):
             return None
         return (int(Opcode.CONFIGURE), int(SettingOrigin.FILE), KEYSPACE_EVENTS, self._value)
+
+
+class DurablePubSubProposal(LeaderProposal):
+    """Proposes the leader's `notifications.durable_pubsub`, unless that would turn it off.
+
+    Otherwise a failover to a node whose file lacks the setting would close every subscriber.
+    """
+
+    def __init__(self, config: Config) -> None:
+        super().__init__()
+        self._value = b"yes" if config.notifications.durable_pubsub else b""
+
+    def _wanted(
+        self, store: KvStore, _configuration: Configuration, _now_ms: int
+    ) -> Command | None:
+        setting = store.settings.get(DURABLE_PUBSUB, UNSET)
+        if (
+            setting.configured == self._value
+            or not (self._value or setting.override == b"no")
+            or store.cluster_version < cluster_version.DURABLE_PUBSUB
+        ):
+            return None
+        return (int(Opcode.CONFIGURE), int(SettingOrigin.FILE), DURABLE_PUBSUB, self._value)
 
 
 class BaselineProposal(LeaderProposal):
@@ -82,5 +105,7 @@ def settings_warning(settings: Settings, config: Config) -> str:
 
 def _file_value(config: Config, name: bytes) -> bytes:
     """Return a cluster-wide setting of the config as the log would hold it."""
+    if name == DURABLE_PUBSUB:
+        return b"yes" if config.notifications.durable_pubsub else b"no"
     text = str(attrgetter(CHANGEABLE[name.decode()].key)(config))
     return (normalize_event_flags(text) if name == KEYSPACE_EVENTS else text).encode()

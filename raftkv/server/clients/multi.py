@@ -17,7 +17,7 @@ error. Its EXEC is then aborted, as if a key had changed.
 PUBLISH may be queued too, because libraries put it after the writes that it announces, and so may
 INFO, CONFIG GET and PUBSUB, whose results differ between nodes. These local commands are not
 logged: once the transaction is known to have executed, this node executes them and inserts each
-result at its position in the reply.
+result at its position in the reply. With `durable-pubsub`, PUBLISH is a write like any other.
 
 Invariant: the queued commands and watched keys of a client always fit in one request, and those of
 all clients fit in one shared memory budget.
@@ -371,12 +371,14 @@ class LocalCommands:
         watched: dict[bytes, int],
         noted: list[list[bytes]],
         execute: Executor,
+        logs_messages: bool,
     ) -> list[bytes]:
         """Build a `KV EXEC` request without the node-local commands, and save those for later."""
-        request = request_of([args for args in queue if not is_local(args)], watched, noted)
+        logged = [args for args in queue if not is_local(args, logs_messages)]
+        request = request_of(logged, watched, noted)
         self._pending[id(request)] = (
             request,
-            [(at, args) for at, args in enumerate(queue) if is_local(args)],
+            [(at, args) for at, args in enumerate(queue) if is_local(args, logs_messages)],
             execute,
         )
         return request
@@ -431,9 +433,9 @@ def _completed_encoded(
     return join_array(replies)
 
 
-def is_local(args: list[bytes]) -> bool:
+def is_local(args: list[bytes], logs_messages: bool) -> bool:
     """Whether a queued command is executed by this node instead of in the log entry."""
-    return name_of(args) in _LOCAL
+    return name_of(args) in _LOCAL and not (logs_messages and publishes(args))
 
 
 def publishes(args: list[bytes]) -> bool:

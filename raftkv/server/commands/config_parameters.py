@@ -20,18 +20,21 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.config.event_flags import normalize_event_flags
 from raftkv.config.limits import QuotaLimits, parse_user_overrides
-from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE, parse_limit, parse_number
+from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE, parse_limit, parse_number, parse_switch
 from raftkv.config.schema import Config
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import DATABASES
+from raftkv.kv.commands.settings import logged_value
 from raftkv.kv.state.collection import LISTPACK_BYTES_MAX, LISTPACK_ENTRIES_MAX
 from raftkv.kv.state.settings import (
+    DURABLE_PUBSUB,
     HISTORY_BYTES,
     HISTORY_REVISIONS,
     KEYSPACE_EVENTS,
     MAXMEMORY,
     UNSET,
     limit_in_force,
+    logs_messages,
 )
 from raftkv.server.auth.quotas import Quotas
 from raftkv.server.clients.registry import ClientRegistry
@@ -39,7 +42,7 @@ from raftkv.server.diagnostics.log_level import LEVELS, LogLevel
 from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
 from raftkv.server.ports import Replica
-from raftkv.server.push.keyspace_events import KeyspaceEvents
+from raftkv.server.push.event_delivery import EventDelivery
 from raftkv.server.push.mailbox import PushSources
 
 # Applies a validated value.
@@ -58,7 +61,7 @@ class ParameterOwners:
     quotas: Quotas
     slow_requests: SlowlogSampler
     info: NodeInfo
-    keyspace_events: KeyspaceEvents
+    events: EventDelivery
     senders: PushSources
     log_level: LogLevel
 
@@ -90,15 +93,14 @@ class ConfigParameters:
     def check_unlogged(self, name: str, value: str) -> None:
         """Check a valid value of a cluster-wide parameter, while the log cannot hold it.
 
-        Keyspace notifications then change on this node only, and a limit cannot change.
+        Keyspace notifications then change on this node only, and nothing else can change.
 
         Raises:
             ValueError: The value needs a log entry.
         """
         limits = self._owners.config.limits
-        if name.encode() != KEYSPACE_EVENTS and parse_limit(name, value, limits) != int(
-            self.get(name)
-        ):
+        is_changed = logged_value(name, value, limits).decode() != self.get(name)
+        if is_changed and name.encode() != KEYSPACE_EVENTS:
             raise ValueError(
                 "it cannot change at run time until all cluster members are upgraded: see "
                 f"raft_upgrade_waits_for in RAFT STATUS, or set {CHANGEABLE[name].key} in the "
@@ -173,8 +175,7 @@ def _ignored_switch(value: str) -> ConfigParameter:
     """Return a yes/no parameter that is validated and then ignored."""
 
     def prepare(_: ParameterOwners, text: str) -> Change:
-        if text.lower() not in ("yes", "no"):
-            raise ValueError("argument must be 'yes' or 'no'")
+        parse_switch(text)
         return _no_change
 
     return ConfigParameter(lambda _: value, prepare)
@@ -269,7 +270,7 @@ def _leaders_history_limit(name: bytes, field: str, logged: str, owners: Paramet
 def _leaders_events(owners: ParameterOwners) -> str:
     store = owners.replica.store
     if store.cluster_version < cluster_version.SHARED_SETTINGS:
-        return owners.keyspace_events.queue.configured
+        return owners.events.queue.configured
     return store.settings.get(KEYSPACE_EVENTS, UNSET).configured.decode()
 
 
@@ -283,6 +284,9 @@ _LEADERS_VALUES: Final[dict[str, Callable[[ParameterOwners], str]]] = {
         _leaders_history_limit, HISTORY_BYTES, "history_bytes_max", "bytes_kept"
     ),
     "notify-keyspace-events": _leaders_events,
+    "durable-pubsub": lambda owners: (
+        owners.replica.store.settings.get(DURABLE_PUBSUB, UNSET).configured.decode() or "no"
+    ),
 }
 
 
@@ -332,9 +336,16 @@ def _change_clients_max(owners: ParameterOwners, text: str) -> Change:
     return lambda: setattr(owners.clients, "clients_max", number)
 
 
+def _durable_pubsub() -> ConfigParameter:
+    """Return a switch that only its log entry changes."""
+    return _ignored_switch("no")._replace(
+        value=lambda owners: "yes" if logs_messages(owners.replica.store.settings) else "no"
+    )
+
+
 def _change_events(owners: ParameterOwners, text: str) -> Change:
     flags = normalize_event_flags(text)
-    return lambda: owners.keyspace_events.queue.set_override(flags)
+    return lambda: owners.events.queue.set_override(flags)
 
 
 _LOG_REASON: Final = (
@@ -376,6 +387,7 @@ SETTINGS: Final[dict[str, ConfigParameter]] = {
     "cluster-require-full-coverage": _immutable(lambda _: "yes"),
     "databases": _immutable(lambda _: str(DATABASES)),
     "dir": _immutable(lambda owners: owners.config.node.data_dir),
+    "durable-pubsub": _durable_pubsub(),
     "dynamic-hz": _ignored_switch("no"),
     "hash-max-listpack-entries": _ignored_number(LISTPACK_ENTRIES_MAX),
     "hash-max-listpack-value": _ignored_number(LISTPACK_BYTES_MAX),
@@ -416,9 +428,7 @@ SETTINGS: Final[dict[str, ConfigParameter]] = {
         "a write is always acknowledged once a majority of the voters has it",
     ),
     "no-appendfsync-on-rewrite": _ignored_switch("no"),
-    "notify-keyspace-events": ConfigParameter(
-        lambda owners: owners.keyspace_events.setting, _change_events
-    ),
+    "notify-keyspace-events": ConfigParameter(lambda owners: owners.events.setting, _change_events),
     "port": _immutable(lambda owners: str(owners.info.port)),
     "proto-max-bulk-len": _immutable(lambda owners: str(owners.config.limits.request_bytes_max)),
     "rdb-save-incremental-fsync": _ignored_switch("yes"),

@@ -29,6 +29,7 @@ from raftkv.server.pipeline.internal_requests import InternalRequests
 from raftkv.server.pipeline.remote_calls import RemoteCalls
 from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import ReplicaControl
+from raftkv.server.push.event_delivery import EventDelivery
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.pubsub_relay import PubSubRelay
 from raftkv.server.resume.liveness import GatewayLiveness
@@ -50,6 +51,7 @@ class NodeContext:
         parameters: For CONFIG GET and CONFIG SET.
         info: Counters and gauges for INFO, MEMORY and LATENCY.
         subscriptions: For PUBSUB.
+        events: For SUBSCRIBE.
         publications: For PUBLISH.
         slow_requests: For SLOWLOG and LATENCY.
         saves: For SAVE, BGSAVE and LASTSAVE.
@@ -73,6 +75,7 @@ class NodeContext:
     parameters: ConfigParameters
     info: NodeInfo
     subscriptions: Subscriptions
+    events: EventDelivery
     publications: PubSubRelay
     slow_requests: SlowlogSampler
     saves: SaveTracker

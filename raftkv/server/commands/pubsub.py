@@ -12,8 +12,9 @@ from raftkv.kv.algorithms.glob_match import compile_pattern
 from raftkv.resp.encoder import Push, Series
 from raftkv.server.command_table import Handler
 from raftkv.server.commands.context import CommandContext
+from raftkv.server.pipeline.pubsub_waits import is_for_sentinel
 from raftkv.server.push.mailbox import Mailbox
-from raftkv.server.push.pubsub import CHANNELS, PATTERNS, SHARD_CHANNELS
+from raftkv.server.push.pubsub import CHANNELS, PATTERNS, SHARD_CHANNELS, Subscriptions
 
 HELP = """PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 CHANNELS [<pattern>]
@@ -28,9 +29,6 @@ SHARDNUMSUB [<shardchannel> ...]
     Return the number of subscribers of shard channels.
 HELP
     Print this help."""
-
-# How the channels and patterns begin that Sentinel clients subscribe to.
-_SENTINEL_CHANNELS = (b"+", b"-", b"[-+]", b"switch-master")
 
 
 def _count(mailbox: Mailbox, kind: str) -> int:
@@ -47,9 +45,10 @@ def _subscribing(kind: str) -> Handler:
         limit = context.node.config.limits.key_bytes_max
         if any(len(name) > limit for name in arguments[1:]):
             raise CommandError(f"ERR channel exceeds limits.key_bytes_max ({limit} bytes)")
-        if not all(name.startswith(_SENTINEL_CHANNELS) for name in arguments[1:]):
+        if not is_for_sentinel(arguments[1:]):
             # Keyspace notifications come from the node's own store.
             context.require_data()
+        context.node.events.catch_up()
         mailbox = context.client.mailbox
         count = _count(mailbox, kind)
         known = set(getattr(mailbox, kind))
@@ -91,11 +90,17 @@ def handle_spublish(context: CommandContext, arguments: list[bytes]) -> object:
     return context.node.publications.publish(arguments[1], arguments[2], sharded=True)
 
 
+def _counted(context: CommandContext) -> Subscriptions:
+    """Return the subscriptions for a reply to PUBSUB."""
+    context.node.subscriptions.elsewhere.note_counted()
+    return context.node.subscriptions
+
+
 def _listing(kind: int) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
         if len(arguments) > 3:
             raise CommandError(_arity_error(arguments))
-        names = context.node.subscriptions.names(kind)
+        names = _counted(context).names(kind)
         if len(arguments) == 2:
             return names
         return list(filter(compile_pattern(arguments[2]), names))
@@ -124,7 +129,7 @@ def _serves_as_replica(context: CommandContext) -> bool:
 
 def _counting(kind: int) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
-        subscriptions, is_counted = context.node.subscriptions, not _serves_as_replica(context)
+        subscriptions, is_counted = _counted(context), not _serves_as_replica(context)
         counts: list[object] = []
         for name in arguments[2:]:
             counts += (name, subscriptions.count(kind, name) if is_counted else 0)
@@ -135,7 +140,7 @@ def _counting(kind: int) -> Handler:
 
 def handle_numpat(context: CommandContext, arguments: list[bytes]) -> object:
     """PUBSUB NUMPAT"""
-    return len(context.node.subscriptions.names(PATTERNS))
+    return len(_counted(context).names(PATTERNS))
 
 
 def handle_help(context: CommandContext, arguments: list[bytes]) -> object:

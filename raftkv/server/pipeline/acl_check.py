@@ -39,9 +39,10 @@ def changes_users(command: Command) -> bool:
 class _Confirmation:
     """Receives the result of the read-index request that precedes the second ACL check."""
 
-    __slots__ = ("_pipeline", "_run")
+    __slots__ = ("_is_required", "_pipeline", "_run")
 
-    def __init__(self, pipeline: RequestPipeline, run: Run) -> None:
+    def __init__(self, pipeline: RequestPipeline, run: Run, is_required: bool) -> None:
+        self._is_required = is_required
         self._pipeline = pipeline
         self._run = run
 
@@ -51,8 +52,12 @@ class _Confirmation:
         # The request was definitely not executed; NOT_LEADER reroutes it in order.
         self._run.fail(NOT_LEADER)
 
-    def fail(self, _failure: Failure) -> None:
-        self.resolve(())
+    def fail(self, failure: Failure) -> None:
+        if self._is_required:
+            self._run.forwarded = True
+            self._run.fail(failure)
+        else:
+            self.resolve(())
 
 
 class AclCheck:
@@ -102,12 +107,22 @@ class AclCheck:
         return True
 
     def catch_up(
-        self, pipeline: RequestPipeline, requests: list[list[bytes]], position: int
+        self,
+        pipeline: RequestPipeline,
+        requests: list[list[bytes]],
+        position: int,
+        *,
+        is_required: bool = False,
     ) -> None:
-        """Continue at `position` once this follower has applied the leader's read index."""
+        """Continue at `position` once this follower has applied the leader's read index.
+
+        If it cannot, the request goes on nonetheless, or with `is_required` fails as a read would.
+        """
         run = Run(pipeline, [requests[position]], 0, 1)
         pipeline.begin_alone(run)
-        self._context.replica.reads.read_by_index((_ANY_READ,), _Confirmation(pipeline, run))
+        self._context.replica.reads.read_by_index(
+            (_ANY_READ,), _Confirmation(pipeline, run, is_required)
+        )
         pipeline.wait(requests, position + 1)
 
     def note(self, pipeline: RequestPipeline, error: CommandError, context: str) -> None:

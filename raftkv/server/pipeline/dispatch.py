@@ -50,6 +50,7 @@ from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forward_groups import ForwardGroup, user_of
 from raftkv.server.pipeline.forwarding import Forwarder
 from raftkv.server.pipeline.multi_exec import MultiExec
+from raftkv.server.pipeline.pubsub_waits import PubSubWaits
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
 from raftkv.server.pipeline.router import Route, looks, route
 from raftkv.types import Member, NodeId
@@ -112,6 +113,7 @@ class RequestDispatcher:
         blocked: BlockedClients,
         redirected_clients: RedirectedClients,
         publish: Callable[[list[bytes]], int],
+        may_count: Callable[[], bool],
         user_changes: UserChanges,
         slow_requests: SlowRequests,
         command_context: Callable[[ReplySink], object],
@@ -124,6 +126,7 @@ class RequestDispatcher:
             blocked: Manages clients that block on keys.
             redirected_clients: Closes redirected clients after a leader change.
             publish: Executes a PUBLISH that was deferred, or queued in a transaction.
+            may_count: Whether PUBSUB need not wait for subscribers that are being restored.
             user_changes: Hashes the passwords in ACL SETUSER requests.
             slow_requests: Feeds SLOWLOG.
             command_context: Returns the context that a command handler receives for a client.
@@ -143,8 +146,14 @@ class RequestDispatcher:
         self._slow_requests = slow_requests
         self._command_context = command_context
         self._acl_check = AclCheck(context)
+        self._pubsub_waits = PubSubWaits(context, may_count)
         self._multi = MultiExec(
-            context, publish, command_context, self._execute_local, self._reply_moved
+            context,
+            publish,
+            self._pubsub_waits,
+            command_context,
+            self._execute_local,
+            self._reply_moved,
         )
         self._route_handlers: dict[int, Callable[[RequestPipeline, Single], int]] = {
             Route.HERE: self._execute_local,
@@ -217,7 +226,7 @@ class RequestDispatcher:
         refusal = pipeline.refusal
         if refusal.startswith(_MOVED):
             # The client resends only what was redirected, or asks this node to forward it.
-            if spec.kind == _LOCAL or pipeline.session.proxied:
+            if spec.kind == _LOCAL or spec.is_message or pipeline.session.proxied:
                 return b""
             refusal = NOT_LEADER_REPLY
         if spec.kind == _LOCAL and publishes(arguments) and not pipeline.session.is_relayed:
@@ -274,7 +283,9 @@ class RequestDispatcher:
                 "PING / QUIT / RESET are allowed in this context"
             )
         if spec.kind == _LOCAL:
-            if spec.internal_form is None or session.user_number != OPERATOR:
+            if spec.internal_form is None or not (
+                session.is_relayed if spec.is_message else session.user_number == OPERATOR
+            ):
                 return spec, ()
             spec = spec.internal_form
         try:
@@ -306,6 +317,10 @@ class RequestDispatcher:
         ):
             self._leader_tracker.awaits_cluster_version = True
             return self._hold(pipeline, single)
+        if self._table.logs_messages and spec.group == "pubsub":
+            way = self._pubsub_waits.delay(pipeline, spec, requests, position)
+            if way is not Route.HERE:
+                return 0 if way is Route.WAIT else _refuse(pipeline, arguments, NO_LEADER_REPLY)
         spec.calls += 1
         selected = pipeline.session.selected
         note = note_for(self._context.observer, pipeline, arguments) if spec.is_audited else None
@@ -533,8 +548,10 @@ class RequestDispatcher:
         elif not group.accepts(session):
             return 0
         end, end_max = first, min(len(requests), first + pipeline.replies.room)
+        only_messages = spec.is_message and not session.proxied
         while not (
             spec.kind in _NEVER_APPENDED
+            or (only_messages and not spec.is_message)
             or spec.may_block(requests[end])
             or pipeline.overtakes_messages(requests[end])
             or _is_audited(spec, requests[end])

@@ -37,7 +37,7 @@ _COSTLY: Final = 16
 _TRANSACTION_WEIGHT_MAX: Final = 4 * _COSTLY
 _PLAIN_NAMES: Final = """
     SET MSET MSETNX INCRBY DEL EXPIRE PERSIST HSET HDEL HINCRBY SADD SREM
-    LIST_PUSH LTRIM ZADD ZREM XADD XDEL XACK
+    LIST_PUSH LTRIM ZADD ZREM XADD XDEL XACK PUBLISH
 """
 _PLAIN: Final = frozenset(int(Opcode[name]) for name in _PLAIN_NAMES.split())
 MALFORMED: Final = Failure("the leader's reply is malformed", definite=False)

@@ -12,6 +12,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply
 from raftkv.resp.encoder import encode
 from raftkv.server.auth.acl_log import DeniedError
+from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY
 from raftkv.server.clients.multi import (
     ABORTED,
     QUEUED,
@@ -26,7 +27,9 @@ from raftkv.server.clients.reply_sink import ReplySink
 from raftkv.server.command_table import CommandSpec, Kind
 from raftkv.server.pipeline.acl_check import AclCheck
 from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.pipeline.pubsub_waits import PubSubWaits, counts_subscribers
 from raftkv.server.pipeline.request_pipeline import RequestPipeline, Single
+from raftkv.server.pipeline.router import Route
 from raftkv.types import Member, NullArray
 
 _LOCAL: Final = int(Kind.LOCAL)
@@ -46,6 +49,7 @@ class MultiExec:
         self,
         context: PipelineContext,
         publish: Callable[[list[bytes]], int],
+        pubsub_waits: PubSubWaits,
         command_context: Callable[[ReplySink], object],
         execute_local: Callable[[RequestPipeline, Single], int],
         reply_moved: Callable[[RequestPipeline, list[bytes], Member], None],
@@ -55,6 +59,7 @@ class MultiExec:
         self._leader_tracker = context.leader_tracker
         self._acl_check = AclCheck(context)
         self._publish = publish
+        self._pubsub_waits = pubsub_waits
         self._command_context = command_context
         self._execute_local = execute_local
         self._reply_moved = reply_moved
@@ -149,7 +154,8 @@ class MultiExec:
         node = self._leader_tracker
         if spec.grows and node.leads and node.is_full and not pipeline.is_replaying:
             raise CommandError(OUT_OF_MEMORY)
-        if spec.kind != _LOCAL and (leader := self._redirects_to(pipeline)) is not None:
+        needs_leader = spec.kind != _LOCAL and not spec.is_message
+        if needs_leader and (leader := self._redirects_to(pipeline)) is not None:
             transaction.has_failed = True
             self._reply_moved(pipeline, arguments, leader)
             return
@@ -164,10 +170,17 @@ class MultiExec:
         position: int,
     ) -> int:
         """Submit the transaction as one request; return the requests consumed, 0 to stop."""
+        is_logged, way = self._table.logs_messages, Route.HERE
+        if is_logged and not transaction.is_plain:
+            specs = map(self._table.resolve, transaction.queue or ())
+            if counting := [*filter(counts_subscribers, specs)]:
+                way = self._pubsub_waits.delay(pipeline, counting[0], requests, position)
+        if way is Route.WAIT:
+            return 0
         queue, watched, has_failed, is_plain, has_lost_watch = transaction.take()
         pipeline.update_run_commands()
         self._table.by_command[b"exec"].calls += 1
-        local = [] if has_failed or is_plain else [*filter(is_local, queue)]
+        local = [] if has_failed or is_plain else [one for one in queue if is_local(one, is_logged)]
         for args in local:
             # The other commands are checked again as part of the combined request.
             self._acl_check.check(pipeline.session, args)
@@ -175,6 +188,9 @@ class MultiExec:
         if has_failed:
             self._table.count_failure(requests[position])
             pipeline.reply_error(CommandError(ABORTED))
+        elif way is Route.REFUSE_LEADERLESS:
+            pipeline.refuse_rest(NO_LEADER_REPLY)
+            pipeline.replies.add(NO_LEADER_REPLY)
         elif has_lost_watch:
             pipeline.replies.add(encode(NullArray(), pipeline.session.protocol))
         elif len(local) == len(queue) and not watched and not any(map(publishes, local)):
@@ -193,7 +209,9 @@ class MultiExec:
                 if pipeline.local_commands is None:
                     pipeline.local_commands = LocalCommands(bytes_max)
                 execute = self._executor_for(pipeline)
-                request = pipeline.local_commands.separate(queue, watched, noted, execute)
+                request = pipeline.local_commands.separate(
+                    queue, watched, noted, execute, is_logged
+                )
             else:
                 request = request_of(queue, watched, noted)
             if pipeline.numbering is not None:

@@ -96,7 +96,7 @@ class RequestPipeline:
         dirty: The pipeline is in the flush queue.
         propose: Proposes commands to the log.
         numbering: Numbers the requests, while a gateway can resume the client.
-        rechecked_request: A denied request that is being rechecked; a second denial is final.
+        rechecked_request: A request for which this follower has caught up; a denial is then final.
     """
 
     __slots__ = (
@@ -218,9 +218,10 @@ class RequestPipeline:
         return [on_behalf_of(self.session, command) for command in commands]
 
     def overtakes_messages(self, arguments: list[bytes]) -> bool:
-        """Whether a request has a script whose messages could overtake a deferred PUBLISH."""
-        return self.publishes is not None and may_publish(
-            arguments, self.context.replica.store.scripts
+        """Whether a request may have messages that could overtake a deferred PUBLISH."""
+        return self.publishes is not None and (
+            self.context.table.logs_messages
+            or may_publish(arguments, self.context.replica.store.scripts)
         )
 
     @property

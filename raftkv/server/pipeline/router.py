@@ -126,7 +126,7 @@ def route(spec: CommandSpec, pipeline: PipelineState, node: NodeState) -> Route:
         if session.is_relayed:
             return Route.REFUSE_LOCAL
         if spec.ordered and pipeline.awaits_answers:
-            return Route.DEFER if spec.name in ("publish", "spublish") else Route.WAIT
+            return Route.DEFER if spec.is_message else Route.WAIT
         return Route.HERE
     if (session.stale_reads or session.readonly) and looks(spec, pipeline, node):
         return Route.WAIT if pipeline.awaits_answers else Route.LOOK
@@ -159,7 +159,8 @@ def _route_to_leader(spec: CommandSpec, pipeline: PipelineState, node: NodeState
         if node.draining:
             return Route.REFUSE_DRAINING
         return Route.HOLD if pipeline.is_patient else Route.REFUSE_LEADERLESS
-    if not session.proxied and node.leader_address(tls=session.is_tls):
+    # Any Redis node takes messages, so clients expect no redirect.
+    if not (session.proxied or spec.is_message) and node.leader_address(tls=session.is_tls):
         return Route.REDIRECT
     if pipeline.is_late:
         return Route.REFUSE_LEADERLESS

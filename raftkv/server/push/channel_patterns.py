@@ -22,12 +22,12 @@ Patterns: TypeAlias = dict[bytes, Matcher | None]
 
 
 class PatternMatching:
-    """The budget of one node."""
+    """The budget of one node; `dropped` counts the messages that have exceeded it."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._left_ms = MATCHING_MS_MAX
-        self._dropped = 0
+        self.dropped = 0
 
     def matching(self, patterns: Patterns, channel: bytes) -> list[bytes]:
         """Return the patterns that match a channel."""
@@ -38,7 +38,7 @@ class PatternMatching:
             steps += length * len(pattern)
             if steps >= _UNTIMED_STEPS or compiled is None:
                 if steps > _MATCH_STEPS_MAX or self._now_ms() >= ends_ms:
-                    self._dropped += 1
+                    self.dropped += 1
                     break
                 steps = 0
             matches = compiled
@@ -51,5 +51,5 @@ class PatternMatching:
 
     def renew(self) -> int:
         """Start a new budget; return how often a message missed some patterns under the last."""
-        dropped, self._dropped, self._left_ms = self._dropped, 0, MATCHING_MS_MAX
+        dropped, self.dropped, self._left_ms = self.dropped, 0, MATCHING_MS_MAX
         return dropped

@@ -7,12 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from raftkv.config.schema import Limits
 from raftkv.errors import format_traceback
+from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.commands.messages import message_command
 from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.client_tracking import Tracking
+from raftkv.server.push.count_delay import CountDelay
+from raftkv.server.push.event_delivery import EventDelivery
 from raftkv.server.push.key_watches import WatchHub
-from raftkv.server.push.keyspace_events import KeyspaceEvents
 from raftkv.server.push.mailbox import PushSources
 from raftkv.server.push.pubsub import Subscriptions
 from raftkv.server.push.sentinel_events import SentinelEvents
@@ -44,7 +48,10 @@ class PushDelivery:
             used=self._route_changes,
         )
         self.watches.on_gap = self.tracking.changes_missed
-        self.keyspace_events = KeyspaceEvents(context, self.subscriptions)
+        self.events = EventDelivery(context, self.subscriptions)
+        self._queue, self._table = self.events.queue, context.table
+        self.count_delay = CountDelay(context)
+        self.follow_setting()
         addresses = context.leader_tracker.addresses
         self.sentinel_events = SentinelEvents(replica, addresses, self.subscriptions)
         self.senders = PushSources(
@@ -60,12 +67,26 @@ class PushDelivery:
         """Pass newly applied changes to watches, tracking and keyspace subscribers."""
         if (self.watches.count or self.watches.on_change is not None) and not self._watches_paused:
             self._notify_watches()
-        if self.keyspace_events.queue.events:
-            self.keyspace_events.turn()
+        if self._queue.events:
+            self.events.turn()
+
+    def follow_setting(self) -> None:
+        """Make messages writes or local commands, as `durable-pubsub` says."""
+        is_on = self._queue.recent is not None
+        if is_on != self._table.logs_messages:
+            self._table.log_messages(self._parse_message if is_on else None)
+
+    def _parse_message(self, arguments: list[bytes], _limits: Limits) -> Command:
+        """PUBLISH | SPUBLISH channel message"""
+        name, channel, text = arguments
+        sharded = name.lower() == b"spublish"
+        receivers = self.subscriptions.receivers(channel, sharded=sharded)
+        return message_command(channel, text, receivers, sharded=sharded)
 
     def tick(self, now_ms: int) -> None:
         """Count dropped messages, and send the watches' progress."""
-        self.keyspace_events.tick()
+        self.events.tick()
+        self.count_delay.follow_leader()
         self._context.statistics.messages_dropped += self.subscriptions.matcher.renew()
         self.watches.tick(now_ms - self._ticked_ms)
         self._ticked_ms = now_ms

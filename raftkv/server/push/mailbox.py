@@ -78,6 +78,8 @@ class Mailbox:
         shard_channels: Channels subscribed with SSUBSCRIBE.
         watches: Watches by number.
         is_too_slow: The client is being disconnected for not reading its messages.
+        changed: The kind and name of each subscription whose change a gateway has yet to learn;
+            None without a gateway.
     """
 
     __slots__ = (
@@ -86,6 +88,7 @@ class Mailbox:
         "_senders",
         "_watch_bytes",
         "_watch_number",
+        "changed",
         "channels",
         "is_too_slow",
         "patterns",
@@ -101,6 +104,7 @@ class Mailbox:
         self.shard_channels: dict[bytes, None] = {}
         self.watches: dict[int, Watch] = {}
         self.is_too_slow = False
+        self.changed: dict[tuple[str, bytes], None] | None = None
         self._watch_number = 0
         # Bytes of messages sent since the client's output was last drained.
         self._message_bytes = self._watch_bytes = 0
@@ -143,7 +147,7 @@ class Mailbox:
             if name not in own:
                 subscriptions.add(listeners, name, self)
                 own[name] = None
-                self._changed(_subscription_bytes(kind, name))
+                self._subscription_changed(kind, name, 1)
 
     def unsubscribe(self, kind: str, name: bytes) -> None:
         """Unsubscribe from a channel or pattern, if subscribed."""
@@ -152,7 +156,12 @@ class Mailbox:
             del own[name]
             subscriptions = self._senders.subscriptions
             subscriptions.remove(getattr(subscriptions, kind), name, self)
-            self._changed(-_subscription_bytes(kind, name))
+            self._subscription_changed(kind, name, -1)
+
+    def _subscription_changed(self, kind: str, name: bytes, sign: int) -> None:
+        if self.changed is not None:
+            self.changed[kind, name] = None
+        self._changed(sign * _subscription_bytes(kind, name))
 
     def clear(self) -> None:
         """Remove all subscriptions and watches."""
@@ -269,12 +278,21 @@ class Mailbox:
         if self.watches:
             self._senders.watches.resume(list(self.watches.values()))
 
+    def end_after_gap(self, reason: str) -> None:
+        """Close the connection, because it may have missed a message."""
+        self._end(f"ERR messages were lost: {reason}")
+
     def _end_too_slow(self) -> None:
-        """Send a final error after the client's last message, and close the connection."""
         senders, pipeline = self._senders, self._pipeline
         senders.statistics.connections_closed_slow += 1
         senders.observer.event("subscriber_too_slow", client=pipeline.client.origin)
-        self.clear()
         self.is_too_slow = True
-        pipeline.farewell = encode_error(TOO_SLOW)
-        pipeline.finish_soon()
+        self._end(TOO_SLOW)
+
+    def _end(self, error: str) -> None:
+        """Send a final error after the client's last message, and close the connection."""
+        self.clear()
+        self._pipeline.farewell = encode_error(error)
+        if self._pipeline.backlog.blocked is not None:
+            self._pipeline.quit()
+        self._pipeline.finish_soon()

@@ -10,7 +10,7 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
 from raftkv.kv.algorithms.glob_match import check_pattern
@@ -67,6 +67,10 @@ class Subscriber(Protocol):
         """Whether the client's user may read a key."""
         ...
 
+    def end_after_gap(self, reason: str) -> None:
+        """Close the connection, because it may have missed a message."""
+        ...
+
 
 class Elsewhere(Protocol):
     """The subscriptions on other nodes."""
@@ -87,6 +91,10 @@ class Elsewhere(Protocol):
 
     def changed(self, kind: int, name: bytes) -> None:
         """Note a change of this node's subscribers."""
+        ...
+
+    def note_counted(self) -> None:
+        """Note that PUBSUB is being answered."""
         ...
 
     def flush(self) -> None:
@@ -145,6 +153,15 @@ class Subscriptions:
             if kind is self.patterns:
                 del self._matchers[name]
         self._changed(kind, name)
+
+    def only(self, listener: Subscriber, names: Sequence[Iterable[bytes]]) -> Subscriptions:
+        """Return a copy for `deliver` that has one subscriber, with its names of each kind."""
+        own = Subscriptions(int)
+        own.matcher = self.matcher
+        for kind, of_kind in zip(own.by_kind, names, strict=True):
+            kind.update({name: {listener: None} for name in of_kind})
+        own._matchers = {name: self._matchers.get(name) for name in own.patterns}
+        return own
 
     def _changed(self, kind: dict[bytes, _Listeners], name: bytes) -> None:
         self.elsewhere.changed([one is kind for one in self.by_kind].index(True), name)

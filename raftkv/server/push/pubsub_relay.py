@@ -1,4 +1,4 @@
-"""Relays published messages to the subscribers of all nodes.
+"""Relays published messages to the subscribers of all nodes, while `durable-pubsub` is off.
 
 A message is delivered to local subscribers immediately, and sent to every other member over the
 peer link, once and over one hop. It is not logged and never resent; if a link is down or full, it
@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import struct
 
+from raftkv.kv.state.recent_messages import end_of_entry
 from raftkv.seams import PEER_PUBLISH
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
@@ -55,6 +56,8 @@ class PubSubRelay:
         """
         context = self._context
         context.statistics.messages_published += 1
+        if context.table.logs_messages:
+            self._note_unlogged()
         if len(context.replica.configuration.members) > 1:
             header = _MESSAGE.pack(sharded, len(channel), len(text))
             self._parts += (header, channel, text)
@@ -67,6 +70,12 @@ class PubSubRelay:
                 context.flush_queue.call_soon(self.flush)
         count = self._subscriptions.deliver(channel, text, sharded=sharded)
         return count + self._subscriptions.remote_receivers(channel, sharded=sharded)
+
+    def _note_unlogged(self) -> None:
+        """Resume nobody across a message that was accepted before `durable-pubsub` was known."""
+        store = self._context.replica.store
+        if (recent := store.event_queue.recent) is not None:
+            recent.note_missing(end_of_entry(store.applied_index) + 1)
 
     def publish_request(self, args: list[bytes]) -> int:
         """Execute a PUBLISH or SPUBLISH that was queued in a transaction."""
@@ -104,6 +113,7 @@ class PubSubRelay:
             self._context.observer.event("publication_malformed", peer=node, error=str(error))
             return
         self._context.statistics.messages_received += len(messages)
+        self._note_unlogged()
         for sharded, channel, text in messages:
             self._subscriptions.deliver(channel, text, sharded=sharded)
 

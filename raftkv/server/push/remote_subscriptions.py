@@ -25,14 +25,18 @@ from raftkv.seams import PEER_SUBSCRIPTIONS
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.channel_patterns import Patterns
+from raftkv.server.push.count_delay import CountDelay
 from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
 from raftkv.types import NodeId
 
 # The position of its kind in `KINDS`, and the channel or pattern.
 _Name = tuple[int, bytes]
 # Body of a frame: whether it replaces all earlier counts, then rows of kind, name and count.
+# While `durable-pubsub` is on, it may also be `_RESEND`, or the term in which PUBSUB was answered.
+_RESEND: Final = 0
 _BODY: Final = msgspec.msgpack.Decoder(
-    tuple[
+    int
+    | tuple[
         bool,
         list[
             tuple[
@@ -65,7 +69,12 @@ class _Peer:
 class RemoteSubscriptions:
     """The subscriber counts of the linked peers; implements `pubsub.Elsewhere`."""
 
-    def __init__(self, context: PipelineContext, local: Subscriptions, network: PeerLinks) -> None:
+    def __init__(
+        self, context: PipelineContext, local: Subscriptions, network: PeerLinks, delay: CountDelay
+    ) -> None:
+        self._delay = delay
+        self._leader: NodeId | None = None
+        self._counted_term = 0  # until the peers have been told
         self._context = context
         self._local = local
         self._network = network
@@ -95,7 +104,24 @@ class RemoteSubscriptions:
         if (peer := self._peers.pop(node, None)) is not None:
             self._forget(peer)
 
+    def leader_changed(self) -> None:
+        """Forget a former leader's counts until it repeats them: its subscribers may move here."""
+        leader, previous = self._context.replica.leader, self._leader
+        if leader is None or leader.id == previous:
+            return
+        self._leader = leader.id
+        if previous is not None and previous in self._peers and self._context.table.logs_messages:
+            self._forget(self._peers[previous])
+            self._network.send(previous, PEER_SUBSCRIPTIONS, msgspec.msgpack.encode(_RESEND))
+            self._network.flush()
+
     # ------------------------------------------------------------ sending
+
+    def note_counted(self) -> None:
+        """Record that PUBSUB is being answered; the next tick tells the other nodes."""
+        if self._context.table.logs_messages:
+            self._counted_term = self._context.replica.term
+            self._delay.note_counted(self._counted_term)
 
     def changed(self, kind: int, name: bytes) -> None:
         """Note that the number of local subscribers of a channel or pattern has changed."""
@@ -117,7 +143,11 @@ class RemoteSubscriptions:
             return
         room = context.link_share_bytes
         has_sent = False
+        term, self._counted_term = self._counted_term, 0
         for node, peer in [*self._peers.items()]:
+            if term:
+                network.send(node, PEER_SUBSCRIPTIONS, msgspec.msgpack.encode(term))
+                has_sent = True
             while network.queued_bytes(node) < room and (body := self._next_frame(peer)):
                 network.send(node, PEER_SUBSCRIPTIONS, body)
                 has_sent = True
@@ -146,7 +176,14 @@ class RemoteSubscriptions:
         if peer is None:
             return
         try:
-            resets, rows = _BODY.decode(body)
+            content = _BODY.decode(body)
+            if content == _RESEND:
+                peer.unsent, peer.must_reset = None, True
+                return
+            if isinstance(content, int):
+                self._delay.note_counted(content)
+                return
+            resets, rows = content
             if resets:
                 self._forget(peer)
             for kind, name, count in rows:

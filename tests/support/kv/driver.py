@@ -223,3 +223,9 @@ def finish(steps: Generator[None, None, Any]) -> Any:
             next(steps)
         except StopIteration as stop:
             return stop.value
+
+
+def take_events(store):
+    """Return the key and name of each queued keyspace event, or the channel and message."""
+    queue = store.event_queue
+    return [queue.take()[:2] for _ in range(len(queue.events))]

@@ -7,7 +7,7 @@ from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
 from raftkv.kv.state import event_queue
 from raftkv.kv.state.event_queue import EventQueue
 from tests.support.differential.store_under_test import StoreUnderTest
-from tests.support.kv.driver import apply, words
+from tests.support.kv.driver import apply, take_events, words
 
 SET = int(Opcode.SET)
 
@@ -27,7 +27,7 @@ def run(ours, *lines, at_ms=1):
 
 def taken(ours):
     assert ours.store.event_queue.failure is None
-    return [b" ".join(event).decode() for event in ours.store.event_queue.take(1000)]
+    return [b" ".join(event).decode() for event in take_events(ours.store)]
 
 
 def test_consecutive_sets_have_an_event_each():

@@ -17,7 +17,7 @@ from raftkv.kv.state.history import DELETE
 from raftkv.kv.store import EXPIRE_SLICE_KEYS
 from raftkv.replica.writes.witness_store import WitnessStore
 from tests.support.kv.commands import command, grant
-from tests.support.kv.driver import apply, reload, words
+from tests.support.kv.driver import apply, reload, take_events, words
 from tests.support.kv.leader import leader_at
 
 ONE = prefix_of(1)
@@ -65,7 +65,7 @@ class TestEvict:
         assert leader.take(eviction(leader, b"c:1", b"c:2", b"c:2", b"job")) == [2]
         changes = [one[:3] for one in store.history.changes_after(before, 9)]
         assert changes == [(before + 1, DELETE, b"c:1"), (before + 1, DELETE, b"c:2")]
-        assert [*store.event_queue.take(9)] == [(b"c:1", b"evicted"), (b"c:2", b"evicted")]
+        assert take_events(store) == [(b"c:1", b"evicted"), (b"c:2", b"evicted")]
         assert reload(store).caches[3:] == ({b"c:": 2}, 2)
 
     @pytest.mark.parametrize(

@@ -28,6 +28,7 @@ from tests.support.kv.driver import (
     scripting,
     snapshot_bytes,
     store_at,
+    take_events,
     words,
 )
 from tests.support.kv.edits import check_edits, entry_at, whole_versions
@@ -111,7 +112,7 @@ def observe(store, scripts, scene, one, *, in_pieces):
     for key in keys:
         seen += store.execute_all([command("GET", key), (int(Opcode.KV_GET_AT), key, revision)])
     assert not store.alarms, request
-    return [*seen, store.history.byte_count, store.state_hash, list(store.event_queue.take(999))]
+    return [*seen, store.history.byte_count, store.state_hash, take_events(store)]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,61 @@
+"""Keeps PUBSUB from overlooking the subscribers that gateways are about to restore.
+
+Some locks take a missing subscriber for a dead holder. So after an election PUBSUB waits until the
+restorations have died down, and a subscriber that it has overlooked nonetheless is not resumed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.server.pipeline.context import PipelineContext
+
+# Gateways find a new leader within a second. The longest delay is below the clients' usual timeout.
+DELAY_MS_MIN: Final = 2000
+DELAY_MS_MAX: Final = 4000
+_QUIET_MS: Final = 500
+# A subscriber's last position is this much older, at most, than the failure of its leader is known.
+_UNNOTICED_MS: Final = 3000
+
+
+class CountDelay:
+    """When this node may count subscribers, and when any node last did."""
+
+    def __init__(self, context: PipelineContext) -> None:
+        self._context = context
+        self._term = 0
+        self._ends_ms = self._ends_ms_max = 0
+        self._counted = (0, 0)  # the term, and the cluster's time
+
+    def follow_leader(self) -> bool:
+        """Begin the delay if there is a new leader; return whether there is a leader."""
+        context = self._context
+        tracker, replica = context.leader_tracker, context.replica
+        if not tracker.leads and tracker.leader is None:
+            return False
+        if replica.term != self._term:
+            self._term = replica.term
+            # Every gateway has a session.
+            if context.table.logs_messages and replica.store.session_count:
+                now_ms = context.clock.now_ms()
+                self._ends_ms_max = now_ms + DELAY_MS_MAX
+                self._ends_ms = now_ms + DELAY_MS_MIN if tracker.leads else self._ends_ms_max
+        return True
+
+    def is_over(self) -> bool:
+        return self.follow_leader() and self._context.clock.now_ms() >= self._ends_ms
+
+    def note_restored(self) -> None:
+        self.follow_leader()
+        quiet_ms = self._context.clock.now_ms() + _QUIET_MS
+        self._ends_ms = min(max(self._ends_ms, quiet_ms), self._ends_ms_max)
+
+    def note_counted(self, term: int) -> None:
+        """Record that a node has answered PUBSUB. A deposed leader still counts its subscribers."""
+        if term >= self._context.replica.term:
+            self._counted = (term, self._context.replica.store.present_ms)
+
+    def has_overlooked(self, term: int, time_ms: int) -> bool:
+        """Whether PUBSUB may have missed a subscriber that was last known to be connected then."""
+        is_current = term == self._context.replica.term
+        return self._counted >= (term, time_ms if is_current else time_ms + _UNNOTICED_MS)

@@ -1,0 +1,143 @@
+"""Delivers the keyspace events and the messages of applied entries to this node's subscribers.
+
+As in Redis, `notify-keyspace-events` selects the event classes, and whether an event is published
+on `__keyspace@0__:<key>`, `__keyevent@0__:<event>` or both. Every node records the events of the
+commands that it applies (`kv.apply.event_rules`), so they are never relayed. They go to the
+subscribers that may read the key.
+
+Invariant: while `durable-pubsub` is on, a subscriber has got everything up to `position`, or its
+connection is closing.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.config.event_flags import normalize_event_flags
+from raftkv.errors import format_traceback
+from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
+from raftkv.kv.state.event_queue import EventQueue
+from raftkv.kv.state.recent_messages import (
+    KEYEVENT,
+    KEYSPACE,
+    SHARD_CHANNEL,
+    Event,
+    end_of_entry,
+)
+from raftkv.server.pipeline.context import PipelineContext
+from raftkv.server.push.mailbox import Mailbox
+from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
+
+# Limits: events delivered per call of `turn`. Within them, each call takes a quarter of the queue,
+# so that delivery keeps up with a steady load, and one large command does not stall the node.
+_TURN_EVENTS_MIN: Final = 1024
+_TURN_EVENTS_MAX: Final = 16 * 1024
+_SKIPPED: Final = "this node has installed a snapshot, or could not queue all events"
+_UNMATCHED: Final = "matching the patterns took too long"
+
+
+class EventDelivery:
+    """Publishes the events that the store queues.
+
+    Attributes:
+        queue: The events that wait for delivery.
+    """
+
+    def __init__(self, context: PipelineContext, subscriptions: Subscriptions) -> None:
+        self._context = context
+        self._subscriptions = subscriptions
+        self.queue = EventQueue(
+            normalize_event_flags(context.config.notifications.keyspace_events),
+            lambda: bool(subscriptions.channels or subscriptions.patterns),
+        )
+        store = context.replica.store
+        self.queue.recent = store.event_queue.recent
+        store.event_queue = self.queue
+
+    @property
+    def setting(self) -> str:
+        """The value of `notify-keyspace-events`."""
+        store = self._context.replica.store
+        return self.queue.setting(store.settings, store.cluster_version)
+
+    def position(self) -> int:
+        """Return how far the subscribers have got the log's events."""
+        self._close_after_gap()
+        if self.queue.events:
+            return self.queue.events[0][3] - 1
+        return end_of_entry(self._context.replica.store.applied_index)
+
+    def turn(self) -> None:
+        """Deliver a bounded number of events, and schedule another call if more are waiting."""
+        events = self.queue.events
+        self._deliver(min(max(len(events) // 4, _TURN_EVENTS_MIN), _TURN_EVENTS_MAX))
+        if events:
+            self._context.flush_queue.flush_soon()
+
+    def catch_up(self) -> None:
+        """Deliver all that waits, so that a new subscriber gets nothing old."""
+        if self.queue.recent is not None:
+            self._context.accounts.follow()
+            self._deliver(len(self.queue.events))
+
+    def _deliver(self, count_max: int) -> None:
+        context, queue, subscriptions = self._context, self.queue, self._subscriptions
+        self._close_after_gap()
+        messages = 0
+        for _ in range(min(count_max, len(queue.events))):
+            event = queue.take()
+            messages += event[2] <= SHARD_CHANNEL
+            if not _publish(event, subscriptions) and queue.recent is not None:
+                self._close((PATTERNS,), _UNMATCHED)
+        if context.replica.is_leader:
+            context.statistics.messages_published += messages
+        else:
+            context.statistics.messages_received += messages
+
+    def missed_since(self, position: int) -> list[Event] | None:
+        """Return the delivered events after a position, or None if some are unknown."""
+        return None if self.queue.recent is None else self.queue.recent.after(position)
+
+    def replay(self, events: list[Event], mailbox: Mailbox) -> None:
+        """Deliver events to one subscriber."""
+        own = self._subscriptions.only(mailbox, [getattr(mailbox, kind) for kind in KINDS])
+        if not all(_publish(event, own) for event in events):
+            mailbox.end_after_gap(_UNMATCHED)
+
+    def _close_after_gap(self) -> None:
+        if self.queue.has_gap:
+            self.queue.has_gap = False
+            self._close(tuple(range(len(KINDS))), _SKIPPED)
+
+    def _close(self, kinds: tuple[int, ...], reason: str) -> None:
+        by_kind = self._subscriptions.by_kind
+        closed = {one: None for kind in kinds for of in by_kind[kind].values() for one in of}
+        for subscriber in closed:
+            subscriber.end_after_gap(reason)
+        if closed:
+            self._context.observer.event("subscribers_closed", count=len(closed), reason=reason)
+
+    def tick(self) -> None:
+        """Report the events that were lost since the last call."""
+        context, queue = self._context, self.queue
+        self._close_after_gap()
+        context.statistics.messages_dropped += queue.dropped
+        queue.dropped = 0
+        if queue.failure is not None:
+            context.observer.event("listener_failed", traceback=format_traceback(queue.failure))
+            queue.failure = None
+
+
+def _publish(event: Event, subscriptions: Subscriptions) -> bool:
+    """Deliver an event; return False if it may have missed some patterns."""
+    subject, text, kind, _ = event
+    dropped = subscriptions.matcher.dropped
+    if kind <= SHARD_CHANNEL:
+        subscriptions.deliver(subject, text, sharded=kind == SHARD_CHANNEL)
+    else:
+        database, name = database_of(prefix_in(subject)), client_name(subject)
+        if kind & KEYSPACE:
+            subscriptions.deliver(b"__keyspace@%d__:%b" % (database, name), text, key=subject)
+        if kind & KEYEVENT:
+            subscriptions.deliver(b"__keyevent@%d__:%b" % (database, text), name, key=subject)
+    return subscriptions.matcher.dropped == dropped
