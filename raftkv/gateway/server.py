@@ -151,6 +151,8 @@ class Gateway:
             buffer_bytes=sum(client.held_bytes() for client in clients),
             accepted_total=counters.accepted,
             resumed_total=counters.resumed,
+            subscribers_resumed_total=counters.subscribers_resumed,
+            subscribers_closed_total=counters.subscribers_closed,
             unprotected_total=counters.unprotected,
             relayed_total=dict(counters.relayed),
             closed_total=dict(counters.closed),

@@ -9,7 +9,7 @@ from typing import Final
 
 RELAY_REASONS: Final = {
     "plain": "the gateway runs without `--resume`",
-    "command": "the client sent a command that cannot be resumed, such as `SUBSCRIBE`",
+    "command": "the client sent a command that cannot be resumed, such as `MONITOR`",
     "old_leader": "the leader runs a release before 0.4.0",
 }
 CLOSE_REASONS: Final = {
@@ -18,7 +18,10 @@ CLOSE_REASONS: Final = {
     "refused": "the leader is full, or does not accept the gateway's login or CA",
     "by_node": "the node ended it, as after `QUIT`, `CLIENT KILL` or a revoked password",
     "relay_lost": "it had become a relay, and its node closed it or was lost",
-    "unprotected": "its node was lost during a request without a session, or a very large answer",
+    "unprotected": (
+        "its node was lost during a request without a session or a very large answer, or while "
+        "it received redirected invalidations"
+    ),
     "resends": "a request was resent too often",
     "cluster_changed": "the nodes now belong to another cluster",
     "stuck": "it had more to send than the gateway could keep, and read no reply for 30 s",
@@ -32,6 +35,8 @@ class Counters:
 
     accepted: int = 0
     resumed: int = 0
+    subscribers_resumed: int = 0
+    subscribers_closed: int = 0
     unprotected: int = 0
     relayed: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(RELAY_REASONS, 0)))
     closed: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(CLOSE_REASONS, 0)))
@@ -49,6 +54,8 @@ class Statistics:
         buffer_bytes: Requests, replies and state held for resumable connections.
         accepted_total: Connections accepted.
         resumed_total: Times that a connection continued on a new link.
+        subscribers_resumed_total: Those of them in which it had subscriptions.
+        subscribers_closed_total: Subscribers that were closed instead.
         unprotected_total: Batches sent without a session.
         relayed_total: Connections that became relays, by reason.
         closed_total: Connections that the gateway closed or refused, by reason.
@@ -61,6 +68,8 @@ class Statistics:
     buffer_bytes: int
     accepted_total: int
     resumed_total: int
+    subscribers_resumed_total: int
+    subscribers_closed_total: int
     unprotected_total: int
     relayed_total: Mapping[str, int]
     closed_total: Mapping[str, int]

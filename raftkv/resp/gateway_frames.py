@@ -34,11 +34,21 @@ REPLIES: Final = 10  # a part of the answer
 ANSWER: Final = 11  # its end; the first `count` requests have their replies
 RESTORED: Final = 12  # the connection has the state that the gateway sent
 CLOSE: Final = 13  # close the client after these replies; `count` is 1 if its batch has ended
+PUSHES: Final = 14  # push messages outside an answer; it completes the frames before it
 
 # From the node, and back from the gateway on a later connection. It does not read their bodies.
 SETTINGS: Final = 20  # replaces the earlier settings; a restore ends with it
 TRANSACTION: Final = 21  # watched keys and queued commands; follows the earlier ones if `count`
 BLOCKED: Final = 22  # the first request blocks; the body is its position in streams
+# These and PUSHES need protocol 6 and cluster version 6.
+OPTIONS: Final = 23  # replaces the earlier options; `count` has the flags below
+SUBSCRIPTION: Final = 24  # adds a subscription, or removes it if `count` is 0
+POSITION: Final = 25  # the subscriber has all messages up to here
+
+WANTS_NOTICES: Final = 1  # the gateway sends maintenance notices
+HAS_CACHE: Final = 2  # the gateway sends `INVALIDATE_ALL` when invalidations may be lost
+NOT_RESUMABLE: Final = 4  # the gateway closes the client with this link
+INVALIDATE_ALL: Final = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
 
 # From the node in place of an answer, and then from the gateway. Plain RESP follows.
 RELAY: Final = 30

@@ -38,7 +38,7 @@ from raftkv.server.diagnostics.remote_clients import Row
 from raftkv.server.diagnostics.traces import Trace, TraceStep
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.acl_recheck import first_refusal
-from raftkv.server.push.client_tracking import Tracking
+from raftkv.server.push.delivery import PushDelivery
 from raftkv.server.push.monitor import Monitors
 from raftkv.server.push.tracked_client import Modes, TrackedClient
 from raftkv.types import MemberRole
@@ -88,12 +88,13 @@ class ClientServices:
         context: PipelineContext,
         clients: ClientRegistry[Any],
         blocked: BlockedClients,
-        tracking: Tracking,
+        push: PushDelivery,
     ) -> None:
         self.context = context
         self.clients = clients
         self.blocked = blocked
-        self.tracking = tracking
+        self.push = push
+        self.tracking = push.tracking
         self.accounts = context.accounts
         table, clock = context.table, context.clock
         self.monitors = Monitors(table, clock)
@@ -388,6 +389,10 @@ class ClientHandle:
         connection, tracking = self._connection, self._services.tracking
         # Reads that arrive together with a SELECT must be registered by their stored names.
         connection.translate_keys()
+        if (target := self._services.clients.by_number.get(modes.redirect)) is not None:
+            # Resumed elsewhere, it would silently stop receiving them.
+            target.session.is_redirect_target = True
+            target.stream.flush_soon()
         return DeferredResult(lambda slot: tracking.begin(connection, modes, prefixes, slot))
 
     def stop_tracking(self) -> None:

@@ -59,6 +59,7 @@ from raftkv.server.pipeline.shared_settings import SharedSettings
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.push.delivery import PushDelivery
 from raftkv.server.resume.liveness import GatewayLiveness
+from raftkv.server.resume.push_state import PositionTimer
 from raftkv.server.resume.session_requests import GatewaySessions
 from raftkv.server.statistics import Statistics
 
@@ -142,11 +143,10 @@ class Service(Generic[C]):
             context, network, self.push, self.open_pipeline, self._named_clients
         )
         self.blocked = BlockedClients(self.leader_tracker, limits, self.peers.forwarder.cancel)
-        self.client_services = ClientServices(
-            context, self.clients, self.blocked, self.push.tracking
-        )
+        self.client_services = ClientServices(context, self.clients, self.blocked, self.push)
         self.gateway_sessions = GatewaySessions(replica)
         self._gateway_liveness = GatewayLiveness(self.client_services)
+        self._position_timer = PositionTimer(self.clients)
         self._gather = RunBuilder(context).gather
         self._dispatcher = RequestDispatcher(
             context,
@@ -372,6 +372,7 @@ class Service(Generic[C]):
         self.peers.tick(now_ms)
         self.client_services.activity.tick(now_ms)
         self.push.tick(now_ms)
+        self._position_timer.tick(now_ms, is_on=self.context.table.logs_messages)
         if self.flush_queue.dirty or self.peers.relay.replies.unsent:
             self.turn_ended()
         if now_ms // 1000 != self.clients.seconds:

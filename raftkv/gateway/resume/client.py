@@ -13,12 +13,16 @@ import contextlib
 import time
 from typing import Final, Protocol, cast
 
+from raftkv.gateway.discovery import WatchedNode
 from raftkv.gateway.resume.conversation import Conversation
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker, addresses_of
 from raftkv.gateway.resume.node_link import NodeLink
+from raftkv.gateway.resume.notices import Notices
 from raftkv.gateway.resume.session_pool import NO_SESSION
 from raftkv.gateway.statistics import Counters
+from raftkv.kv.catalog.key_specs import name_of
+from raftkv.kv.catalog.table import ROWS
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp.encoder import encode_error
 from raftkv.resp.gateway_frames import encode_frame
@@ -29,6 +33,10 @@ from raftkv.transport.output_stall import DEADLOCKED_MS, OutputStall, close_or_r
 _BUFFER_BYTES: Final = 1024 * 1024
 _RETRY_S: Final = 0.02
 _RETRY_S_MAX: Final = 1.0
+# After this time, a request that does not block waits for a leader that is ill.
+_OVERDUE_S: Final = 2.0
+_BLOCKING: Final = frozenset(row.name.encode() for row in ROWS if "blocking" in row.flags)
+_COMMANDS: Final = frozenset(row.name.encode() for row in ROWS)
 
 
 class ClientHost(Protocol):
@@ -38,6 +46,7 @@ class ClientHost(Protocol):
     linker: Linker
     counters: Counters
     read_ahead_bytes_max: int
+    hold_s: float
 
     @property
     def has_room(self) -> bool: ...
@@ -55,6 +64,8 @@ class ClientHost(Protocol):
     def note_closing(self, reason: str, error: str) -> None: ...
 
     def note_unprotected(self) -> None: ...
+
+    def note_not_resumable(self, client: str, command: str) -> None: ...
 
 
 class ResumedClient(asyncio.Protocol):
@@ -81,6 +92,9 @@ class ResumedClient(asyncio.Protocol):
         self._link: NodeLink | None = None
         self._linking: asyncio.Task[None] | None = None
         self._leader: Leader | None = None  # that of the latest link
+        self._notices = Notices()
+        self._is_relayed_subscriber = self._is_cache_empty = False
+        self._restores = 0  # attempts since the last that succeeded
         self._lost_s = 0.0
         self._awaits_node = self._input_has_ended = self._is_finishing = self._is_closed = False
         self._is_gone = False  # its socket has closed
@@ -95,6 +109,11 @@ class ResumedClient(asyncio.Protocol):
         if self.is_relayed or not self._is_writable or not (queue.requests or queue.unparsed):
             return False
         return batch is None or batch.is_in_doubt or self._host.watch.leader is None
+
+    @property
+    def subscribed_node(self) -> WatchedNode | None:
+        """The node of a subscriber that cannot be resumed."""
+        return self._leader.node if self._leader and self._is_relayed_subscriber else None
 
     def held_bytes(self) -> int:
         held = self._conversation.held_bytes()
@@ -188,8 +207,40 @@ class ResumedClient(asyncio.Protocol):
             (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
 
     def write(self, data: bytes) -> None:
+        """Pass on replies or messages."""
+        if data and not (self._is_gone or self._transport.is_closing()):
+            if self._notices.is_open:
+                self._push(self._notices.failed_over())
+            self._is_cache_empty = False
+            self._transport.write(data)
+
+    def _push(self, data: bytes) -> None:
         if data and not (self._is_gone or self._transport.is_closing()):
             self._transport.write(data)
+
+    def report_outage(self, now_s: float, *, is_leader_silent: bool) -> None:
+        """Keep a waiting client from timing out, and a cache from serving stale values."""
+        conversation, batch = self._conversation, self._conversation.batch
+        if not conversation.flags or self.is_relayed or (batch is not None and batch.is_passed_on):
+            return
+        if is_leader_silent:
+            self._empty_cache()
+        if conversation.flags & frames.WANTS_NOTICES and self._is_writable:
+            waits = self.is_stalled or (
+                batch is not None and (is_leader_silent or self._is_overdue(now_s))
+            )
+            self._push(self._notices.failing_over(now_s) if waits else self._notices.failed_over())
+
+    def _is_overdue(self, now_s: float) -> bool:
+        conversation = self._conversation
+        waited_s = now_s - (conversation.sent_s or now_s)
+        is_late = _OVERDUE_S <= waited_s < self._host.hold_s
+        return is_late and name_of(conversation.queue.requests[0]) not in _BLOCKING
+
+    def _empty_cache(self) -> None:
+        if not self._is_cache_empty:
+            self._is_cache_empty = True
+            self._push(self._conversation.invalidation())
 
     def connection_lost(self, error: Exception | None) -> None:
         """Go on with the requests of a client that did not wait for replies, as a node would."""
@@ -246,10 +297,14 @@ class ResumedClient(asyncio.Protocol):
             self.close("" if self._input_has_ended else "by_node")
         elif kind == frames.RELAY:
             conversation.receive(frames.ANSWER, 0, b"")
+            self._note_relayed(name_of(conversation.queue.requests[0]))
+            self._push(self._notices.failed_over())
+            self.write(body)
             self._relay("command", encode_frame(frames.RELAY))
         elif kind == frames.RESTORED:
             self._host.counters.resumed += 1
-            self._awaits_node = False
+            self._host.counters.subscribers_resumed += bool(conversation.subscriptions)
+            self._awaits_node, self._restores = False, 0
             self.advance()
         else:
             self.write(conversation.receive(kind, count, body))
@@ -258,6 +313,20 @@ class ResumedClient(asyncio.Protocol):
                 if count:
                     self.stalled_since_s = None
                 self.advance()
+            elif kind == frames.OPTIONS and count & frames.NOT_RESUMABLE and body:
+                self._host.note_not_resumable(self._origin, "CLIENT TRACKING with REDIRECT")
+
+    def _note_relayed(self, name: bytes) -> None:
+        self._is_relayed_subscriber = name.endswith(b"SUBSCRIBE") or bool(
+            self._conversation.subscriptions
+        )
+        command = name.decode().replace("|", " ") if name in _COMMANDS else "a newer command"
+        self._host.note_not_resumable(self._origin, command)
+
+    @property
+    def _origin(self) -> str:
+        _, ip, port = self._addresses
+        return f"{ip.decode() or 'localhost'}:{port.decode()}"
 
     def _relay(self, reason: str, preface: bytes = b"") -> None:
         assert self._link is not None
@@ -278,7 +347,7 @@ class ResumedClient(asyncio.Protocol):
         return True
 
     async def _open_link(self) -> None:
-        host, failures = self._host, self._conversation.losses
+        host, failures = self._host, max(self._conversation.losses, self._restores)
         is_resumed = self._leader is not None
         while True:
             if failures > 2:
@@ -303,8 +372,11 @@ class ResumedClient(asyncio.Protocol):
             self._conversation.queue.set_limits(*leader.limits)
             state = self._conversation.saved_state()
             self._awaits_node = bool(state)
+            self._restores += bool(state)
             host.counters.resumed += is_resumed and not state
             link.send(state + (encode_frame(frames.END_OF_INPUT) if self._input_has_ended else b""))
+        if not self._is_writable:
+            link.set_reading(is_wanted=False)
         link.serve(self)
         self.advance()
 
@@ -345,9 +417,11 @@ class ResumedClient(asyncio.Protocol):
             self.close("relay_lost")
         elif reason := self._conversation.link_lost(self._leader.term):
             self.close(reason)
-        elif queue.requests or queue.unparsed:
+        else:
+            self._empty_cache()
             # Idle clients follow later, so that they do not delay the others.
-            self.start_link()
+            if queue.requests or queue.unparsed or self._conversation.subscriptions:
+                self.start_link()
 
     def _drop_link(self) -> None:
         if self._link is not None:
@@ -372,6 +446,10 @@ class ResumedClient(asyncio.Protocol):
             return
         if reason:
             self._host.note_closing(reason, error)
+            # Otherwise the node has ended it for a reason of its own, such as QUIT.
+            if reason != "by_node" or self._restores:
+                is_subscriber = self._is_relayed_subscriber or self._conversation.subscriptions
+                self._host.counters.subscribers_closed += bool(is_subscriber)
         if error and self._conversation.batch is None and not self.is_relayed:
             self.write(encode_error(error))
         self._release()

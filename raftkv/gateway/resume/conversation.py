@@ -4,6 +4,7 @@ Invariants:
 * At most one batch is in flight. Its replies and its changes of state take effect together, when
   its answer is complete.
 * A batch whose answer was lost is only ever resent under the same session and numbers.
+* A subscriber's position is saved exactly when the messages up to it are passed on.
 """
 
 from __future__ import annotations
@@ -24,6 +25,10 @@ LOSSES_MAX: Final = 16
 LEADERS_MAX: Final = 4
 # How the only replies begin that a client can get without a login, other than that to QUIT.
 _WITHOUT_LOGIN: Final = (b"-", b"+RESET")
+_STATE: Final = frozenset(
+    (frames.SETTINGS, frames.TRANSACTION, frames.OPTIONS, frames.SUBSCRIPTION, frames.POSITION)
+)
+_SUBSCRIPTION_BYTES: Final = 100
 
 
 @dataclass(slots=True)
@@ -49,6 +54,9 @@ class Conversation:
         batch: The batch that has no answer yet.
         losses: Links lost since the last progress.
         has_logged_in: A reply has shown that the client has logged in, or needs no login.
+        flags: Those of the last OPTIONS frame.
+        subscriptions: The bodies of the SUBSCRIPTION frames in force.
+        sent_s: When the first unanswered request was first sent.
     """
 
     def __init__(self, pool: SessionPool) -> None:
@@ -57,10 +65,12 @@ class Conversation:
         self.losses = 0
         self.has_logged_in = False
         self._pool = pool
-        self._settings = b""
+        self.flags = self._subscription_bytes = 0
+        self.subscriptions: dict[bytes, None] = {}
+        self._settings = self._options = self._position = b""
         self._transaction = bytearray()
         # Of the first request: when it was sent, its BLOCKED frame, and the terms it was lost in.
-        self._sent_s: float | None = None
+        self.sent_s: float | None = None
         self._blocked = b""
         self._terms: set[int] = set()
         # The incomplete answer.
@@ -69,32 +79,44 @@ class Conversation:
 
     def held_bytes(self) -> int:
         held = len(self._settings) + len(self._transaction) + len(self._replies)
+        held += len(self._options) + self._subscription_bytes
         return held + self.queue.held_bytes() + (len(self.batch.body) if self.batch else 0)
 
     def saved_state(self) -> bytes:
         """Return the frames that restore the connection; empty if it has no state."""
-        return bytes(self._transaction) + self._settings
+        if not self._settings:
+            return b""
+        names = [encode_frame(frames.SUBSCRIPTION, 1, body) for body in self.subscriptions]
+        return b"".join((self._options, *names, self._position, self._transaction, self._settings))
 
     def begin(self, session: Session) -> Batch:
         self.batch = Batch(session, *self.queue.next_batch())
         return self.batch
 
     def frames_of(self, batch: Batch, now_s: float) -> bytes:
-        if self._sent_s is None:
-            self._sent_s, waited_ms = now_s, 0
+        if self.sent_s is None:
+            self.sent_s, waited_ms = now_s, 0
         else:
-            waited_ms = max(int((now_s - self._sent_s) * 1000), 1)
+            waited_ms = max(int((now_s - self.sent_s) * 1000), 1)
         head = BATCH_HEAD.pack(batch.session.id, batch.session.first, waited_ms)
         kind = frames.RESENT if batch.is_in_doubt else frames.BATCH
         return self._blocked + encode_frame(kind, batch.count, head + batch.body)
 
     def receive(self, kind: int, count: int, body: bytes) -> bytes:
-        """Take a frame that concerns the batch, and return what the client may get now.
+        """Take a frame of replies, messages or state, and return what the client may get now.
 
         Raises:
             ProtocolError: No such frame is expected.
         """
         batch = self.batch
+        if kind in _STATE:
+            self._changes.append((kind, count, body))
+            return b""
+        if kind == frames.PUSHES:
+            self._save_changes()
+            if batch is not None:
+                batch.is_passed_on = False  # It blocks, so only messages were passed on.
+            return self._take_replies(body) if self._replies else body
         if batch is None or count > batch.count:
             raise ProtocolError("the node answered requests that were not sent")
         if not self.has_logged_in and kind in (frames.ANSWER, frames.REPLIES):
@@ -108,8 +130,6 @@ class Conversation:
                 batch.is_passed_on = True
                 return self._take_replies(body)
             self._replies += body
-        elif kind in (frames.SETTINGS, frames.TRANSACTION):
-            self._changes.append((kind, count, body))
         elif kind == frames.BLOCKED:
             self._blocked = encode_frame(kind, 0, body)
             self._note_progress()
@@ -130,20 +150,39 @@ class Conversation:
         self._pool.give_back(batch.session, batch.count, size)
         if answered:
             self.queue.remove(answered, batch.count)
-            self._sent_s, self._blocked = None, b""
+            self.sent_s, self._blocked = None, b""
             if self.losses:
                 self._note_progress()
         return replies
 
     def _save_changes(self) -> None:
-        for kind, follows, body in self._changes:
+        for kind, count, body in self._changes:
             if kind == frames.SETTINGS:
                 self._settings = encode_frame(kind, 0, body)
+            elif kind == frames.POSITION:
+                self._position = encode_frame(kind, 0, body)
+            elif kind == frames.OPTIONS:
+                self._options, self.flags = encode_frame(kind, 0, body), count
+            elif kind == frames.SUBSCRIPTION:
+                self._save_subscription(body, is_added=count > 0)
             else:
-                if not follows:
+                if not count:
                     self._transaction.clear()
                 self._transaction += encode_frame(kind, 1, body)
         self._changes.clear()
+
+    def _save_subscription(self, body: bytes, *, is_added: bool) -> None:
+        before = len(self.subscriptions)
+        if is_added:
+            self.subscriptions[body] = None
+        else:
+            self.subscriptions.pop(body, None)
+        growth = len(self.subscriptions) - before
+        self._subscription_bytes += growth * (len(body) + _SUBSCRIPTION_BYTES)
+
+    def invalidation(self) -> bytes:
+        """Return the message that empties the client's cache, if it has one."""
+        return frames.INVALIDATE_ALL if self.flags & frames.HAS_CACHE else b""
 
     def _note_progress(self) -> None:
         self.losses = 0
@@ -166,6 +205,8 @@ class Conversation:
         self._changes.clear()
         self._replies.clear()
         batch = self.batch
+        if self.flags & frames.NOT_RESUMABLE:
+            return "unprotected"
         if batch is None:
             return ""
         if batch.session is NO_SESSION or batch.is_passed_on:

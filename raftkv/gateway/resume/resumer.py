@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.config.limits import READ_AHEAD_BYTES_MAX
-from raftkv.gateway.discovery import Discovery
+from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
 from raftkv.gateway.resume.linker import Linker
@@ -25,6 +25,10 @@ _SWEEP_S: Final = 0.25
 _IDLE_LINKS_PER_SWEEP: Final = 32
 # How long a gateway that stops waits for answers in flight, and then for its sessions to close.
 _DRAIN_S: Final = 1.0
+# Nodes are probed twice a second.
+_SILENT_S: Final = 1.0
+# Only so soon after an election does such a short silence mean that a node has failed.
+_AFTER_ELECTION_S: Final = 5.0
 _WARNING_INTERVAL_S: Final = 60.0
 _NO_SESSION: Final = "all are in use, the cluster refuses writes, or its version is below 5"
 _ORDINARY_REASONS: Final = ("by_node", "relay_lost")
@@ -53,9 +57,10 @@ class Resumer:
         self.clients: set[ResumedClient] = set()
         self._discovery = discovery
         self._listen_tls = listen_tls
-        self._hold_s = hold_s
+        self.hold_s = hold_s
         self._clients_max = clients_max
         self._held_bytes = self._growth = 0  # at the last measurement, and input since
+        self._elected_s = 0.0
         self._warned_s: dict[str, float] = {}
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -117,6 +122,10 @@ class Resumer:
             f"requests run without a session, so they cannot be resumed: {_NO_SESSION}",
         )
 
+    def note_not_resumable(self, client: str, command: str) -> None:
+        hint = "; subscribers need durable-pubsub" if command.endswith("SUBSCRIBE") else ""
+        self._warn(command, f"after {command}, a failover will close the client at {client}{hint}")
+
     @property
     def _bytes_max(self) -> int:
         return BUFFER_BYTES_MAX + 2 * max(self.read_ahead_bytes_max - READ_AHEAD_BYTES_MAX, 0)
@@ -157,8 +166,18 @@ class Resumer:
             _log.error("the gateway cannot serve clients: %s", refusal)
         elif leader.limits is None:
             _log.warning("%s runs a release that cannot resume clients", leader.node.address)
+        self._elected_s = time.monotonic()
         for client in tuple(self.clients):
             client.leader_changed(leader)
+
+    def _has_failed(self, node: WatchedNode, now_s: float) -> bool:
+        """Whether another node has just been elected, and this one is silent or cut off."""
+        leader, report = self.watch.leader, node.report
+        if leader is None or leader.node is node or now_s - self._elected_s > _AFTER_ELECTION_S:
+            return False
+        if report is None or _is_silent(node, now_s):
+            return True
+        return report.is_leaderless and report.asked_s > self._elected_s + _SWEEP_S
 
     async def _sweep(self) -> None:
         """Close the clients that have waited too long, and link the idle ones."""
@@ -171,14 +190,23 @@ class Resumer:
             links = 0 if self.watch.leader is None else _IDLE_LINKS_PER_SWEEP
             if not self.has_room:
                 self.measure()
+            leader = self.watch.leader
+            is_leader_silent = leader is None or _is_silent(leader.node, now_s)
             for client in tuple(self.clients):
                 client.check_output(int(_SWEEP_S * 1000))
+                client.report_outage(now_s, is_leader_silent=is_leader_silent)
+                if (node := client.subscribed_node) is not None and self._has_failed(node, now_s):
+                    client.close("relay_lost")
                 if not client.is_stalled:
                     client.stalled_since_s = None
                     links -= links > 0 and client.start_link()
                 elif client.stalled_since_s is None:
                     client.stalled_since_s = now_s
-                elif now_s - client.stalled_since_s >= self._hold_s:
+                elif now_s - client.stalled_since_s >= self.hold_s:
                     failure = "" if self.watch.leader is None else client.failure
                     why = failure or self._discovery.problems() or "no leader elected"
                     client.close("no_leader", f"CLUSTERDOWN no leader serves the gateway ({why})")
+
+
+def _is_silent(node: WatchedNode, now_s: float) -> bool:
+    return node.report is None or now_s - node.report.asked_s > _SILENT_S

@@ -138,6 +138,18 @@ class ClientRegistry(Generic[C]):
         client.number = self._last_number
         self.by_number[client.number] = client
 
+    def renumber(self, client: C, number: int) -> C | None:
+        """Give a client another CLIENT ID. Return the one that had it, which gets the old id."""
+        old = client.number
+        del self.by_number[old]
+        previous = self.by_number.get(number)
+        client.number, self.by_number[number] = number, client
+        if previous is not None:
+            previous.number, self.by_number[old] = old, previous
+            if number in self._left:
+                self._left ^= {number, old}
+        return previous
+
     def refuse(self, *, draining: bool) -> None:
         """Count a rejected connection; log that the node is full at most once per minute."""
         self._statistics.connections_refused += 1

@@ -47,6 +47,8 @@ class ClientSession:
         database: The database chosen by SELECT.
         selected: Translates key names; None until a request may need it.
         is_tracking: CLIENT TRACKING is on.
+        is_redirect_target: It receives the invalidations of another connection.
+        wants_notices: CLIENT MAINT_NOTIFICATIONS is on.
         is_relayed: The requests were forwarded by another node.
         is_remote: The request is the command of a RAFT ON, which concerns only this node.
         user: The user's name.
@@ -77,6 +79,7 @@ class ClientSession:
         "is_logged_in",
         "is_on_observer",
         "is_page",
+        "is_redirect_target",
         "is_relayed",
         "is_remote",
         "is_standalone",
@@ -96,6 +99,7 @@ class ClientSession:
         "unconfirmed",
         "user",
         "user_number",
+        "wants_notices",
     )
 
     def __init__(self, config: Config) -> None:
@@ -103,7 +107,7 @@ class ClientSession:
         self._config = config
         self.library_name = self.library_version = b""
         self.is_subscribed = self.is_relayed = self.is_tls = self.is_page = False
-        self.is_tracking = self.is_on_observer = self.is_remote = False
+        self.is_tracking = self.is_on_observer = self.is_remote = self.is_redirect_target = False
         self.is_standalone = config.clients.redis_mode == "standalone"
         self.gateway = ""
         self.gateway_protocol = 0
@@ -129,7 +133,7 @@ class ClientSession:
             or self.is_standalone
             or self._config.writes.on_follower == "proxy"
         )
-        self.readonly = False
+        self.readonly = self.wants_notices = False
         self.floor_index = Index(0)
         self.choose_default_reads()
 

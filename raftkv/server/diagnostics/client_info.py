@@ -74,6 +74,13 @@ def _flags(
     return b"".join(letter for letter, holds in states.items() if holds) or b"N"
 
 
+def _is_resumable(connection: ListedConnection) -> bool:
+    session, pipeline = connection.session, connection.stream
+    if pipeline.numbering is None or session.is_redirect_target:
+        return False
+    return not session.is_subscribed or pipeline.context.table.logs_messages
+
+
 def describe(
     connection: ListedConnection,
     command: bytes,
@@ -125,6 +132,7 @@ def describe(
     }
     if session.gateway:
         fields["gateway"] = session.gateway.encode()
+        fields["resumable"] = int(_is_resumable(connection))
     shown = (
         b"%b=%b" % (name.encode(), value if isinstance(value, bytes) else b"%d" % value)
         for name, value in fields.items()

@@ -19,6 +19,8 @@ from raftkv.types import Member, NodeId
 # The master name that Sentinel clients must ask for.
 MASTER_NAME = b"raftkv"
 
+SENTINEL_CHANNELS = (b"+switch-master", b"+slave", b"+sdown", b"-sdown")
+
 
 class SentinelEvents:
     """Publishes Sentinel events to the subscribers of one node."""

@@ -1,7 +1,7 @@
 """Decides which requests of a gateway's batch can be executed, and replayed, together.
 
-A local command that is not listed here ends the resumption of its connection. Subscribers and
-caches must notice a gap, and an administrative command must not be repeated on another node.
+A local command that is not listed here ends the resumption of its connection. Watchers and
+monitors must notice a gap, and an administrative command must not be repeated on another node.
 """
 
 from __future__ import annotations
@@ -13,6 +13,9 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.resp.parser import Request
 from raftkv.server.command_table import CommandSpec, CommandTable, Kind
+from raftkv.server.pipeline.pubsub_waits import SUBSCRIBING
+from raftkv.server.push.invalidations import CHANNEL as INVALIDATIONS
+from raftkv.server.push.sentinel_events import SENTINEL_CHANNELS
 
 _WRITE: Final = int(Kind.WRITE)
 
@@ -31,6 +34,11 @@ _ALONE: Final = """
     raft|status raft|members raft|routing raft|reads raft|staleness raft|token raft|after
     raft|settings raft|caches
 """
+# These are safe only on a link that saves `push_state`.
+_WITH_PUSHES: Final = frozenset(("client|id", "client|caching"))
+_UNSUBSCRIBING: Final = frozenset(("unsubscribe", "punsubscribe", "sunsubscribe"))
+# Their messages are never logged.
+_NODE_CHANNELS: Final = frozenset((INVALIDATIONS, *SENTINEL_CHANNELS))
 
 
 class Handling(enum.Enum):
@@ -67,8 +75,25 @@ def handling_of(spec: CommandSpec, request: Request) -> Handling:
     return Handling.JOINS if spec.kind == Kind.READ and not subcommand else Handling.UNLOGGED
 
 
+def _handling_with_pushes(table: CommandTable, spec: CommandSpec, request: Request) -> Handling:
+    """Like `handling_of`, for what only a link that carries push messages can resume."""
+    if spec.name in _WITH_PUSHES:
+        return Handling.JOINS
+    if spec.name in SUBSCRIBING:
+        is_safe = table.logs_messages and _NODE_CHANNELS.isdisjoint(request)
+    elif spec.name == "client|tracking":
+        is_safe = b"redirect" not in map(bytes.lower, request)
+    else:
+        is_safe = spec.name in _UNSUBSCRIBING
+    return Handling.ALONE if is_safe else Handling.RELAYED
+
+
 def cut_batch(
-    table: CommandTable, requests: list[Request], is_denied: Callable[[Request], bool]
+    table: CommandTable,
+    requests: list[Request],
+    is_denied: Callable[[Request], bool],
+    *,
+    carries_pushes: bool = False,
 ) -> tuple[int, int, bool]:
     """Find the first requests that can be replayed together.
 
@@ -93,6 +118,8 @@ def cut_batch(
             handling = Handling.ALONE
         else:
             handling = handling_of(spec, request)
+            if handling is Handling.RELAYED and carries_pushes:
+                handling = _handling_with_pushes(table, spec, request)
         changes_state = changes_state or spec is None or spec.kind in (Kind.LOCAL, Kind.WATCH)
         if handling is Handling.WRITES and may_write:
             last_write = position

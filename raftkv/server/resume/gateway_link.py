@@ -7,6 +7,7 @@ Invariants:
 * A resent batch is fenced, and then replayed up to its last executed request. It is answered only
   if every executed request got its kept result.
 * Only the leader answers. A connection that just closes is resumed; CLOSE ends the client's too.
+* Push messages are part of the answer while a batch runs, and have their own frames otherwise.
 
 Runs only on the event loop thread.
 """
@@ -24,9 +25,11 @@ from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.resp import gateway_frames as frames
+from raftkv.resp.encoder import OK_BYTES
 from raftkv.resp.gateway_frames import BATCH_HEAD, HEADER, MARK, FrameReader, encode_frame
 from raftkv.resp.parser import Request, RequestParser
 from raftkv.seams import SHUTTING_DOWN, Completion, Failure
+from raftkv.server.auth.accounts import UNAUTHENTICATED
 from raftkv.server.auth.logins import NO_LEADER, LoginAttempt
 from raftkv.server.client_control import ClientServices, ManagedConnection
 from raftkv.server.clients.request_hooks import HookOrder
@@ -34,6 +37,7 @@ from raftkv.server.clients.session import ClientSession
 from raftkv.server.pipeline.numbering import Numbering
 from raftkv.server.resume.batching import cut_batch
 from raftkv.server.resume.connection_state import ConnectionState, SavedLogin
+from raftkv.server.resume.push_state import Obstacle, PushState
 
 # More replies than this are sent ahead of their answer, so that flow control applies to them.
 _PART_BYTES: Final = 64 * 1024
@@ -42,6 +46,7 @@ _SPARE_BYTES: Final = 4 * 1024 * 1024
 _ARGUMENT_HEADER_BYTES: Final = 16
 _NUMBERS_END: Final = 1 << 62
 _PERMISSION: Final = [b"RAFT", b"GATEWAY", b"CONNECT"]
+_NOTICES: Final = [b"client", b"maint_notifications"]
 _LAST_IDS: Final = msgspec.msgpack.Decoder(dict[bytes, bytes])
 
 
@@ -82,12 +87,14 @@ class GatewayLink:
         headers = _ARGUMENT_HEADER_BYTES * limits.request_arguments_max
         self._reader = FrameReader(limits.request_bytes_max + headers + _SPARE_BYTES)
         self._state = ConnectionState(connection.session, connection.transaction)
+        self._pushes: PushState | None = None
+        self._awaits_version = connection.session.gateway_protocol > frames.FIRST_PROTOCOL
         numbering = Numbering(self, pipeline.propose)
         pipeline.numbering, pipeline.propose = numbering, numbering.propose
         connection.set_hook(HookOrder.NUMBERING, numbering.admit)
         self.error: str | None = None
         self.carried = self.frames_replies = False
-        self._is_relayed = self._input_has_ended = False
+        self._is_relayed = self._input_has_ended = self._has_sent_part = False
         self._is_busy = False  # the gateway awaits an answer
         self._taken = 0  # requests that are being executed
         self._resent: list[Request] = []  # requests that wait for their fence
@@ -99,7 +106,8 @@ class GatewayLink:
 
     @property
     def held_bytes(self) -> int:
-        return self._reader.held_bytes + self.plain_parser.held_bytes + self._reply_bytes
+        held = self._reader.held_bytes + self.plain_parser.held_bytes + self._reply_bytes
+        return held + (self._pushes.held_bytes if self._pushes else 0)
 
     def forget(self) -> None:
         self._reader.clear()
@@ -114,6 +122,8 @@ class GatewayLink:
             return requests
         requests, self.returned_bytes = [], 0
         self.is_resuming = self.is_resuming and self._is_busy
+        if self._awaits_version:
+            self._follow_version()
         try:
             for kind, count, body in self._reader.read(data):
                 numbering = self._pipeline.numbering
@@ -138,6 +148,12 @@ class GatewayLink:
         self.carried = self._reader.held_bytes > 0 or self.error is not None
         return requests
 
+    def _follow_version(self) -> None:
+        """Carry push messages once no node is left that could not restore their state."""
+        version = self._context.replica.store.cluster_version
+        if version >= cluster_version.GATEWAY_PUSHES and self._pipeline.numbering is not None:
+            self._awaits_version, self._pushes = False, PushState(self._connection, self._services)
+
     def _begin(
         self, numbering: Numbering, count: int, body: bytes, *, is_resent: bool
     ) -> list[Request]:
@@ -150,7 +166,9 @@ class GatewayLink:
         version = self._context.replica.store.cluster_version
         if (session_id or is_resent) and version < cluster_version.GATEWAY_SESSIONS:
             raise ProtocolError("this cluster has no gateway sessions")
-        taken, last_write, changes_state = cut_batch(self._context.table, requests, self._is_denied)
+        taken, last_write, changes_state = cut_batch(
+            self._context.table, requests, self._is_denied, carries_pushes=self._pushes is not None
+        )
         self._changes_state = changes_state or not self._pipeline.may_batch
         self._is_busy, self._has_reported_block = True, False
         self.is_resuming = waited_ms > 0
@@ -165,6 +183,10 @@ class GatewayLink:
         if not taken:
             self._connection.send([encode_frame(frames.RELAY)], is_framed=True)
             self.detach()
+        elif changes_state and self._choose_notices(requests[0]):
+            self.collect([OK_BYTES])
+            self._answer(numbering)
+            taken = 0
         if taken < count:
             del requests[taken:]
             size = sum(
@@ -172,6 +194,24 @@ class GatewayLink:
             )
             self.returned_bytes = max(len(body) - size, 0)
         return requests
+
+    def _choose_notices(self, request: Request) -> bool:
+        """Execute CLIENT MAINT_NOTIFICATIONS ON | OFF [option ...]; False for any other request.
+
+        Only a gateway can send the notices, so the command is unknown to other connections.
+        """
+        session, words = self._connection.session, [one[:32].lower() for one in request[:3]]
+        if (
+            words[:2] != _NOTICES
+            or words[2:] not in ([b"on"], [b"off"])
+            or self._pushes is None
+            or session.protocol != 3
+            or session.acl_checker is UNAUTHENTICATED
+            or self._connection.transaction.queue is not None
+        ):
+            return False
+        session.wants_notices = words[2] == b"on"
+        return True
 
     def _is_denied(self, request: Request) -> bool:
         """Whether a request is certain to be refused. During a pause, the rules may yet change."""
@@ -207,6 +247,8 @@ class GatewayLink:
                     needs_leader=True,
                 )
             )
+        elif self._pushes is not None:
+            self._pushes.receive(kind, body)
         else:
             raise ProtocolError(f"unknown gateway frame {kind}")
 
@@ -226,8 +268,16 @@ class GatewayLink:
             self._refuse("its login is no longer valid")
 
     def _restored(self) -> None:
-        self._is_busy = False
-        self._connection.send([encode_frame(frames.RESTORED)], is_framed=True)
+        obstacle = None if self._pushes is None else self._pushes.restore()
+        if obstacle is None:
+            self._is_busy = False
+            self._connection.send([encode_frame(frames.RESTORED)], is_framed=True)
+        elif obstacle is Obstacle.BEHIND:
+            # This node's position would take the subscriber back.
+            self._pushes = None
+            self.hand_back()
+        else:
+            self._refuse(obstacle.value)
 
     def resolve(self, results: Sequence[object]) -> None:
         """Receive the fence's result. The replay starts when the replica's turn has ended."""
@@ -252,14 +302,17 @@ class GatewayLink:
     # ------------------------------------------------------------ output
 
     def collect(self, parts: Sequence[bytes]) -> None:
+        self._append(parts)
+        if self._reply_bytes > _PART_BYTES and self._taken and self._pipeline.numbering is not None:
+            self._connection.send(self._frame_of_replies(frames.REPLIES), is_framed=True)
+
+    def _append(self, parts: Sequence[bytes]) -> None:
         self._replies += parts
         self._reply_bytes += sum(map(len, parts))
-        if self._reply_bytes > _PART_BYTES and self._pipeline.numbering is not None:
-            self._connection.send(self._frame_of_replies(frames.REPLIES), is_framed=True)
 
     def _frame_of_replies(self, kind: int, count: int = 0) -> list[bytes]:
         parts = [HEADER.pack(MARK, kind, count, self._reply_bytes), *self._replies]
-        self._replies, self._reply_bytes = [], 0
+        self._replies, self._reply_bytes, self._has_sent_part = [], 0, kind == frames.REPLIES
         return parts
 
     def flushed(self) -> None:
@@ -271,10 +324,12 @@ class GatewayLink:
         if numbering is None or pipeline.quitting:
             return
         if not self._taken:
+            self._send_pushes()
             if self._resent and numbering.owed:
                 self._taken = len(self._resent)
                 self._connection.take(self._resent)
         elif pipeline.backlog.blocked is not None:
+            self._send_pushes()
             self._blocked(numbering)
         elif numbering.admitted == self._taken and pipeline.is_idle:
             if numbering.owed:
@@ -293,10 +348,37 @@ class GatewayLink:
             body = msgspec.msgpack.encode(numbering.last_ids)
             self._connection.send([encode_frame(frames.BLOCKED, 0, body)], is_framed=True)
 
+    def _send_pushes(self, *, is_last: bool = False) -> None:
+        """Send the push messages and the position, while no reply is under way."""
+        pushes, session = self._pushes, self._connection.session
+        if pushes is not None and (
+            self._replies or self._has_sent_part or is_last or pushes.has_news
+        ):
+            parts = pushes.option_changes() if session.is_redirect_target else []
+            parts += self._take_messages(pushes)
+            self._connection.send(parts + self._frame_of_replies(frames.PUSHES), is_framed=True)
+
+    def _take_messages(self, pushes: PushState) -> list[bytes]:
+        """Collect the messages that the pipeline still holds; return the state after them."""
+        replies = self._pipeline.replies
+        if replies.has_messages:
+            self._append(replies.take_ready() + replies.take_messages())
+        return pushes.subscription_changes()
+
     def _answer(self, numbering: Numbering) -> None:
-        parts = self._frame_of_replies(frames.ANSWER, self._taken)
-        if self._changes_state:
-            parts[:0] = self._state.changes()
+        session, pushes = self._connection.session, self._pushes
+        parts = self._state.changes() if self._changes_state else []
+        if pushes is not None and (
+            self._changes_state
+            or session.is_tracking
+            or session.is_subscribed
+            or self._pipeline.ending
+        ):
+            parts += pushes.option_changes() + self._take_messages(pushes)
+            if numbering.owed is not None and session.is_tracking and session.protocol == 3:
+                # The keys may have changed since the kept results were read.
+                self._append([frames.INVALIDATE_ALL])
+        parts += self._frame_of_replies(frames.ANSWER, self._taken)
         self._is_busy, self._taken, self._resent = False, 0, []
         numbering.end()
         self._connection.send(parts, is_framed=True)
@@ -318,6 +400,10 @@ class GatewayLink:
     def hand_back(self) -> None:
         """Close without an answer, so that the gateway resumes the client on the leader."""
         if self._pipeline.numbering is not None:
+            is_idle = self._pipeline.client.writable and not self._taken
+            if is_idle and self._connection.session.is_subscribed:
+                # The next leader may have restarted, and know no message before its snapshot.
+                self._send_pushes(is_last=True)
             self._pipeline.quit()
             self.detach()
             self._connection.abort()
@@ -335,7 +421,7 @@ class GatewayLink:
     def detach(self) -> None:
         """Stop numbering requests, because the connection closes or is relayed from now on."""
         pipeline = self._pipeline
-        pipeline.numbering = None
+        pipeline.numbering = self._pushes = self._connection.mailbox.changed = None
         if pipeline.quitting:
             pipeline.propose = _propose_nothing
         else:

@@ -39,24 +39,25 @@ class GatewayLiveness:
 
     def __init__(self, services: ClientServices) -> None:
         self._services = services
-        self._watched: set[int] = set()
-        self._probed: set[int] = set()  # those with the short keepalive
+        # Not by CLIENT ID: a link takes that of its client.
+        self._watched: dict[ManagedConnection, None] = {}
+        self._probed: set[ManagedConnection] = set()  # those with the short keepalive
         self._silences: dict[bytes, _Silence] = {}
         self._due_ms = 0
 
     def watch(self, client_id: int) -> None:
         """Include a link or a gateway's own connection, for as long as it is open."""
-        self._watched.add(client_id)
+        self._watched[self._services.clients.by_number[client_id]] = None
 
     def tick(self, now_ms: int) -> None:
         if now_ms < self._due_ms or not self._watched:
             return
         self._due_ms = now_ms + _LOOK_MS
         by_number = self._services.clients.by_number
-        self._watched = by_number.keys() & self._watched
-        self._probed &= self._watched
+        self._watched = {one: None for one in self._watched if by_number.get(one.number) is one}
+        self._probed.intersection_update(self._watched)
         gateways: defaultdict[bytes, list[ManagedConnection]] = defaultdict(list)
-        for connection in map(by_number.__getitem__, self._watched):
+        for connection in self._watched:
             gateways[connection.session.gateway_id].append(connection)
         for link in gateways.pop(b"", ()):
             self._choose_keepalive(link)
@@ -100,8 +101,8 @@ class GatewayLiveness:
 
     def _choose_keepalive(self, link: ManagedConnection) -> None:
         is_short = _can_be_resumed(link)
-        if is_short != (link.number in self._probed) and (opened := link.opened_socket()):
-            self._probed ^= {link.number}
+        if is_short != (link in self._probed) and (opened := link.opened_socket()):
+            self._probed ^= {link}
             usual_seconds = self._services.clients.keepalive_seconds
             with contextlib.suppress(OSError):
                 keep_alive(opened, _SHORT_KEEPALIVE_SECONDS if is_short else usual_seconds)

@@ -80,6 +80,7 @@ class ResumedClient:
             self.link.lose()
         self.link, self._awaits_node = None, False
         assert not self.conversation.link_lost(0)
+        self._output += self.conversation.invalidation()
 
     def lose_answer(self, *requests):
         """Let the node execute a batch, and lose its answer."""
@@ -92,6 +93,16 @@ class ResumedClient:
         while self.conversation.queue.fill() and not self.ended:
             self.start()
             self.cluster.sim.run_until(self.receive)
+        output, self._output = self._output, bytearray()
+        return take_replies(hiredis.Reader(replyError=str), output)
+
+    def listen(self, duration_ms=100):
+        """Resume if need be, and return what has arrived after a while."""
+        if self.link is not None:
+            self.receive()
+        self.start()
+        self.cluster.sim.run(duration_ms)
+        self.receive()
         output, self._output = self._output, bytearray()
         return take_replies(hiredis.Reader(replyError=str), output)
 

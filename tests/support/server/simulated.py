@@ -1,7 +1,7 @@
 """Servers on the simulator's replicas, with the clients of `harness`.
 
 Commands take no simulated time, so the log entries and read rounds of a pipeline are the same on
-every machine. Nodes may crash, but get no new server if they restart.
+every machine. Nodes may crash, and get a new server from `ServedCluster.restart`.
 """
 
 from __future__ import annotations
@@ -73,7 +73,10 @@ class Server:
         self.read_rounds += 1
 
     def _later(self, seconds: float, call: Callable[[], None]) -> bool:
-        self.node.world.after(1000 * seconds, lambda: self.node.alive and call())
+        node = self.node
+        node.world.after(
+            1000 * seconds, lambda: node.alive and node.replica is self.replica and call()
+        )
         return True
 
     def _tick(self) -> None:
@@ -99,7 +102,19 @@ class ServedCluster:
 
     def server(self, via: str) -> Server:
         """Return the server of the `leader` or of a `follower`."""
-        return self.servers[{"leader": leader_of, "follower": follower_of}[via](self.sim).name]
+        node = {"leader": leader_of, "follower": follower_of}[via](self.sim)
+        if not node.alive:
+            node = next(n for n in self.sim.nodes.values() if n.alive and not n.replica.is_leader)
+        return self.servers[node.name]
+
+    def kill_leader(self) -> None:
+        self.sim.leader().crash(power_cut=True)
+        self.sim.run_until(lambda: self.sim.leader() is not None)
+
+    def restart(self, node: SimNode) -> None:
+        node.start()
+        self.sim.run_until(lambda: node.alive)
+        self.servers[node.name] = Server(node)
 
     def set_user(self, name: str, rules: str) -> None:
         assert self.ask(self.client("leader"), f"ACL SETUSER {name} on nopass {rules}") == [b"OK"]

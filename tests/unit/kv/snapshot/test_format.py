@@ -74,7 +74,7 @@ LOCAL_DERIVED = {
     *("expired_count", "hits", "misses"),  # what happened on this node
     *("awaited", "denied", "events", "ready"),  # for the server of this process
     *("estimate_present_ms", "present_ms", "was_flushed", "flush_count"),  # likewise
-    *("at_checkpoint", "forward_markers"),  # of the last batch
+    *("at_checkpoint", "forward_markers", "published"),  # of the last batch
     *("leader_time", "met_overdue"),  # of the running read
 }
 

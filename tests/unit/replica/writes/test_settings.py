@@ -11,11 +11,23 @@ from raftkv.config.limits import Limits
 from raftkv.config.run_time import CHANGEABLE, CLUSTER_WIDE
 from raftkv.config.schema import Config, NodeConfig
 from raftkv.kv.catalog.opcodes import INTERNAL_ERROR, Opcode
-from raftkv.kv.state.settings import HISTORY_BYTES, HISTORY_REVISIONS, KEYSPACE_EVENTS, MAXMEMORY
+from raftkv.kv.state.settings import (
+    DURABLE_PUBSUB,
+    HISTORY_BYTES,
+    HISTORY_REVISIONS,
+    KEYSPACE_EVENTS,
+    MAXMEMORY,
+    logs_messages,
+)
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.history_compaction import HistoryCompaction
 from raftkv.replica.writes.maxmemory import MaxmemoryProposal
-from raftkv.replica.writes.settings import BaselineProposal, SettingsProposal, settings_warning
+from raftkv.replica.writes.settings import (
+    BaselineProposal,
+    DurablePubSubProposal,
+    SettingsProposal,
+    settings_warning,
+)
 from raftkv.replica.writes.witness_store import WitnessStore
 from raftkv.types import Configuration, Member, MemberRole
 from tests.support.kv.driver import apply, load_snapshot, reload, snapshot_bytes
@@ -168,7 +180,23 @@ def warning_of_leader(store, name, value):
     return settings_warning(reload(store).settings, config)
 
 
-@pytest.mark.parametrize("name", CLUSTER_WIDE)
+def test_a_leaders_file_turns_durable_pubsub_on_from_version_6_and_never_off():
+    def lead(store, value):
+        propose(store, DurablePubSubProposal(config_with("durable-pubsub", value)))
+        return logs_messages(reload(store).settings)
+
+    store = upgraded(5)
+    assert not lead(store, True)
+    apply(store, [(int(Opcode.SET_LEVEL), 6)])
+    assert [lead(store, value) for value in (False, True, False)] == [False, True, True]
+    set_limits(store, DURABLE_PUBSUB, b"no")
+    assert [lead(store, value) for value in (True, False)] == [False, False]
+    set_limits(store, DURABLE_PUBSUB, None)
+    assert store.settings == {}
+
+
+# A switch has no third value.
+@pytest.mark.parametrize("name", [name for name in CLUSTER_WIDE if name != "durable-pubsub"])
 def test_a_file_that_changes_under_an_override_earns_a_warning(name):
     store, is_limit = upgraded(5), name.encode() != KEYSPACE_EVENTS
     first, in_force, later = (70_000, 80_000, 90_000) if is_limit else ("", "KEA", "Ex")

@@ -25,7 +25,7 @@ RELAYED = """
 """
 
 
-def test_only_the_known_commands_end_resumption():
+def test_only_the_known_commands_end_resumption_on_a_link_without_pushes():
     assert {name for name, one in HANDLINGS.items() if one is Handling.RELAYED} == {
         *RELAYED.split()
     }
@@ -54,7 +54,8 @@ def test_a_batch_ends_before_what_cannot_be_replayed_with_it(lines, taken):
 
 def test_every_setting_of_a_connection_is_accounted_for():
     restored = "user user_number password is_logged_in database name"
+    restored += " is_subscribed is_tracking wants_notices"
     derived = "_config acl_checker selected unconfirmed gateway is_standalone is_tls is_on_observer"
     derived += " gateway_id gateway_protocol is_absent"
-    never_set = "is_page is_relayed is_remote is_subscribed is_tracking"
+    never_set = "is_page is_relayed is_remote is_redirect_target"
     assert set(ClientSession.__slots__) == {*COPIED, *f"{restored} {derived} {never_set}".split()}

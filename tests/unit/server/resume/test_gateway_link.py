@@ -38,16 +38,11 @@ def direct(cluster):
     return lambda *requests: cluster.ask(cluster.client("leader"), *requests)
 
 
-def kill_leader(cluster):
-    cluster.sim.leader().crash(power_cut=True)
-    cluster.sim.run_until(lambda: cluster.sim.leader() is not None)
-
-
 class TestLostAnswers:
     def test_the_next_leader_returns_the_results_without_executing_again(self, cluster, client):
         script = ["EVAL", "return redis.call('INCR', 'n')", "0"]
         client.lose_answer("INCR n", script, "MULTI", "INCR n", "EXEC", "GET n")
-        kill_leader(cluster)
+        cluster.kill_leader()
         assert client.ask("GET n") == [1, 2, OK, QUEUED, [3], b"3", b"3"]
 
     def test_a_late_copy_is_not_executed(self, cluster, client, direct):
@@ -230,7 +225,7 @@ class TestState:
         client.ask("HELLO 3 AUTH app secret SETNAME w1", "SELECT 2", "RAFT READS lease")
         client.ask("CLIENT SETINFO LIB-NAME lib", "HSET h a 1")
         client.lose()
-        kill_leader(cluster)
+        cluster.kill_leader()
         fields, level, line = client.ask("HGETALL h", "RAFT READS", "CLIENT INFO")
         assert (fields, level) == ({b"a": b"1"}, b"lease")
         assert {b"user=app", b"name=w1", b"lib-name=lib", b"addr=10.0.0.9:7"} <= set(line.split())
@@ -241,7 +236,7 @@ class TestState:
         client.lose()
         direct(f"SET {other} 1")
         direct(f"DEL {other}")
-        kill_leader(cluster)
+        cluster.kill_leader()
         assert client.ask("EXEC") == [result]
 
     @pytest.mark.parametrize(("other", "result"), [("SET k 2", None), ("SET j 2", [1, 2])])
@@ -454,7 +449,7 @@ def test_replies_do_not_depend_on_when_links_are_lost(seed):
             cluster.sim.run(chance.expovariate(0.2))
             if number > 20 and all(node.alive for node in cluster.sim.nodes.values()):
                 client.lose()
-                kill_leader(cluster)
+                cluster.kill_leader()
             elif chance.random() < 0.3 and client.conversation.losses < 5:
                 client.lose(node_notices=chance.random() < 0.5)
             else:

@@ -1,0 +1,235 @@
+"""Saves and restores what a client's push messages depend on: subscriptions, tracking and its id.
+
+Invariant: the gateway gets a subscriber's position together with the messages up to it, and only a
+node that has every later message restores that subscriber.
+
+Runs only on the event loop thread.
+"""
+
+from __future__ import annotations
+
+import enum
+import struct
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from raftkv.errors import CommandError, ProtocolError
+from raftkv.kv.state.recent_messages import POSITIONS_PER_ENTRY
+from raftkv.resp import gateway_frames as frames
+from raftkv.resp.gateway_frames import encode_frame
+from raftkv.seams import Failure
+from raftkv.server.client_control import ClientServices, ManagedConnection
+from raftkv.server.clients.registry import ClientRegistry
+from raftkv.server.push.acl_recheck import first_refusal
+from raftkv.server.push.pubsub import KINDS
+from raftkv.server.push.tracked_client import Modes
+
+# A log index and a number in that entry; the leader's term and the cluster's time.
+_POSITION: Final = struct.Struct("<QIqq")
+_NOWHERE: Final = _POSITION.pack(0, 0, 0, 0)
+_POSITION_INTERVAL_MS: Final = 1000
+_TICKS_PER_INTERVAL: Final = 16
+_IDS_PER_TERM: Final = 1 << 32
+_NAME_BYTES: Final = 64
+
+
+class Options(msgspec.Struct, array_like=True):
+    """The body of an OPTIONS frame. A later release may append fields that have defaults."""
+
+    client_id: int
+    wants_notices: bool = False
+    tracking: Modes | None = None
+    prefixes: tuple[bytes, ...] = ()
+    caching: bool = False
+
+
+_OPTIONS: Final = msgspec.msgpack.Decoder(Options)
+
+
+class Obstacle(enum.Enum):
+    """Why a client is not restored. All but the first are final."""
+
+    BEHIND = "this node has not applied all messages that it has received"
+    DENIED = "it may no longer subscribe to its channels or track its keys"
+    MISSED = "the messages that it has missed are not kept, or durable-pubsub was off"
+    OVERLOOKED = "PUBSUB has counted the subscribers without it"
+    NO_ROOM = "its subscriptions or its missed messages exceed a limit"
+
+
+class PushState:
+    """Tracks how much of one connection's push state its gateway has.
+
+    Attributes:
+        held_bytes: Size of the subscriptions that wait for the client's login.
+    """
+
+    def __init__(self, connection: ManagedConnection, services: ClientServices) -> None:
+        self._connection = connection
+        self._services = services
+        self._context = context = services.context
+        self._push = services.push
+        self._term = context.replica.term
+        # No other leader issues this id, so the client can keep it.
+        client_id = self._term * _IDS_PER_TERM + connection.number % _IDS_PER_TERM
+        services.clients.renumber(connection, client_id)
+        self._changed: dict[tuple[str, bytes], None] = {}
+        connection.mailbox.changed = self._changed
+        self._options: Options | None = None
+        self._flags = self._position_due_ms = self.held_bytes = 0
+        self._names: list[list[bytes]] = [[] for _ in KINDS]
+        self._position = _NOWHERE
+
+    # ------------------------------------------------------------ saving
+
+    @property
+    def has_news(self) -> bool:
+        """Whether the gateway is due a frame, although there is no message."""
+        session = self._connection.session
+        if session.is_redirect_target and not self._flags & frames.NOT_RESUMABLE:
+            return True
+        return session.is_subscribed and self._context.clock.now_ms() >= self._position_due_ms
+
+    def option_changes(self) -> list[bytes]:
+        """Return an OPTIONS frame, unless the gateway has it."""
+        connection, session = self._connection, self._connection.session
+        options = Options(connection.number, session.wants_notices)
+        if (tracked := self._services.tracking.of(connection)) is not None:
+            options.tracking, options.caching = tracked.modes, tracked.caching
+            options.prefixes = tuple(tracked.prefixes)
+        flags = frames.NOT_RESUMABLE * session.is_redirect_target
+        if session.protocol == 3:
+            flags |= frames.WANTS_NOTICES * session.wants_notices
+            flags |= frames.HAS_CACHE * session.is_tracking
+        if (options, flags) == (self._options, self._flags):
+            return []
+        self._options, self._flags = options, flags
+        return [encode_frame(frames.OPTIONS, flags, msgspec.msgpack.encode(options))]
+
+    def subscription_changes(self) -> list[bytes]:
+        """Return the changed subscriptions and the position; all messages so far must go along."""
+        connection, replica = self._connection, self._context.replica
+        if not (self._changed or connection.session.is_subscribed):
+            return []
+        index, number = divmod(self._push.events.position(), POSITIONS_PER_ENTRY)
+        if connection.stream.ending:
+            # It gets no more messages, so it must not be resumed if CLOSE is lost.
+            return [encode_frame(frames.OPTIONS, frames.NOT_RESUMABLE)]
+        changes = [
+            encode_frame(
+                frames.SUBSCRIPTION,
+                name in getattr(connection.mailbox, kind),
+                b"%c%b" % (KINDS.index(kind), name),
+            )
+            for kind, name in self._changed
+        ]
+        self._changed.clear()
+        self._position_due_ms = self._context.clock.now_ms() + _POSITION_INTERVAL_MS // 4
+        position = _POSITION.pack(index, number, self._term, replica.store.present_ms)
+        return [*changes, encode_frame(frames.POSITION, 0, position)]
+
+    # ------------------------------------------------------------ restoring
+
+    def receive(self, kind: int, body: bytes) -> None:
+        """Keep a frame from an earlier link until `restore`.
+
+        Raises:
+            ProtocolError, msgspec.DecodeError: It is malformed.
+        """
+        if kind == frames.OPTIONS:
+            self._options = _OPTIONS.decode(body)
+            if not _IDS_PER_TERM <= self._options.client_id < 1 << 63:
+                raise ProtocolError("a gateway's client has an invalid id")
+        elif kind == frames.POSITION and len(body) == _POSITION.size:
+            self._position = body
+        elif kind == frames.SUBSCRIPTION and body and body[0] < len(KINDS):
+            self._names[body[0]].append(body[1:])
+            self.held_bytes += len(body) + _NAME_BYTES
+            if self.held_bytes > self._context.config.limits.uncommitted_bytes_max:
+                raise ProtocolError("subscriptions exceed limits.uncommitted_bytes_max")
+        else:
+            raise ProtocolError(f"unknown gateway frame {kind}")
+
+    def restore(self) -> Obstacle | None:
+        """Restore a client that has its login again, and queue the messages that it has missed."""
+        connection, tracking = self._connection, self._services.tracking
+        if self._options is not None:
+            self._restore_options(self._options)
+        names, self._names, self.held_bytes = self._names, [[] for _ in KINDS], 0
+        if any(names):
+            self._push.events.catch_up()
+        try:
+            for kind, of_kind in zip(KINDS, names, strict=True):
+                if of_kind:
+                    connection.mailbox.subscribe(kind, of_kind)
+        except CommandError:
+            return Obstacle.NO_ROOM
+        self._changed.clear()
+        if first_refusal(connection, monitors=False, tracked=tracking.of(connection)) is not None:
+            return Obstacle.DENIED
+        return self._replay() if any(names) else None
+
+    def _restore_options(self, options: Options) -> None:
+        connection, services = self._connection, self._services
+        previous = services.clients.renumber(connection, options.client_id)
+        if previous is not None and previous.stream.numbering is not None:
+            # The node has not noticed the loss of that link.
+            previous.stream.numbering.source.hand_back()
+        connection.session.wants_notices = options.wants_notices
+        if options.tracking is not None:
+            # The gateway has invalidated the whole cache.
+            connection.translate_keys()
+            services.tracking.begin(connection, options.tracking, [*options.prefixes], _Ignored())
+            tracked = services.tracking.clients[connection]
+            tracked.caching = options.caching
+            if connection.transaction.queue is not None:
+                tracked.see([[b"MULTI"], *connection.transaction.queue])
+
+    def _replay(self) -> Obstacle | None:
+        events, delay, stream = self._push.events, self._push.count_delay, self._connection.stream
+        index, number, term, time_ms = _POSITION.unpack(self._position)
+        position = index * POSITIONS_PER_ENTRY + number
+        if position > events.position():
+            return Obstacle.BEHIND
+        missed = events.missed_since(position)
+        if missed is None:
+            return Obstacle.MISSED
+        if delay.has_overlooked(term, time_ms):
+            return Obstacle.OVERLOOKED
+        events.replay(missed, self._connection.mailbox)
+        delay.note_restored()
+        stream.flush_soon()
+        return Obstacle.NO_ROOM if stream.ending else None
+
+
+class _Ignored:
+    """Takes the reply to a CLIENT TRACKING that no client has sent."""
+
+    def resolve(self, _results: Sequence[object]) -> None:
+        pass
+
+    def fail(self, _failure: Failure) -> None:
+        pass
+
+
+class PositionTimer:
+    """Gives each resumable subscriber a position every second, a few of them at each tick.
+
+    Otherwise that of an idle one would fall out of the recent messages.
+    """
+
+    def __init__(self, clients: ClientRegistry[Any]) -> None:
+        self._clients = clients
+        self._due: list[ManagedConnection] = []
+        self._next_ms = self._per_tick = 0
+
+    def tick(self, now_ms: int, *, is_on: bool) -> None:
+        if is_on and now_ms >= self._next_ms and not self._due:
+            self._next_ms = now_ms + _POSITION_INTERVAL_MS
+            self._due = [one for one in self._clients.all() if one.session.is_subscribed]
+            self._per_tick = len(self._due) // _TICKS_PER_INTERVAL + 1
+        for _ in range(min(self._per_tick, len(self._due))):
+            pipeline = self._due.pop().stream
+            if pipeline.numbering is not None and pipeline.client.writable:
+                pipeline.flush_soon()
