@@ -36,7 +36,7 @@ def test_a_restore_across_evictions_matches_the_model(seed: int) -> None:
 def test_every_kind_of_stale_victim_occurs() -> None:
     counts: Counter[str] = Counter()
     for seed in range(SEEDS_PER_GOAL):
-        outcome = outcome_of(seed, caches=True)
+        outcome = outcome_of(seed, family="caches")
         assert not outcome.failure
         counts += outcome.counts
         if not (missing := set(CACHE_GOALS) - set(counts)):

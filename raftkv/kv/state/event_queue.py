@@ -42,6 +42,7 @@ class EventQueue:
         has_own_flags: Whether either of these may enable events.
         flags: The flags of the last batch that was recorded.
         events: Those that wait for delivery, oldest first.
+        queued_bytes: Their accounted size.
         recent: Those that were taken; None unless `durable-pubsub` is on.
         settings: The settings that `recent` follows.
         has_gap: Subscribers have missed something while that was on; the server resets it.
@@ -64,7 +65,7 @@ class EventQueue:
         self.dropped = 0
         self.failure: Exception | None = None
         self._has_subscribers = has_subscribers
-        self._bytes = 0
+        self.queued_bytes = 0
         self._final_count = self._position = self._kind = 0
 
     def set_override(self, flags: str) -> None:
@@ -140,11 +141,11 @@ class EventQueue:
 
     def _append(self, subject: bytes, text: bytes, kind: int, bytes_max: int) -> None:
         self._position += 1
-        if self._bytes >= bytes_max:
+        if self.queued_bytes >= bytes_max:
             self.dropped += 1
             self._note_gap()
         else:
-            self._bytes += len(subject) + len(text) + _EVENT_BYTES
+            self.queued_bytes += len(subject) + len(text) + _EVENT_BYTES
             self.events.append((subject, text, kind, self._position))
 
     def add_expired(self, key: bytes, entry: Entry, log_time_ms: int) -> None:
@@ -164,12 +165,12 @@ class EventQueue:
         """Drop the events since `begin_command`."""
         while len(self.events) > self._final_count:
             subject, text, _, _ = self.events.pop()
-            self._bytes -= len(subject) + len(text) + _EVENT_BYTES
+            self.queued_bytes -= len(subject) + len(text) + _EVENT_BYTES
 
     def take(self) -> Event:
         """Remove and return the oldest event. Call this only between batches."""
         event = self.events.popleft()
-        self._bytes -= len(event[0]) + len(event[1]) + _EVENT_BYTES
+        self.queued_bytes -= len(event[0]) + len(event[1]) + _EVENT_BYTES
         if self.recent is not None:
             self.recent.add(event)
         return event

@@ -35,15 +35,17 @@ class CountDelay:
             return False
         if replica.term != self._term:
             self._term = replica.term
-            # Every gateway has a session.
-            if context.table.logs_messages and replica.store.session_count:
+            if context.table.logs_messages:
                 now_ms = context.clock.now_ms()
                 self._ends_ms_max = now_ms + DELAY_MS_MAX
                 self._ends_ms = now_ms + DELAY_MS_MIN if tracker.leads else self._ends_ms_max
         return True
 
     def is_over(self) -> bool:
-        return self.follow_leader() and self._context.clock.now_ms() >= self._ends_ms
+        context = self._context
+        # Every gateway has a session, but a follower may not know of it yet.
+        is_needless = context.leader_tracker.leads and not context.replica.store.session_count
+        return self.follow_leader() and (is_needless or context.clock.now_ms() >= self._ends_ms)
 
     def note_restored(self) -> None:
         self.follow_leader()

@@ -32,6 +32,8 @@ from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
 # so that delivery keeps up with a steady load, and one large command does not stall the node.
 _TURN_EVENTS_MIN: Final = 1024
 _TURN_EVENTS_MAX: Final = 16 * 1024
+# The same for their size, so that subscribers can read between the large messages of a burst.
+_TURN_BYTES_MIN: Final = 1024 * 1024
 _SKIPPED: Final = "this node has installed a snapshot, or could not queue all events"
 _UNMATCHED: Final = "matching the patterns took too long"
 
@@ -69,8 +71,9 @@ class EventDelivery:
 
     def turn(self) -> None:
         """Deliver a bounded number of events, and schedule another call if more are waiting."""
-        events = self.queue.events
-        self._deliver(min(max(len(events) // 4, _TURN_EVENTS_MIN), _TURN_EVENTS_MAX))
+        events, size = self.queue.events, self.queue.queued_bytes
+        count = min(max(len(events) // 4, _TURN_EVENTS_MIN), _TURN_EVENTS_MAX)
+        self._deliver(count, size - max(size // 4, _TURN_BYTES_MIN))
         if events:
             self._context.flush_queue.flush_soon()
 
@@ -80,7 +83,7 @@ class EventDelivery:
             self._context.accounts.follow()
             self._deliver(len(self.queue.events))
 
-    def _deliver(self, count_max: int) -> None:
+    def _deliver(self, count_max: int, left_bytes: int = 0) -> None:
         context, queue, subscriptions = self._context, self.queue, self._subscriptions
         self._close_after_gap()
         messages = 0
@@ -89,6 +92,8 @@ class EventDelivery:
             messages += event[2] <= SHARD_CHANNEL
             if not _publish(event, subscriptions) and queue.recent is not None:
                 self._close((PATTERNS,), _UNMATCHED)
+            if queue.queued_bytes <= left_bytes:
+                break
         if context.replica.is_leader:
             context.statistics.messages_published += messages
         else:

@@ -74,9 +74,14 @@ class Server:
 
     def _later(self, seconds: float, call: Callable[[], None]) -> bool:
         node = self.node
-        node.world.after(
-            1000 * seconds, lambda: node.alive and node.replica is self.replica and call()
-        )
+
+        def run() -> None:
+            if node.is_frozen:
+                node.world.after(node.frozen_for_ms + 0.01, run)
+            elif node.alive and node.replica is self.replica:
+                node.guarded(call)
+
+        node.world.after(1000 * seconds, run)
         return True
 
     def _tick(self) -> None:
@@ -85,9 +90,9 @@ class Server:
 
     def _receive(self, source: NodeId, kind: int, body: bytes) -> None:
         if kind in REPLICA_FRAMES:
-            self.replica.peers.receive(source, kind, body)
-        else:
-            self.listener.received(source, kind, body)
+            self.node.guarded(lambda: self.node.replica.peers.receive(source, kind, body))
+        elif self.node.replica is self.replica:
+            self.node.guarded(lambda: self.listener.received(source, kind, body))
 
 
 class ServedCluster:

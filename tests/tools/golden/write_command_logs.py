@@ -415,10 +415,24 @@ def counted_chunks():
     return log
 
 
+def logged_messages():
+    """The switch to version 6, `durable-pubsub`, and messages before and after a snapshot."""
+    log = Log(cluster_version.VERSION_5)
+    log.append([(int(Opcode.SET_LEVEL), cluster_version.VERSION_6)])
+    log.append([(int(Opcode.CONFIGURE), 0, b"durable-pubsub", b"yes")])
+    message = (int(Opcode.PUBLISH), b"channel", b"text", 0, 2)
+    log.append([message, (int(Opcode.EXEC), 0, 1, len(message), *message)])
+    log.take_snapshot()
+    log.send(script("return redis.call('SPUBLISH', 'shard', 'text')"))
+    log.send("RAFT CONFIG SET durable-pubsub no")
+    log.append([message])
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
-    counted_chunks,
+    counted_chunks, logged_messages,
 )  # fmt: skip
 
 if __name__ == "__main__":

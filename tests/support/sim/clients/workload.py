@@ -60,6 +60,7 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.PART, Opcode.WHOLE, Opcode.MARK),
     # The stories in `caches` cover these.
     *(Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
+    Opcode.PUBLISH,  # `disasters.messages` covers it.
     # Other replies of reads that are asked. Members of earlier releases would refuse them.
     *(Opcode.HSCAN_NOVALUES, Opcode.ZRANK_WITHSCORE, Opcode.XREAD_LAST),
 }

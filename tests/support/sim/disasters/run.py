@@ -1,8 +1,8 @@
-"""Simulates roles, restores, recoveries and caches.
+"""Simulates roles, restores, recoveries, caches and messages.
 
     python -m tests.support.sim.disasters.run --seeds 500 --jobs 2
 
-The seed selects one of `stories.STORIES`; with `--caches`, every seed tells the stories of caches.
+The seed selects one of `stories.STORIES`; `--caches` and `--messages` tell their own instead.
 Exits with 1 if an invariant was violated, or if the seeds did too little to prove anything.
 """
 
@@ -21,6 +21,7 @@ from raftkv.engine.core import RaftCore
 from tests.support.sim.caches.stories import CACHE_GOALS, with_caches
 from tests.support.sim.cluster import Violation
 from tests.support.sim.disasters.life import Run
+from tests.support.sim.disasters.messages import MESSAGE_GOALS, with_messages
 from tests.support.sim.disasters.stories import STORIES
 from tests.support.sim.processes import spread
 
@@ -32,6 +33,8 @@ GOALS = (
     "committed_entries_are_whole_on_enough_disks", "an_observer_serves_reads",
 )  # fmt: skip
 SEEDS_PER_GOAL = 40
+# The story and the goals of each option.
+FAMILIES = {"caches": (with_caches, CACHE_GOALS), "messages": (with_messages, MESSAGE_GOALS)}
 
 
 class Outcome(NamedTuple):
@@ -43,7 +46,7 @@ class Outcome(NamedTuple):
 
 
 def run_seed(
-    seed: int, *, core_class: type[RaftCore] = RaftCore, verbose: bool = False, caches: bool = False
+    seed: int, *, core_class: type[RaftCore] = RaftCore, verbose: bool = False, family: str = ""
 ) -> Run:
     """Tell a seed's story.
 
@@ -51,12 +54,12 @@ def run_seed(
         Violation: An invariant failed; the message names the seed.
     """
     run = Run(seed, core_class, verbose)
-    story = with_caches if caches else STORIES[seed % len(STORIES)]
+    story = FAMILIES[family][0] if family else STORIES[seed % len(STORIES)]
     try:
         story(run)
     except Violation as error:
         replay = f"python -m tests.support.sim.disasters.run --seed {seed} --verbose"
-        replay += " --caches" * caches
+        replay += f" --{family}" * bool(family)
         raise Violation(f"{error.detail} (replay: {replay})", invariant=error.invariant) from error
     run.counts[story.__name__] += 1
     run.counts["writes_acknowledged"] += sum(ledger.acknowledged for ledger in run.ledgers)
@@ -66,11 +69,11 @@ def run_seed(
     return run
 
 
-def outcome_of(seed: int, *, caches: bool = False) -> Outcome:
+def outcome_of(seed: int, *, family: str = "") -> Outcome:
     # Collecting the nodes' reference cycles during a run would cost more than the run itself.
     gc.disable()
     try:
-        return Outcome(seed, "", run_seed(seed, caches=caches).counts)
+        return Outcome(seed, "", run_seed(seed, family=family).counts)
     except (Violation, Exception) as error:
         return Outcome(seed, f"{type(error).__name__}: {error}", Counter())
     finally:
@@ -90,14 +93,17 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=500, help="how many (%(default)s)")
     parser.add_argument("--first", type=int, default=0, help="first seed (%(default)s)")
     parser.add_argument("--jobs", type=int, default=1, help="processes (%(default)s)")
-    parser.add_argument("--caches", action="store_true", help="tell the stories of caches")
+    for name in FAMILIES:
+        parser.add_argument(
+            f"--{name}", dest="family", action="store_const", const=name, help=f"simulate {name}"
+        )
     options = parser.parse_args()
     if options.seed is not None:
-        run_seed(options.seed, verbose=options.verbose, caches=options.caches)
+        run_seed(options.seed, verbose=options.verbose, family=options.family)
         return 0
     started_s = time.monotonic()
     seeds = range(options.first, options.first + options.seeds)
-    tell = partial(outcome_of, caches=options.caches)
+    tell = partial(outcome_of, family=options.family)
     outcomes: Iterable[Outcome] = map(tell, seeds)
     if options.jobs > 1:
         outcomes = spread(tell, seeds, options.jobs)
@@ -110,7 +116,9 @@ def main() -> int:
             print(f"seed {outcome.seed}: {outcome.failure}", flush=True)
     for name in sorted(counts):
         print(f"{counts[name]:10,d}  {name}")
-    missed = shortcomings(counts, len(seeds), CACHE_GOALS if options.caches else GOALS)
+    missed = shortcomings(
+        counts, len(seeds), FAMILIES[options.family][1] if options.family else GOALS
+    )
     for one in missed:
         print(f"NOT ENOUGH: {one}")
     print(f"{len(seeds)} seeds, {violations} violations, {time.monotonic() - started_s:.0f} s")

@@ -161,6 +161,12 @@ class TestDeliveryAtApply:
         cluster.sim.run(200)
         assert client.replies() == [None, [b"subscribe", b"c", 1]]
 
+    @pytest.mark.slow
+    def test_a_burst_beyond_the_buffer_limit_reaches_a_subscriber_that_reads(self, cluster):
+        client = subscribed(cluster)
+        direct(cluster, "MULTI", *[f"PUBLISH c {'x' * 500_000}"] * 20, "EXEC")
+        assert (len(client.listen()), client.ended) == (20, None)
+
     def test_only_sentinel_clients_subscribe_without_a_leader(self, cluster):
         server = cluster.server("follower")
         cut_off(cluster, server.node.name)
