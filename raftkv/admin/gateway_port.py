@@ -1,11 +1,12 @@
 """The HTTP port of `raftkv gateway --metrics`: `/metrics`, `/livez` and `/readyz`.
 
-It has no login, so it reveals only counts. Why the gateway is not ready is in its log.
+It has no login, so it reveals only counts, and one word for why the gateway is not ready.
 """
 
 from __future__ import annotations
 
 import asyncio
+from typing import Final
 
 from raftkv.admin.plain_http import Exchange, json_response, request_line, response
 from raftkv.gateway.metrics import GATEWAY_METRICS, read_metrics
@@ -15,6 +16,20 @@ from raftkv.observe.prometheus_metrics import CONTENT_TYPE, GroupMetrics, Metric
 from raftkv.seams import Observer
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
+
+# By words of the reason, which may come from a node or from OpenSSL. The first match counts.
+_CAUSES: Final = {
+    "upgrade": ("upgrade every node", "before release"),
+    "tls": ("certificate", "TLS", "has expired"),
+    "full": ("max number of clients",),
+    "login": ("WRONGPASS", "NOAUTH", "NOPERM"),
+    "no_session": ("no session",),
+}
+
+
+def _cause_of(reason: str) -> str:
+    found = (cause for cause, words in _CAUSES.items() if any(one in reason for one in words))
+    return next(found, "no_leader")
 
 
 class GatewayPort:
@@ -50,7 +65,8 @@ class GatewayPort:
         if path == b"/livez":
             return json_response(method, "200 OK", {"live": True})
         if path == b"/readyz":
-            is_ready = not self._gateway.unready_reason
-            status = "200 OK" if is_ready else "503 Service Unavailable"
-            return json_response(method, status, {"ready": is_ready})
+            if reason := self._gateway.unready_reason:
+                body = {"ready": False, "cause": _cause_of(reason)}
+                return json_response(method, "503 Service Unavailable", body)
+            return json_response(method, "200 OK", {"ready": True})
         return json_response(method, "404 Not Found", {"error": "try /metrics, /livez or /readyz"})

@@ -24,22 +24,32 @@ class Tls:
         cacert: CA certificate file; None for the system's CAs.
         cert: Client certificate file, or None.
         key: Private key file; None if the key is in `cert`.
+        curve: The only curve for the key exchange; None for the system's choice.
 
     Raises:
         ValueError: A file is missing or invalid; the message names it.
     """
 
     def __init__(
-        self, cacert: str | None = None, cert: str | None = None, key: str | None = None
+        self,
+        cacert: str | None = None,
+        cert: str | None = None,
+        key: str | None = None,
+        curve: str | None = None,
     ) -> None:
         if key and not cert:
             raise ValueError(f"key file {key} was given without a certificate")
         self._cacert, self._cert, self._key = cacert, cert, key
+        self._curve = curve
         self._seen = self._file_stamps()
         self._context = self._read()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Tls, (self._cacert, self._cert, self._key)
+        return Tls, (self._cacert, self._cert, self._key, self._curve)
+
+    def with_curve(self, curve: str) -> Tls:
+        """Return a copy that offers only this curve; raises `ValueError` for an unknown one."""
+        return Tls(self._cacert, self._cert, self._key, curve)
 
     @property
     def has_certificate(self) -> bool:
@@ -72,6 +82,13 @@ class Tls:
         # have every extension of RFC 5280; and a CA in the file is trusted even if it is no root.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        if self._curve is not None:
+            try:
+                context.set_ecdh_curve(self._curve)
+            except (ValueError, ssl.SSLError):
+                raise ValueError(
+                    f"OpenSSL has no curve {self._curve!r}; try X25519 or prime256v1"
+                ) from None
         if self._cert:
             try:
                 context.load_cert_chain(self._cert, self._key, password=_no_password)

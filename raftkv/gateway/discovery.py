@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
@@ -89,7 +90,8 @@ class Discovery:
         self.leader: str | None = None
         self.on_leader: Callable[[str], None] = lambda _address: None
         self._configured = tuple(addresses)
-        self._login = login
+        self.login = login
+        self._probes: weakref.WeakSet[Probe] = weakref.WeakSet()
         self._tls = tls
         self._pin = pin
         self._served = ""
@@ -125,7 +127,28 @@ class Discovery:
             node.clients.discard(client)
 
     def probe_of(self, address: str) -> Probe:
-        return Probe(address, self._login, self._tls, self._pin)
+        probe = Probe(address, self.login, self._tls, self._pin)
+        self._probes.add(probe)
+        return probe
+
+    async def change_login(self, login: Login) -> str:
+        """Use another login if the best node that answers accepts it; otherwise return why not."""
+        reports = sorted(
+            self._reports(), key=lambda one: (one.address != self.leader, one.is_leaderless)
+        )
+        if not reports:
+            return "no node answers"
+        address = reports[0].address
+        with contextlib.closing(Probe(address, login, self._tls, self._pin)) as trial:
+            try:
+                if refusal := await trial.login_refusal():
+                    return f"{address}: {refusal}"
+            except (OSError, ProtocolError, UnicodeError) as error:
+                return unreachable(address, error)
+        self.login = login
+        for probe in self._probes:
+            probe.use_login(login)
+        return ""
 
     async def next_node(self, *, leader_only: bool = False) -> tuple[WatchedNode, ProbeAnswer]:
         """Return the best node for a new connection, once it has answered a fresh probe."""

@@ -58,6 +58,15 @@ class Probe:
                 error.__traceback__ = None  # It refers to the reader: a cycle.
             self._streams = None
 
+    def use_login(self, login: Login) -> None:
+        """Use this from the next login on, without waiting out an earlier refusal."""
+        self._login, self._login_due_s = login, 0.0
+
+    async def login_refusal(self) -> str:
+        """Return the node's error for the login, or ""; raises as `ask` does."""
+        await self.ask()
+        return self._login_error
+
     async def ask(self) -> ProbeAnswer:
         """Query the node's status and member list.
 

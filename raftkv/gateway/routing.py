@@ -11,6 +11,7 @@ from typing import Final
 
 from raftkv.client.status import NodeStatus
 from raftkv.cluster_ids import RESTORED_REVISION_MIN
+from raftkv.kv.catalog.cluster_version import GATEWAY_SESSIONS
 
 # How long new connections wait for a leader before they are sent to another node.
 ELECTION_S: Final = 3.0
@@ -52,6 +53,12 @@ class ProbeAnswer:
     @property
     def revision(self) -> int:
         return int(self.status.fields.get("revision", 0)) if self.status else 0
+
+    @property
+    def predates_sessions(self) -> bool:
+        """Whether the node said that its cluster's version has no sessions for gateways."""
+        level = self.status and self.status.fields.get("level")
+        return isinstance(level, int) and level < GATEWAY_SESSIONS
 
     @property
     def is_leaderless(self) -> bool:

@@ -22,6 +22,7 @@ from raftkv.client.tls import Tls
 from raftkv.cluster_ids import parse_cluster_id
 from raftkv.config.limits import READ_AHEAD_BYTES_MAX
 from raftkv.config.value_types import is_loopback
+from raftkv.gateway.activation import address_of
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.probe import CONNECT_S
 from raftkv.gateway.relay import ClientEnd, NodeEnd
@@ -37,6 +38,8 @@ HOLD_S_RESUMING: Final = 30.0
 CLIENTS_MAX_DEFAULT: Final = 10_000
 _BACKLOG: Final = 1024
 _RETRY_S: Final = 0.05
+# With passed sockets: how long a gateway that stops goes on serving those that it has accepted.
+_HANDOVER_S: Final = 0.5
 
 _log = logging.getLogger("raftkv.gateway")
 
@@ -63,9 +66,12 @@ class Gateway:
         resume: Keep connections across failovers, and execute each request exactly once.
         listen_tls: With `resume`, returns the TLS context for the next client.
         read_ahead_bytes_max: With `resume`, the requests kept for a client that reads no replies.
+        sockets: Listening sockets to use in place of `listen`. Their owner keeps them open.
 
     Attributes:
         address: Where the gateway listens; after `start`, with the actual port.
+        is_exposed: Other machines can connect to it.
+        listener_problem: Returns why clients would reject its certificate, or "".
 
     Raises:
         ValueError: An address or the cluster id is invalid, or `listen_tls` cannot be used.
@@ -84,18 +90,22 @@ class Gateway:
         resume: bool = False,
         listen_tls: Callable[[], ssl.SSLContext] | None = None,
         read_ahead_bytes_max: int = READ_AHEAD_BYTES_MAX,
+        sockets: Sequence[socket.socket] = (),
     ) -> None:
         addresses = parse_addresses(nodes)
-        if listen in addresses:
-            raise ValueError(f"the gateway cannot listen on {listen}, the address of a node")
-        self.address = listen
-        self._host_port = _parse_listen(listen)
-        is_exposed = self._host_port is not None and not is_loopback(_with_port(listen, 1))
+        own = [*map(address_of, sockets)] or [listen]
+        if taken := set(own).intersection(addresses):
+            raise ValueError(f"the gateway cannot listen on {min(taken)}, the address of a node")
+        self.address, self._sockets = own[0], sockets
+        self._host_port = _parse_listen(self.address)
+        ports = [*filter(_parse_listen, own)]
+        self.is_exposed = not all(is_loopback(_with_port(one, 1)) for one in ports)
+        self.listener_problem: Callable[[], str] = str
         pin = None if cluster_id is None else parse_cluster_id(cluster_id)
         self._discovery = Discovery(
-            addresses, login, tls, pin=pin, is_exposed=is_exposed, needs_proxying=not resume
+            addresses, login, tls, pin=pin, is_exposed=self.is_exposed, needs_proxying=not resume
         )
-        if listen_tls is not None and (not resume or self._host_port is None):
+        if listen_tls is not None and (not resume or ports != own):
             raise ValueError("only a resuming gateway on a TCP port can have its own certificate")
         if hold_s is None:
             hold_s = HOLD_S_RESUMING if resume else HOLD_S_DEFAULT
@@ -137,7 +147,21 @@ class Gateway:
         """Why a client that connects now would not be served as promised; otherwise empty."""
         if self.leader is None:
             return self._discovery.problems() or "no leader elected"
-        return "" if self._resumer is None else self._resumer.unready_reason
+        if self._resumer is None:
+            return ""
+        return self.listener_problem() or self._resumer.unready_reason
+
+    @property
+    def login(self) -> Login | None:
+        return self._discovery.login
+
+    async def change_login(self, login: Login) -> str:
+        """Use these credentials from now on if a node accepts them; otherwise return why not."""
+        refusal = await self._discovery.change_login(login)
+        if self._resumer is not None and not refusal:
+            self._resumer.linker.login = login
+            self._resumer.link_check.check_soon()
+        return refusal
 
     def statistics(self) -> Statistics:
         counters, resumer = self._counters, self._resumer
@@ -171,16 +195,18 @@ class Gateway:
                 return ResumedClient(self._resumer)
             return ClientEnd(self._opened, self._closed)
 
-        if self._host_port is None:
-            _require_unused(self.address)
-            self._server = await loop.create_unix_server(accept, self.address, backlog=_BACKLOG)
-        elif self._listen_tls is not None:
+        if self._sockets or self._listen_tls is not None:
             listener = SocketListener(
                 self.address, accept, EventLog(), port=Port.CLIENT, tls=self._listen_tls
             )
+            listener.use(self._sockets)
             await listener.start()
             self._server = listener
-            self.address = _with_port(self.address, listener.addresses[0][1])
+            if not self._sockets:
+                self.address = _with_port(self.address, listener.addresses[0][1])
+        elif self._host_port is None:
+            _require_unused(self.address)
+            self._server = await loop.create_unix_server(accept, self.address, backlog=_BACKLOG)
         else:
             self._server = await loop.create_server(accept, *self._host_port, backlog=_BACKLOG)
             port = self._server.sockets[0].getsockname()[1]
@@ -191,6 +217,8 @@ class Gateway:
 
     async def close(self) -> None:
         """Stop listening and close every connection."""
+        if self._sockets and isinstance(self._server, SocketListener):
+            await self._hand_over(self._server)
         server, self._server = self._server, None
         if server is None:
             return
@@ -198,7 +226,7 @@ class Gateway:
             server.stop()
         else:
             server.close()
-        if self._host_port is None:
+        if self._host_port is None and not self._sockets:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.address)
         for client in tuple(self._clients):
@@ -210,6 +238,15 @@ class Gateway:
             await self._resumer.close()
         await self._discovery.close()
         await asyncio.sleep(0)  # Aborted transports close their sockets in the next iteration.
+
+    async def _hand_over(self, listener: SocketListener) -> None:
+        """Leave new connections to the next process, and serve those that have just arrived."""
+        listener.stop_accepting()
+        clients = self._clients if self._resumer is None else self._resumer.clients
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_HANDOVER_S):
+                while clients or listener.has_pending:
+                    await asyncio.sleep(_RETRY_S)
 
     async def __aenter__(self) -> Self:
         await self.start()

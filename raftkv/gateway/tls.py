@@ -77,6 +77,10 @@ class ListenerTls:
         self._seen, self.refusal = seen, ""
         _log.info("reloaded the certificate %s", self._files.cert_file)
 
+    def expired(self, now_s: int) -> str:
+        """Return which certificate of the chain has expired, or ""."""
+        return expiry_warning(self.chain, now_s) if min(self.chain).ends_s <= now_s else ""
+
     def warn_of_expiry(self, now_s: int) -> None:
         """Log at most once a day that the certificate or its CA is about to expire."""
         text = expiry_warning(self.chain, now_s)

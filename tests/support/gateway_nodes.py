@@ -87,6 +87,8 @@ class FakeNode:
                 return b"-ERR unknown subcommand 'GATEWAY'. Try RAFT HELP.\r\n"
             case [b"RAFT", b"GATEWAY", b"INFO"]:
                 return b"*5\r\n%b:1\r\n:99\r\n:99\r\n$-1\r\n" % _encode(self.cluster_id)
+            case [b"RAFT", b"GATEWAY", b"CONNECT", *_]:
+                return b"+OK\r\n"
             case [b"RAFT", b"GATEWAY", *_]:
                 return b"*1\r\n:1\r\n"
         self.requests.append(request)

@@ -19,7 +19,9 @@ from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
 from raftkv.config.limits import READ_AHEAD_BYTES_MAX
 from raftkv.config.units import parse_quantity
-from raftkv.config.value_types import is_loopback, split_address
+from raftkv.config.value_types import split_address
+from raftkv.gateway.activation import address_of, passed_sockets
+from raftkv.gateway.password import PasswordFile
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, EventLog, Gateway
 from raftkv.gateway.tls import ListenerTls
 from raftkv.observe.systemd import Notifier
@@ -52,7 +54,8 @@ class _Formatter(logging.Formatter):
 @click.command()
 @click.option(
     "--listen", default="127.0.0.1:6379", show_default=True, metavar="HOST:PORT|PATH",
-    help="Address to listen on; a value with a slash is a Unix socket path.",
+    help="Address to listen on; a value with a slash is a Unix socket path. Sockets from "
+    "systemd take its place.",
 )  # fmt: skip
 @click.option(
     "--resume", is_flag=True,
@@ -68,11 +71,16 @@ class _Formatter(logging.Formatter):
     help="With --resume: keep this much of a pipeline whose client reads no replies until it has "
     "sent all (256mb).",
 )  # fmt: skip
+@click.option(
+    "--tls-curve", metavar="NAME",
+    help="With --resume: the key exchange with the nodes, such as X25519, in place of OpenSSL's "
+    "choice.",
+)  # fmt: skip
 @click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
 @target_options
 def gateway(
     target: Target, listen: str, resume: bool, listen_cert: str | None, listen_key: str | None,
-    listen_ca: str | None, read_ahead: str | None, metrics: str | None,
+    listen_ca: str | None, read_ahead: str | None, tls_curve: str | None, metrics: str | None,
 ) -> None:  # fmt: skip
     """Give Redis clients one address that survives the loss of any node.
 
@@ -88,7 +96,12 @@ def gateway(
     """
     try:
         tls = target.tls()
+        if tls_curve is not None:
+            if not (resume and tls):
+                raise click.UsageError("--tls-curve needs --resume, and TLS to the nodes.")
+            tls = tls.with_curve(tls_curve)
         certificate = _certificate(listen_cert, listen_key, listen_ca, resume=resume)
+        sockets = passed_sockets(os.environ)
         server = Gateway(
             target.addresses,
             listen,
@@ -101,10 +114,12 @@ def gateway(
             resume=resume,
             listen_tls=(lambda: certificate.context) if certificate else None,
             read_ahead_bytes_max=_read_ahead_bytes(read_ahead, resume=resume),
+            sockets=sockets,
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    if resume and tls and not certificate and _is_exposed(listen):
+    if resume and tls and not certificate and server.is_exposed:
+        listen = ", ".join(map(address_of, sockets)) or listen
         raise click.UsageError(
             f"The nodes use TLS, but clients would send passwords and data to {listen} in plain "
             "text. Give --listen-cert and --listen-key, or listen on loopback or a Unix socket."
@@ -119,7 +134,8 @@ def gateway(
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     import uvloop  # Not installed on Windows, where the help must still load.
 
-    service = _Service(server, certificate, resume=resume, as_json=target.json)
+    password = PasswordFile(target.password_file, server) if target.password_file else None
+    service = _Service(server, certificate, password, resume=resume, as_json=target.json)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(service.run(metrics))
 
@@ -142,9 +158,15 @@ def _read_ahead_bytes(text: str | None, *, resume: bool) -> int:
     raise click.UsageError(f"--read-ahead must be a size such as 64mb, got {text!r}.")
 
 
-def _is_exposed(listen: str) -> bool:
-    # The port may be 0, which is no valid address.
-    return "/" not in listen and not is_loopback(f"{listen.rpartition(':')[0]}:1")
+def _now_s() -> int:
+    return int(datetime.now(UTC).timestamp())
+
+
+def _has_terminal() -> bool:
+    with contextlib.suppress(OSError):
+        os.close(os.open(os.ctermid(), os.O_RDONLY))
+        return True
+    return False
 
 
 def _certificate(
@@ -170,11 +192,15 @@ class _Service:
     """Runs a gateway with its metrics port, its signals and its reports to systemd."""
 
     def __init__(
-        self, server: Gateway, certificate: ListenerTls | None,
+        self, server: Gateway, certificate: ListenerTls | None, password: PasswordFile | None,
         *, resume: bool, as_json: bool,
     ) -> None:  # fmt: skip
         self._server = server
         self._certificate = certificate
+        self._password = password
+        self._reload_is_wanted = asyncio.Event()
+        if certificate is not None:
+            server.listener_problem = lambda: certificate.expired(_now_s())
         self._resume = resume
         self._as_json = as_json
 
@@ -183,7 +209,8 @@ class _Service:
         for stopping in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(stopping, stop.set)
         # Elsewhere SIGHUP means that the terminal has closed, and ends the process.
-        if self._certificate or os.environ.get("NOTIFY_SOCKET"):
+        reloads_password = self._resume and self._password and not _has_terminal()
+        if self._certificate or reloads_password or os.environ.get("NOTIFY_SOCKET"):
             loop.add_signal_handler(signal.SIGHUP, lambda: self._reload(at_once=True))
         async with contextlib.AsyncExitStack() as stack:
             if metrics is not None:
@@ -201,8 +228,10 @@ class _Service:
                 click.echo(f"listening on {server.url}")
             if self._resume:
                 stack.callback(asyncio.create_task(self._log_readiness()).cancel)
-            if self._certificate:
+            if self._certificate or self._password:
                 stack.callback(asyncio.create_task(self._keep_reloading()).cancel)
+            if self._password:
+                stack.callback(asyncio.create_task(self._follow_password(self._password)).cancel)
             notifier = Notifier(os.environ, EventLog())
             notifier.serving(self._state)
             await stop.wait()
@@ -239,7 +268,14 @@ class _Service:
             self._reload()
             await asyncio.sleep(_RELOAD_S)
 
+    async def _follow_password(self, password: PasswordFile) -> None:
+        while True:
+            await self._reload_is_wanted.wait()
+            self._reload_is_wanted.clear()
+            await password.reload()
+
     def _reload(self, *, at_once: bool = False) -> None:
+        self._reload_is_wanted.set()
         if self._certificate is not None:
             self._certificate.reload(at_once=at_once)
-            self._certificate.warn_of_expiry(int(datetime.now(UTC).timestamp()))
+            self._certificate.warn_of_expiry(_now_s())

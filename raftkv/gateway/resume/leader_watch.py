@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from raftkv.client.protocol import unreachable
 from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.probe import Probe
@@ -22,6 +23,7 @@ from raftkv.gateway.resume.session_pool import SessionPool
 from raftkv.gateway.routing import ProbeAnswer
 from raftkv.resp.gateway_frames import BATCH_REQUESTS_MAX, FIRST_PROTOCOL
 
+UPGRADE_FIRST: Final = "the cluster's version is below 5: upgrade every node to 0.4.0 or later"
 _HEARTBEAT_S: Final = 1.0
 _RETRY_S: Final = 0.02
 
@@ -61,11 +63,13 @@ class LeaderWatch:
 
     Attributes:
         leader: None while none is confirmed.
+        problem: Why the last connection to a leader failed.
     """
 
     def __init__(self, discovery: Discovery, on_leader: Callable[[Leader], None]) -> None:
         """Prepare to watch; `on_leader` is called when another leader is confirmed."""
         self.leader: Leader | None = None
+        self.problem = ""
         self._wake = asyncio.Event()
         self.pool = SessionPool(self._wake.set)
         self._id = secrets.randbits(63)
@@ -97,6 +101,8 @@ class LeaderWatch:
             (outcome,) = await asyncio.gather(self._following, return_exceptions=True)
             if isinstance(outcome, Exception) and not isinstance(outcome, (OSError, ProtocolError)):
                 _log.error("the connection to the leader failed", exc_info=outcome)
+            address = self._address or ""
+            self.problem = unreachable(address, outcome) if isinstance(outcome, Exception) else ""
             self.leader = self._address = None
             await asyncio.sleep(_RETRY_S)
 
@@ -201,5 +207,9 @@ def _leader_in(reply: Any, node: WatchedNode, report: ProbeAnswer) -> Leader:
         return Leader(node, report.endpoint, report.cluster_id)
     if str(reply).startswith(("NOAUTH", "NOPERM")) and not report.is_leaderless:
         refusal = f"its user must be allowed +raft|gateway ({report.refusal or reply})"
+        if report.refusal.startswith("WRONGPASS"):
+            refusal = f"its login is refused ({report.refusal})"
+        elif report.predates_sessions:
+            refusal = f"{UPGRADE_FIRST}, and then allow the gateway's user +raft|gateway"
         return Leader(node, report.endpoint, report.cluster_id, refusal=refusal)
     raise ConnectionError(str(reply))

@@ -6,6 +6,7 @@ import asyncio
 import functools
 import ipaddress
 import ssl
+from collections.abc import Callable
 from typing import Final
 
 from raftkv.client.protocol import Login, decode_text, encode_request
@@ -15,17 +16,23 @@ from raftkv.gateway.resume.leader_watch import Leader
 from raftkv.gateway.resume.node_link import NodeLink
 from raftkv.resp.gateway_frames import FIRST_PROTOCOL, PROTOCOL
 
+# For a client without an IP address; see `addresses_of`.
+OWN_ADDRESSES: Final = (b"0", b"", b"0")
 _TEMPORARY: Final = (b"-NOTAPPLIED", b"-CLUSTERDOWN", b"-UNKNOWN", b"-LOADING")
 _FULL: Final = b"-ERR max number of clients"
 
 
 class Linker:
-    """Connects with the gateway's credentials, which the node forgets before the client speaks."""
+    """Connects with the gateway's credentials, which the node forgets before the client speaks.
+
+    Attributes:
+        on_outcome: Called after each attempt, with whether it gave a link.
+    """
 
     def __init__(self, login: Login | None, tls: Tls | None) -> None:
-        self._login = login
+        self.login = login
         self._tls = tls
-        self.login_error = ""  # that of the last handshake
+        self.on_outcome: Callable[[bool], None] = lambda _is_served: None
 
     def refusal(self, leader: Leader, verified_by: ssl.SSLContext | None) -> str:
         """Return why a client that was accepted with this context must not be served, or ""."""
@@ -48,6 +55,17 @@ class Linker:
         Raises:
             OSError: Another attempt may succeed.
         """
+        try:
+            link = await self._open(leader, addresses, is_resumed=is_resumed)
+        except OSError:
+            self.on_outcome(False)
+            raise
+        self.on_outcome(not isinstance(link, str))
+        return link
+
+    async def _open(
+        self, leader: Leader, addresses: tuple[bytes, ...], *, is_resumed: bool
+    ) -> NodeLink | str:
         tls = self._tls
         async with asyncio.timeout(REPLY_S):
             _, link = await asyncio.get_running_loop().create_connection(
@@ -74,8 +92,8 @@ class Linker:
         if leader.protocol > FIRST_PROTOCOL:
             operands += (b"%d" % PROTOCOL, b"%d" % leader.gateway_id)
         requests = [encode_request((b"RAFT", b"GATEWAY", b"CONNECT", *operands))]
-        if self._login is not None:
-            requests.insert(0, encode_request((b"AUTH", *self._login)))
+        if self.login is not None:
+            requests.insert(0, encode_request((b"AUTH", *self.login)))
         replies = await link.exchange(requests)
         error = next((reply for reply in replies if reply != b"+OK"), b"")
         if error.startswith(_FULL) and not is_resumed:
@@ -84,9 +102,7 @@ class Linker:
         if is_temporary or len(replies) < len(requests):
             raise ConnectionError(decode_text(error[1:]) or "closed by the server")
         if replies[-1] != b"+OK":
-            self.login_error = f"the leader refuses the gateway: {decode_text(error[1:])}"
-            return f"ERR {self.login_error}"
-        self.login_error = ""
+            return f"ERR the leader refuses the gateway: {decode_text(error[1:])}"
         return ""
 
 
@@ -97,8 +113,10 @@ def addresses_of(client: asyncio.BaseTransport) -> tuple[bytes, bytes, bytes]:
     """
     own, peer = client.get_extra_info("sockname"), client.get_extra_info("peername")
     if not isinstance(own, tuple) or not isinstance(peer, tuple):
-        return b"0", b"", b"0"
-    ip = b"" if ipaddress.ip_address(peer[0]).is_loopback else peer[0].encode()
+        return OWN_ADDRESSES
+    # A socket from systemd may serve IPv4 through IPv6.
+    host = peer[0].removeprefix("::ffff:") if "." in peer[0] else peer[0]
+    ip = b"" if ipaddress.ip_address(host).is_loopback else host.encode()
     return b"%d" % own[1], ip, b"%d" % peer[1]
 
 

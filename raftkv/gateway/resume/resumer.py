@@ -13,7 +13,8 @@ from typing import Final
 from raftkv.config.limits import READ_AHEAD_BYTES_MAX
 from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.resume.client import ResumedClient
-from raftkv.gateway.resume.leader_watch import Leader, LeaderWatch
+from raftkv.gateway.resume.leader_watch import UPGRADE_FIRST, Leader, LeaderWatch
+from raftkv.gateway.resume.link_check import LinkCheck
 from raftkv.gateway.resume.linker import Linker
 from raftkv.gateway.statistics import CLOSE_REASONS, Counters
 from raftkv.transport.read_ahead import leaves_room
@@ -52,6 +53,7 @@ class Resumer:
     ) -> None:
         self.watch = LeaderWatch(discovery, self._leader_changed)
         self.linker = linker
+        self.link_check = LinkCheck(linker)
         self.counters = counters
         self.read_ahead_bytes_max = read_ahead_bytes_max
         self.clients: set[ResumedClient] = set()
@@ -68,10 +70,17 @@ class Resumer:
     def unready_reason(self) -> str:
         leader = self.watch.leader
         if leader is None:
-            return "the leader has not accepted the gateway yet"
-        has_sessions = leader.limits is not None and len(self.watch.pool) > 0
-        refusal = self.refusal(leader) or self.linker.login_error
-        return refusal or ("" if has_sessions else f"no session: {_NO_SESSION}")
+            return self.watch.problem or "the leader has not accepted the gateway yet"
+        if refusal := self.refusal(leader):
+            return refusal
+        if leader.limits is None:
+            return UPGRADE_FIRST
+        if len(self.clients) >= self._clients_max:
+            return f"the gateway has reached its max number of clients ({self._clients_max})"
+        if not self.watch.pool:
+            is_old = leader.node.report is not None and leader.node.report.predates_sessions
+            return UPGRADE_FIRST if is_old else f"no session: {_NO_SESSION}"
+        return self.link_check.problem
 
     def refusal(self, leader: Leader) -> str:
         """Return why no client is served under this leader, or ""."""
@@ -94,6 +103,7 @@ class Resumer:
         self.watch.finish()
         if self.watch.leader is not None:
             await asyncio.wait(tasks, timeout=_DRAIN_S, return_when=asyncio.FIRST_COMPLETED)
+        self.link_check.stop()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -162,6 +172,7 @@ class Resumer:
             _log.warning("%s", text)
 
     def _leader_changed(self, leader: Leader) -> None:
+        self.link_check.follow(leader)
         if refusal := self.refusal(leader):
             _log.error("the gateway cannot serve clients: %s", refusal)
         elif leader.limits is None:

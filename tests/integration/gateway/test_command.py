@@ -74,6 +74,8 @@ def test_a_port_in_use_gives_exit_code_4(tmp_path, options):
             "--listen-cert: c cannot be read",
         ),
         (["--resume", "--tls", "--listen", "0.0.0.0:0"], "to 0.0.0.0:0 in plain text"),
+        (["--resume", "--tls-curve", "X25519"], "--tls-curve needs --resume, and TLS"),
+        (["--resume", "--tls", "--tls-curve", "round"], "OpenSSL has no curve 'round'"),
         (["--metrics", "7279"], "--metrics must be HOST:PORT"),
     ],
 )

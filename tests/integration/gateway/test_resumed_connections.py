@@ -248,8 +248,8 @@ def test_clients_are_refused_until_the_gateway_has_its_permission(node, tmp_path
         node.call("ACL", "SETUSER", "default", "-raft|gateway")
         with Wire(path) as wire:
             assert b"WRONGPASS" in wire.read_to_end()
+        wait_until(lambda: "WRONGPASS" in gateway.unready_reason)
         node.call("ACL", "SETUSER", "default", "+@all")
-        assert "WRONGPASS" in gateway.unready_reason
 
 
 def test_required_certificates_are_verified_and_name_no_user(tmp_path):

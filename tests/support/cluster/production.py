@@ -112,6 +112,8 @@ class ProductionCluster(Cluster):
 
     node_class = ClusterNode
     needs_links = False
+    spare_machines = 0
+    resume_options: Sequence[str] = ()
 
     def __init__(
         self, directory: Path, profile: Profile = UNSHAPED, *, size: int = 3,
@@ -132,7 +134,7 @@ class ProductionCluster(Cluster):
         self._is_private = self.needs_links or profile.is_shaped
         numbers = range(1, size + 1)
         if self._is_private:
-            self.links = PacketLinks(size, directory)
+            self.links = PacketLinks(size + self.spare_machines, directory)
             self._stack.callback(self.links.close)
             self.links.set_baseline(round_trip_ms=profile.delay_ms, mbit=profile.mbit)
         hosts = [node_address(n) if self._is_private else f"127.0.0.{n + 1}" for n in numbers]
@@ -253,7 +255,7 @@ class ProductionCluster(Cluster):
             # A node's certificate also names 127.0.0.1.
             own = self.files / "n1"
             options = ["--resume", "--metrics", self._metrics, "--listen-cert", own / "node.pem",
-                       "--listen-key", own / "node-key.pem"]  # fmt: skip
+                       "--listen-key", own / "node-key.pem", *self.resume_options]  # fmt: skip
         password = self.directory / "gateway-password"
         password.touch(0o600)
         password.write_text("GATEWAY_PASSWORD\n")

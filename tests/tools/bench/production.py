@@ -205,6 +205,7 @@ def _options() -> argparse.Namespace:
     add("--dir", type=Path, help="parent of the temporary directory, on the disk to measure")
     add("--rounds", type=int, default=3, help="of pipelines and failover (3)")
     add("--connections", type=int, default=200, help="in failover and restarts (200)")
+    add("--tls-curve", metavar="NAME", help="for the resuming gateway (OpenSSL's choice)")
     add("--store-mb", type=int, default=20, help="data to write before the restarts (20)")
     add("--unions", type=int, default=500, help="slow commands to log before the restarts (500)")
     return parser.parse_args()
@@ -226,6 +227,8 @@ def main() -> None:
                     tempfile.TemporaryDirectory(dir=parent) as directory,
                     ProductionCluster(Path(directory), chosen) as cluster,
                 ):
+                    if options.tls_curve:
+                        cluster.resume_options = ("--tls-curve", options.tls_curve)
                     cluster.start()
                     for sample in PARTS[part](cluster, options):
                         print(f"{title}: {sample.name}: {_cell([sample])}", file=sys.stderr)

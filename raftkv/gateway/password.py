@@ -1,0 +1,49 @@
+"""Reads the gateway's password file again.
+
+A new password is used only once a node has accepted it. So the file and the user may change in
+either order, and a wrong or half-written file changes nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+
+from raftkv.errors import ConfigError
+from raftkv.gateway.server import Gateway
+from raftkv.secret_files import older_passwords_of, password_of, read_option_file
+
+_log = logging.getLogger("raftkv.gateway")
+
+
+class PasswordFile:
+    """Keeps a gateway's login in step with the file that it came from."""
+
+    def __init__(self, path: str, gateway: Gateway) -> None:
+        self._path = path
+        self._gateway = gateway
+        # A pipe can be read only once.
+        self._is_regular = os.path.isfile(path)
+        self._refusal = ""
+
+    async def reload(self) -> None:
+        try:
+            refusal = await self._use_file()
+        except ConfigError as error:
+            refusal = error.problems[0]
+        if refusal and refusal != self._refusal:
+            _log.warning("the changed password file is not in use: %s", refusal)
+        self._refusal = refusal
+
+    async def _use_file(self) -> str:
+        login = self._gateway.login
+        if login is None or not self._is_regular:
+            return ""
+        file = read_option_file("--password-file", self._path)
+        password = password_of(file)
+        if login.password in (password, *older_passwords_of(file)):
+            return ""
+        refusal = await self._gateway.change_login(login._replace(password=password))
+        if not refusal:
+            _log.info("reloaded the password in %s", self._path)
+        return refusal

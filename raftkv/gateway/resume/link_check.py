@@ -1,0 +1,76 @@
+"""Finds out whether a new client would get a link, by opening one.
+
+Connections that are open outlast a changed password, an expired certificate and a full leader, so
+only a new one can tell.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from typing import Final
+
+from raftkv.client.protocol import unreachable
+from raftkv.client.tls import explained
+from raftkv.gateway.resume.leader_watch import Leader
+from raftkv.gateway.resume.linker import OWN_ADDRESSES, Linker
+
+_INTERVAL_S: Final = 5.0
+# The least time between two checks, however many clients fail.
+_PAUSE_S: Final = 0.5
+
+
+class LinkCheck:
+    """Checks the current leader regularly, and whenever a client's experience differs.
+
+    Attributes:
+        problem: Why the last check failed; empty if it succeeded.
+    """
+
+    def __init__(self, linker: Linker) -> None:
+        self.problem = ""
+        self._linker = linker
+        self._doubt = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        linker.on_outcome = self._note_outcome
+
+    def follow(self, leader: Leader) -> None:
+        self.stop()
+        self.problem = "the leader has not accepted the gateway yet"
+        if leader.limits is not None:
+            self._task = asyncio.create_task(self._keep_checking(leader))
+
+    def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def check_soon(self) -> None:
+        self._doubt.set()
+
+    def _note_outcome(self, is_served: bool) -> None:
+        # It proves nothing: a client may have a quota of its own, or be exempt as a resumed one.
+        if is_served == bool(self.problem):
+            self.check_soon()
+
+    async def _keep_checking(self, leader: Leader) -> None:
+        while True:
+            self.problem = await self._check(leader)
+            self._doubt.clear()
+            await asyncio.sleep(_PAUSE_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_INTERVAL_S - _PAUSE_S):
+                    await self._doubt.wait()
+
+    async def _check(self, leader: Leader) -> str:
+        address = leader.node.address
+        try:
+            link = await self._linker.open(leader, OWN_ADDRESSES, is_resumed=False)
+        except ssl.SSLError as error:
+            return unreachable(address, explained(error))
+        except OSError as error:
+            return unreachable(address, error)
+        if isinstance(link, str):
+            return f"{address}: {link.removeprefix('ERR ')}"
+        link.abort()
+        return ""

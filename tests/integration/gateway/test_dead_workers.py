@@ -1,0 +1,93 @@
+"""Workers whose machine dies or freezes, together with its gateway, take no more jobs."""
+
+import contextlib
+import signal
+import subprocess
+import sys
+
+import pytest
+import redis
+
+from tests.support.cases import long
+from tests.support.chaos import network
+from tests.support.cluster.gateways import ClusterGateway
+from tests.support.cluster.production import ProductionCluster
+from tests.support.programs import require_release
+
+pytestmark = pytest.mark.slow
+
+WORKERS, JOBS = 8, 30
+PROGRAM = f"""
+import sys, threading, redis
+
+def work():
+    store = redis.from_url(sys.argv[1])
+    while True:
+        try:
+            store.rpush(sys.argv[2], store.brpop("jobs", 0)[1])
+        except redis.TimeoutError:
+            pass
+
+for _ in range({WORKERS}):
+    threading.Thread(target=work).start()
+"""
+
+
+class TwoMachines(ProductionCluster):
+    """Only n1 runs a node; the machine of n2 is free for workers."""
+
+    needs_links = True
+    spare_machines = 1
+
+
+@contextlib.contextmanager
+def workers(url, results, inside=()):
+    with subprocess.Popen([*inside, sys.executable, "-c", PROGRAM, url, results]) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@contextlib.contextmanager
+def frozen(*processes):
+    for process in processes:
+        process.send_signal(signal.SIGSTOP)
+    yield
+    for process in processes:
+        process.send_signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize(
+    "case", ["frozen", *long(["dead", "dead 0.4.0", "frozen patient", "dead patient"])]
+)
+@network.private
+def test_later_jobs_reach_living_workers_and_the_machine_may_return(tmp_path, case):
+    source = require_release("0.4.0", tmp_path / "source") if "0.4.0" in case else None
+    # Without its default timeout, a worker does not reconnect: the gateway must resume it.
+    query = "?socket_timeout=600" if "patient" in case else ""
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(TwoMachines(tmp_path, size=1))
+        cluster.start()
+        inside = cluster.links.inside(2)
+        near = stack.enter_context(ClusterGateway(cluster))
+        far = stack.enter_context(ClusterGateway(cluster, name="far", inside=inside, source=source))
+        near.wait_until_ready()
+        far.wait_until_ready()
+        store = stack.enter_context(redis.from_url(near.app_url))
+        doomed = stack.enter_context(workers(far.app_url + query, "far", inside))
+
+        def blocked():
+            return int(cluster.nodes[0].info("clients")["blocked_clients"])
+
+        far.wait_until(lambda: blocked() == WORKERS)
+        with frozen(far.process, doomed) if "frozen" in case else cluster.links.silenced("n2"):
+            cluster.wait_until(lambda: not blocked(), "the links are dropped", limit_s=10)
+            store.lpush("jobs", *range(JOBS))
+            with workers(near.app_url, "near"):
+                near.wait_until(lambda: store.llen("near") == JOBS)
+            near.wait_until(lambda: not blocked())
+        if query:
+            far.wait_until(lambda: blocked() == WORKERS)
+            store.lpush("jobs", *range(JOBS))
+            far.wait_until(lambda: store.llen("far") == JOBS)

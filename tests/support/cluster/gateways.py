@@ -1,0 +1,68 @@
+"""A gateway process that a test can freeze, restart, put on another machine, or take from git."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import sys
+
+from raftkv.deploy.gateway_process import GatewayProcess
+from tests.support.cluster.processes import WAIT_S, node_environment
+from tests.support.free_ports import free_port
+from tests.support.waiting import wait_until
+
+
+class ClusterGateway(GatewayProcess):
+    """A resuming gateway with the login of the guide; it runs within its `with` block.
+
+    Args:
+        inside: Command prefix that runs it in a network namespace.
+        source: The directory with its raftkv package, if not this tree.
+    """
+
+    def __init__(self, cluster, *options, name="resuming", inside=(), source=None):
+        self.password_file = cluster.directory / f"{name}-password"
+        self.password_file.write_text("GATEWAY_PASSWORD\n")
+        self.address, self._metrics = (f"127.0.0.1:{free_port()}" for _ in range(2))
+        self._inside, self._source = inside, source
+        if hasattr(cluster, "app"):
+            options = ("--cacert", cluster.app.cacert, *options)
+        options = ("--resume", "--nodes", ",".join(cluster.addresses), "--listen", self.address,
+                   "--metrics", self._metrics, "--user", "gateway",
+                   "--password-file", self.password_file, *options)  # fmt: skip
+        super().__init__(name, cluster.directory, [*map(str, options)])
+
+    @property
+    def app_url(self):
+        return f"redis://app:APP_PASSWORD@{self.address}"
+
+    def __enter__(self):
+        self.spawn()
+        return self
+
+    def __exit__(self, *_):
+        self.kill()
+
+    def _program(self):
+        return [*self._inside, sys.executable, "-P", "-m", "raftkv"]
+
+    def _environment(self):
+        return node_environment() | ({"PYTHONPATH": str(self._source)} if self._source else {})
+
+    def wait_until(self, condition):
+        return wait_until(condition, limit_s=WAIT_S, details=self.log.read_text, pause_s=0.02)
+
+    def wait_until_ready(self):
+        self.wait_until(lambda: not self.unready_reason())
+
+    def get(self, path):
+        with contextlib.closing(http.client.HTTPConnection(self._metrics, timeout=WAIT_S)) as port:
+            port.request("GET", path)
+            return port.getresponse().read().decode()
+
+    def wait_until_unready(self, cause, words):
+        """Wait until the log, the probe and the metric all say so."""
+        self.wait_until(lambda: words in self.unready_reason())
+        self.wait_until(lambda: json.loads(self.get("/readyz")).get("cause") == cause)
+        assert "\nraftkv_gateway_ready 0.0\n" in self.get("/metrics")
