@@ -110,8 +110,10 @@ class GatewayLiveness:
 
 def _can_be_resumed(link: ManagedConnection) -> bool:
     numbering = link.stream.numbering
+    if numbering is None or numbering.lacks_session or link.session.is_redirect_target:
+        return False
     # An answer that fills the buffers may be too large to repeat.
-    return numbering is not None and not numbering.lacks_session and link.writable
+    return link.writable
 
 
 def _give_up(link: ManagedConnection) -> None:

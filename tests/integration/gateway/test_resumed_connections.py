@@ -319,3 +319,10 @@ def test_a_client_that_waits_to_send_learns_that_its_node_is_gone(node, monkeypa
         wire.send(request * 600)
         node.kill()
         send_until_closed(wire, request)
+
+
+def test_a_full_gateway_is_not_ready(node):
+    with serving([node.client], clients_max=1) as (gateway, _):
+        with Wire(gateway.address):
+            wait_until(lambda: "max number of clients (1)" in gateway.unready_reason)
+        wait_until(lambda: not gateway.unready_reason)

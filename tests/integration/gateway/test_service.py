@@ -125,7 +125,7 @@ def test_an_exposed_passed_socket_gets_no_plain_text_in_front_of_tls(tmp_path):
 
 def test_a_password_is_reloaded_once_the_cluster_accepts_it(secured):
     (node,) = secured.nodes
-    with ClusterGateway(secured) as gateway:
+    with ClusterGateway(secured, "--tls-curve", "prime256v1") as gateway:
         gateway.wait_until_ready()
         gateway.password_file.write_text("mistyped\n")
         gateway.signal(signal.SIGHUP)

@@ -110,7 +110,9 @@ def test_nodes_agree_after_an_upgrade_from_a_log_and_from_a_snapshot(level):
     assert snapshot_hash(loaded) == snapshot_hash(replayed)
 
 
-@pytest.mark.parametrize("name", ["5-gateway", "5-caches", "5-results", "5-upgrade", "6-chunks", "6-messages"])
+@pytest.mark.parametrize(
+    "name", ["5-gateway", "5-caches", "5-results", "5-upgrade", "6-chunks", "6-messages"]
+)
 def test_the_additions_of_a_version_keep_their_format(name):
     entries, image_hash, (_, snapshot) = logs(name)
     for store in (KvStore(), load_snapshot(snapshot)):

@@ -69,6 +69,14 @@ def test_a_link_that_cannot_be_resumed_is_passed_over_until_its_gateway_is_back(
     cluster.sim.run_until(lambda: b"second" in transport.written)
 
 
+def test_the_target_of_redirected_invalidations_keeps_its_link(cluster):
+    target = ResumedClient(cluster, gateway_id="g")
+    _, number = target.ask("HELLO 3", "CLIENT ID")
+    assert direct(cluster, f"CLIENT TRACKING ON REDIRECT {number}") == b"OK"
+    cluster.sim.run(5000)
+    assert not target.link.transport.closed
+
+
 def test_an_absent_consumer_gets_no_entry_of_its_group(cluster):
     read = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"
     direct(cluster, "XGROUP CREATE s g $ MKSTREAM")

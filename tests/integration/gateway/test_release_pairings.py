@@ -1,0 +1,103 @@
+"""Resuming gateways and nodes of release 0.4.0 and of this tree, in every pairing."""
+
+import contextlib
+import re
+
+import pytest
+import redis
+from redis.cache import CacheConfig
+
+from tests.support.cases import long
+from tests.support.cluster.gateways import ClusterGateway
+from tests.support.cluster.one_url import PAGE
+from tests.support.cluster.processes import Cluster
+from tests.support.cluster.wire import Wire, encode
+from tests.support.programs import require_release
+
+pytestmark = pytest.mark.slow
+
+STEADY = ("timing.election_timeout_ms=[1000, 1500]",)
+# Which nodes run 0.4.0. The first leads until it is killed.
+OLD_NODES = {"old": "n1 n2 n3", "new": "", "old to new": "n1", "new to old": "n2 n3"}
+
+
+class Application:
+    """The clients behind one gateway. Those on a `Wire` never reconnect."""
+
+    def __init__(self, gateway, stack):
+        self._gateway, self._stack, self._name = gateway, stack, gateway.id
+        gateway.wait_until_ready()
+        self._default = stack.enter_context(redis.from_url(gateway.app_url))
+        self._caching = stack.enter_context(
+            redis.from_url(gateway.app_url, protocol=3, cache_config=CacheConfig())
+        )
+        self._writer, self._worker = self._connect(), self._connect()
+        self._subscriber = self._subscribe()
+        self._worker.send(encode("BRPOP", f"jobs:{self._name}", 0))
+        self._count = 0
+
+    def _connect(self):
+        wire = self._stack.enter_context(Wire(self._gateway.address))
+        assert wire.call("AUTH", "app", "APP_PASSWORD") == b"OK"
+        return wire
+
+    def _subscribe(self):
+        wire = self._connect()
+        assert wire.call("SUBSCRIBE", self._name)[2] == 1
+        return wire
+
+    def _cached(self, may_close):
+        with contextlib.suppress(*[redis.ConnectionError] * may_close):
+            return int(self._caching.get(self._name))
+
+    def check(self, *, are_pushes_cut=False):
+        name = self._name
+        self._count += 2
+        assert self._writer.call("INCR", name) == self._count - 1
+        assert self._default.incr(name) == self._count
+        self._gateway.wait_until(lambda: self._cached(are_pushes_cut) == self._count)
+        if are_pushes_cut:
+            assert self._subscriber.read_to_end() == b""
+            self._subscriber = self._subscribe()
+        self._default.publish(name, self._count)
+        assert self._subscriber.read()[2] == b"%d" % self._count
+
+    def check_worker(self):
+        self._default.lpush(f"jobs:{self._name}", "job")
+        assert self._worker.read()[1] == b"job"
+
+
+@pytest.mark.parametrize("nodes", ["old", "new", *long(["old to new", "new to old"])])
+def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, nodes):
+    source = require_release("0.4.0", tmp_path / "source")
+    with (
+        Cluster(tmp_path / "cluster", overrides=STEADY) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
+        for node in cluster.nodes:
+            if node.id in OLD_NODES[nodes]:
+                node.environment = {"PYTHONPATH": str(source)}
+            else:
+                node.overrides = ("notifications.durable_pubsub=true",)
+        cluster.start()
+        leader = cluster["n1"]
+        cluster.make_leader(leader)
+        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
+            cluster.wait_until(lambda line=line: leader.call(*line.split()) == b"OK", line)
+        if nodes == "new":
+            cluster.wait_until(
+                lambda: b"yes" in leader.call("CONFIG", "GET", "durable-pubsub"), "the setting"
+            )
+        gateways = [
+            stack.enter_context(ClusterGateway(cluster, name=name, source=tree))
+            for name, tree in (("old", source), ("new", None))
+        ]
+        old, new = (Application(gateway, stack) for gateway in gateways)
+        old.check()
+        new.check()
+        leader.kill()
+        new.check(are_pushes_cut=nodes != "new")
+        old.check(are_pushes_cut=True)
+        for application in (old, new):
+            application.check()
+            application.check_worker()
