@@ -54,6 +54,7 @@ spec:
             capabilities: {drop: [ALL]}
             readOnlyRootFilesystem: true
           volumeMounts:
+            # Without subPath, so that the gateway sees a changed password.
             - {name: gateway-login, mountPath: /etc/raftkv/secrets, readOnly: true}
       containers:
         - name: worker
