@@ -11,6 +11,7 @@ from raftkv.config.schema import Limits
 from raftkv.errors import format_traceback
 from raftkv.kv.catalog.opcodes import Command
 from raftkv.kv.commands.messages import message_command
+from raftkv.kv.state.settings import DURABLE_PUBSUB
 from raftkv.server.clients.memory_budget import MemoryBudget
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.client_tracking import Tracking
@@ -51,6 +52,7 @@ class PushDelivery:
         self.events = EventDelivery(context, self.subscriptions)
         self._queue, self._table = self.events.queue, context.table
         self.count_delay = CountDelay(context)
+        self._expects_setting = context.config.notifications.durable_pubsub
         self.follow_setting()
         addresses = context.leader_tracker.addresses
         self.sentinel_events = SentinelEvents(replica, addresses, self.subscriptions)
@@ -71,8 +73,16 @@ class PushDelivery:
             self.events.turn()
 
     def follow_setting(self) -> None:
-        """Make messages writes or local commands, as `durable-pubsub` says."""
+        """Make messages writes or local commands, as `durable-pubsub` says.
+
+        Until a node that starts has caught up with a leader, it also believes its config file.
+        """
         is_on = self._queue.recent is not None
+        if self._expects_setting:
+            replica = self._context.replica
+            is_behind = not replica.has_leader or replica.applied_term < replica.term
+            self._expects_setting = is_behind and DURABLE_PUBSUB not in replica.store.settings
+            is_on = is_on or self._expects_setting
         if is_on != self._table.logs_messages:
             self._table.log_messages(self._parse_message if is_on else None)
 

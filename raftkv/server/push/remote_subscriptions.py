@@ -21,6 +21,7 @@ import msgspec
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms.glob_match import check_pattern
 from raftkv.kv.catalog import cluster_version
+from raftkv.kv.state.settings import logs_messages
 from raftkv.seams import PEER_SUBSCRIPTIONS
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
@@ -88,6 +89,10 @@ class RemoteSubscriptions:
         """Whether all members support the exchange of subscriber counts."""
         return self._context.replica.store.cluster_version >= cluster_version.REMOTE_SUBSCRIPTIONS
 
+    @property
+    def _is_durable(self) -> bool:
+        return logs_messages(self._context.replica.store.settings)
+
     def pattern_subscribers(self, channel: bytes) -> int:
         """Return the number of subscriptions on other nodes whose pattern matches a channel."""
         totals = self.totals[PATTERNS]
@@ -110,7 +115,7 @@ class RemoteSubscriptions:
         if leader is None or leader.id == previous:
             return
         self._leader = leader.id
-        if previous is not None and previous in self._peers and self._context.table.logs_messages:
+        if previous is not None and previous in self._peers and self._is_durable:
             self._forget(self._peers[previous])
             self._network.send(previous, PEER_SUBSCRIPTIONS, msgspec.msgpack.encode(_RESEND))
             self._network.flush()
@@ -119,7 +124,7 @@ class RemoteSubscriptions:
 
     def note_counted(self) -> None:
         """Record that PUBSUB is being answered; the next tick tells the other nodes."""
-        if self._context.table.logs_messages:
+        if self._is_durable:
             self._counted_term = self._context.replica.term
             self._delay.note_counted(self._counted_term)
 

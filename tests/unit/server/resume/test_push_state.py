@@ -2,9 +2,11 @@
 
 import ast
 import random
+from dataclasses import replace
 
 import pytest
 
+from raftkv.config.schema import NotificationsConfig
 from raftkv.kv.state import event_queue, recent_messages
 from raftkv.resp import gateway_frames as frames
 from raftkv.server.push.count_delay import DELAY_MS_MAX, DELAY_MS_MIN
@@ -127,6 +129,16 @@ class TestEveryMessageIsLogged:
         cluster.ask(publisher, "RAFT ROUTING redirect")
         first, moved, second = cluster.ask(publisher, "PUBLISH c 1", "SET k v", "PUBLISH c 2")
         assert (first, moved[:5], second, texts(client.listen())) == (1, "MOVED", 1, [*"12"])
+
+    def test_a_node_with_a_new_disk_takes_the_setting_from_its_file(self, cluster):
+        client, node = subscribed(cluster), cluster.server("follower").node
+        node.crash(power_cut=True)
+        node.wipe()
+        node.config = replace(node.config, notifications=NotificationsConfig(durable_pubsub=True))
+        cluster.restart(node)
+        assert cluster.ask(Client(cluster.servers[node.name]), "PUBLISH c 1") == [1]
+        client.lose()
+        assert texts(client.listen()) == ["1"]
 
     def test_messages_in_flight_outlive_turning_the_setting_off(self, cluster):
         client, publisher = subscribed(cluster), cluster.client("leader")
