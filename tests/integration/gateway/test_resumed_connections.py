@@ -11,6 +11,7 @@ import pytest
 import uvloop
 
 from raftkv.client.tls import Tls
+from raftkv.gateway import discovery
 from raftkv.gateway.resume import conversation, resumer, session_pool
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.server import Gateway
@@ -124,6 +125,66 @@ def test_a_half_closed_connection_gets_its_replies(served, end, last):
     wire.send(b"INCR n\r\n" * 2000 + end)
     wire.socket.shutdown(socket.SHUT_WR)
     assert wire.read_to_end() == b"".join(b":%d\r\n" % n for n in range(1, 2001)) + last
+
+
+@pytest.fixture
+def durable(node):
+    node.call("CONFIG", "SET", "durable-pubsub", "yes")
+    yield
+    node.call("RAFT", "CONFIG", "RESET", "durable-pubsub")
+
+
+def test_subscribers_are_counted_as_resumed_or_closed(durable, node, served):
+    wire, statistics = served
+    wire.call("SUBSCRIBE", "a")
+    node.kill()
+    node.start()
+    # The setting is in the last entry, which only a leader knows to be committed.
+    node.call("SET", "elected", "1")
+    node.call("PUBLISH", "a", "m")
+    assert wire.read() == [b"message", b"a", b"m"]
+    node.call("CONFIG", "SET", "durable-pubsub", "no")
+    node.kill()
+    node.start()
+    assert wire.read_to_end() == b""
+    assert (statistics().subscribers_resumed_total, statistics().subscribers_closed_total) == (1, 1)
+
+
+def test_a_relayed_subscriber_is_closed_once_its_silent_node_has_a_successor(
+    tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setattr(discovery, "STRANDED_S", 3600)
+    with Cluster(tmp_path) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        leader = cluster.wait_for_leader()
+        with serving([leader.client]) as (gateway, statistics), Wire(gateway.address) as wire:
+            wire.call("SUBSCRIBE", "a")
+            leader.pause()
+            assert wire.read_to_end() == b""
+            assert statistics().subscribers_closed_total == 1
+            leader.kill()
+    assert "after SUBSCRIBE, a failover will close the client at localhost:" in caplog.text
+
+
+def test_only_a_waiting_client_that_has_asked_gets_notices(node, served):
+    unasked, _ = served
+    with Wire(unasked.address) as wire, Wire(unasked.address) as idle:
+        for one in (unasked, wire, idle):
+            one.call("HELLO", 3)
+        for one in (wire, idle):
+            assert one.call("CLIENT", "MAINT_NOTIFICATIONS", "ON") == b"OK"
+        idle.call("CLIENT", "TRACKING", "ON")
+        node.pause()
+        unasked.send(b"INCR n\r\n")
+        wire.send(b"BRPOP jobs 0\r\n")
+        names = [wire.read()[0] for _ in range(3)]
+        assert idle.read() == [b"invalidate", None]
+        node.resume()
+        assert (unasked.read(), idle.call("PING")) == (1, b"PONG")
+        node.call("LPUSH", "jobs", "a")
+        names += iter(lambda: wire.read()[0], b"jobs")
+        assert names == [b"FAILING_OVER", b"FAILED_OVER"] * (len(names) // 2)
 
 
 def test_a_client_that_left_stops_waiting(node, served):
@@ -315,7 +376,7 @@ def test_a_client_that_waits_to_send_learns_that_its_node_is_gone(node, monkeypa
     monkeypatch.setattr(output_stall, "STALLED_MS", 0)
     request = encode("ECHO", bytes(100_000))
     with serving([node.client], resume=resume) as (gateway, _), Wire(gateway.address) as wire:
-        assert wire.call("CLIENT", "ID") > 0
+        assert wire.call("CLIENT", "REPLY", "ON") == b"OK"
         wire.send(request * 600)
         node.kill()
         send_until_closed(wire, request)

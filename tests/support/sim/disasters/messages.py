@@ -87,7 +87,7 @@ class Connection:
 
     def _poll(self):
         story = self.story
-        story.cluster.world.after(story.dice.uniform(5, 40), self._poll)
+        story.cluster.world.after(story.dice.uniform(5, 100), self._poll)
         leader, node = story.cluster.leader(), self.node
         if self.link is None:
             node = story.dice.choice(story.cluster.data_nodes()) if self.is_direct else leader
@@ -95,7 +95,7 @@ class Connection:
                 node.guarded(lambda: self._connect(node))
             return
         is_dead = not node.alive or node.replica is not self.link.node.replica
-        is_cut = story.is_running and story.dice.random() < 0.02
+        is_cut = story.is_running and story.dice.random() < 0.04
         data = self.link.transport.written
         self.link.transport.written = bytearray()
         is_closed = self._read(data[: story.dice.randint(0, len(data))] if is_cut else data)
@@ -246,9 +246,9 @@ def with_messages(run):
         start(cluster)
         story.begin()
         suffer(run, cluster, 12_000, changes_members=False)
-        converge(cluster)
-        cluster.run(500)
+        cluster.run(1000)
         story.is_running = False
+        converge(cluster)
         cluster.run_until(
             lambda: all(map(Subscriber.has_all, story.subscribers)),
             CONVERGE_MS,

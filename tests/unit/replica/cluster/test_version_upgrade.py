@@ -97,6 +97,12 @@ def test_a_command_that_not_all_members_know_is_refused_with_what_was_sent_with_
     assert upgrade.refusals([SET, LEASE], OLD) is None
 
 
+def test_durable_pubsub_is_refused_before_version_6(upgrade):
+    limit = (int(Opcode.CONFIGURE), 1, b"maxmemory", b"0")
+    assert upgrade.refusals([limit], cluster_version.VERSION_5) is None
+    assert upgrade.refusals([(*limit, b"durable-pubsub", b"yes")], cluster_version.VERSION_5)
+
+
 def test_commands_inside_a_transaction_are_looked_at_too(upgrade):
     def inside(*commands):
         return [arg for one in commands for arg in (len(one), *one)]
