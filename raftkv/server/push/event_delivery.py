@@ -86,11 +86,11 @@ class EventDelivery:
     def _deliver(self, count_max: int, left_bytes: int = 0) -> None:
         context, queue, subscriptions = self._context, self.queue, self._subscriptions
         self._close_after_gap()
-        messages = 0
+        messages, has_subscribers = 0, any(subscriptions.by_kind)
         for _ in range(min(count_max, len(queue.events))):
             event = queue.take()
             messages += event[2] <= SHARD_CHANNEL
-            if not _publish(event, subscriptions) and queue.recent is not None:
+            if has_subscribers and not _publish(event, subscriptions) and queue.recent is not None:
                 self._close((PATTERNS,), _UNMATCHED)
             if queue.queued_bytes <= left_bytes:
                 break

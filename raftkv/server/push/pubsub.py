@@ -187,8 +187,9 @@ class Subscriptions:
         count = self.remote_receivers(channel, sharded=sharded)
         if sharded:
             return count + len(self.shard_channels.get(channel, ()))
-        matching = self.matcher.matching(self._matchers, channel)
-        count += sum(len(self.patterns[name]) for name in matching)
+        if self._matchers:
+            matching = self.matcher.matching(self._matchers, channel)
+            count += sum(len(self.patterns[name]) for name in matching)
         return count + len(self.channels.get(channel, ()))
 
     def deliver(

@@ -47,7 +47,7 @@ class Acl(Variant):
     # redis-benchmark begins with CONFIG GET.
     RULES = (
         "~key:* ~counter:* ~cache:* ~hits:* ~blob:* ~hash ~list ~ranks ~stream %R~page "
-        "+@read +@write +@scripting -@dangerous +config|get"
+        "+@read +@write +@scripting -@dangerous +config|get &news +publish"
     )
 
     def start(self, directory: Path) -> None:
@@ -118,6 +118,7 @@ def all_variants() -> list[Variant]:
         Gateway("gateway"),
         ResumingGateway("resume"),
         Scripts("scripts"),
+        Variant("durable-pubsub", "notifications.durable_pubsub=true"),
         Variant("lease", "reads.level=lease"),
         Variant("five-nodes", nodes=5),
     ]
