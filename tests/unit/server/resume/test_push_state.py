@@ -130,12 +130,16 @@ class TestEveryMessageIsLogged:
         first, moved, second = cluster.ask(publisher, "PUBLISH c 1", "SET k v", "PUBLISH c 2")
         assert (first, moved[:5], second, texts(client.listen())) == (1, "MOVED", 1, [*"12"])
 
-    def test_a_node_with_a_new_disk_takes_the_setting_from_its_file(self, cluster):
-        client, node = subscribed(cluster), cluster.server("follower").node
-        node.crash(power_cut=True)
-        node.wipe()
+    def test_a_node_that_has_missed_the_setting_takes_it_from_its_file(self):
+        cluster = ServedCluster()
+        cluster.sim.run(2000)
+        node = cluster.server("follower").node
+        node.crash(power_cut=False)
+        direct(cluster, "CONFIG SET durable-pubsub yes")
+        client = subscribed(cluster)
         node.config = replace(node.config, notifications=NotificationsConfig(durable_pubsub=True))
         cluster.restart(node)
+        assert not node.replica.store.settings
         assert cluster.ask(Client(cluster.servers[node.name]), "PUBLISH c 1") == [1]
         client.lose()
         assert texts(client.listen()) == ["1"]
