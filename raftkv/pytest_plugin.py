@@ -37,7 +37,8 @@ sys.meta_path.insert(0, _PlainImporter())
 def _raftkv_node() -> Iterator[LocalCluster]:
     from raftkv.testing import LocalCluster
 
-    with LocalCluster(nodes=1) as node:
+    # Only a resuming gateway has a use for logged messages.
+    with LocalCluster(nodes=1, settings=["notifications.durable_pubsub=false"]) as node:
         yield node
 
 

@@ -44,6 +44,7 @@ _SMALL_LOG = (
     "limits.snapshot_log_bytes=2097152",
     "limits.snapshot_keep_log_bytes=262144",
 )
+_DURABLE_PUBSUB = "notifications.durable_pubsub=true"
 _NO_RESERVE = "limits.disk_reserve_bytes_max=0"
 # Even a single node waits out an election timeout before it leads. With these settings, it waits
 # only for the 300 ms in which a node that has just started refuses to vote.
@@ -150,7 +151,7 @@ class LocalCluster:
     def resuming_url(self) -> str:
         """Like `url`, but connections survive a failover, and each request is executed once.
 
-        The first use starts a `raftkv gateway --resume`.
+        Subscribers miss no message. The first use starts a `raftkv gateway --resume`.
         """
         with self._starting:
             if not self._resuming_address:
@@ -251,7 +252,7 @@ class LocalCluster:
             node.kill()
             node.wipe()
         self._call(lab.links.restore)
-        self.restart()
+        self._start_empty_nodes()
         if (gateway := self._resuming) is not None:
             # What it last reported was about the previous cluster.
             gateway.kill()
@@ -269,7 +270,8 @@ class LocalCluster:
         self._cleanup.callback(lambda: self._await(lab.close()))
         watching.enter_context(_watchdog(lab.directory))
         self._await(lab.links.start())
-        load_config(lab.nodes[0].config, overrides=self._settings)
+        config = load_config(lab.nodes[0].config, overrides=self._settings).config
+        self._wants_durable_pubsub = config.notifications.durable_pubsub
         if self._password is not None:
             with create_file(lab.directory / PASSWORD_NAME) as file:
                 file.write(f"{self._password}\n".encode())
@@ -279,10 +281,25 @@ class LocalCluster:
             )
         )
         gateway = self._spawn_gateway("gateway") if self._count > 1 else None
-        self.restart()
+        self._start_empty_nodes()
         self._pristine = self._wait_for("the nodes did not serve requests", self._try_to_inspect)
         if gateway is not None:
             self._gateway_address = self._await_gateway(gateway, gateway.bound_address)
+
+    def _start_empty_nodes(self) -> None:
+        self.restart()
+        if self._wants_durable_pubsub:
+            self._wait_for("durable Pub/Sub was not in force", self._has_durable_pubsub)
+
+    def _has_durable_pubsub(self) -> bool:
+        data_nodes = self._lab.clients[: self._count - self._roles.witnesses]
+        with contextlib.suppress(RequestError):
+            return all(
+                self._client.node(address).execute("CONFIG", "GET", "durable-pubsub")
+                == {b"durable-pubsub": b"yes"}
+                for address in data_nodes
+            )
+        return False
 
     def _spawn_gateway(self, name: str, *options: str) -> GatewayProcess:
         lab = self._lab
@@ -434,7 +451,7 @@ def _with_presets(nodes: int, settings: Sequence[str]) -> list[str]:
     def sets(*prefixes: str) -> bool:
         return any(one.lstrip().startswith(prefixes) for one in given)
 
-    presets = [_PROXY, _NO_RESERVE]
+    presets = [_PROXY, _NO_RESERVE, _DURABLE_PUBSUB]
     if not sets("limits.batch_bytes_max", "limits.snapshot_"):
         presets += _SMALL_LOG
     if nodes == 1 and not sets("timing.", "reads."):

@@ -1,4 +1,4 @@
-# Three nodes on one machine, for development. Guide: docs/howto/containers.md.
+# Three nodes and a gateway on one machine, for development. Guide: docs/howto/containers.md.
 
 name: raftkv
 
@@ -52,7 +52,9 @@ services:
     entrypoint:
       - sh
       - -c
-      - test -e /etc/raftkv/node3.toml || raftkv init --hosts n1,n2,n3 --dir /etc/raftkv --force
+      - >-
+        test -e /etc/raftkv/node3.toml ||
+        raftkv init --hosts n1,n2,n3 --durable-pubsub --dir /etc/raftkv --force
     volumes: ["config:/etc/raftkv"]
   n1:
     <<: *node
@@ -69,6 +71,13 @@ services:
     command: [start, --config, /etc/raftkv/node3.toml]
     ports: ["127.0.0.1:7003:7001", "127.0.0.1:7203:7201"]
     volumes: ["config:/etc/raftkv:ro", "n3:/var/lib/raftkv"]
+  # Logs in as `default`, like the gateway of `raftkv up`. Its probes are on the same port as a
+  # node's, so the health check is the same.
+  gateway:
+    <<: *node
+    command: [gateway, --resume, --listen, "0.0.0.0:7379", --metrics, "127.0.0.1:7201"]
+    ports: ["127.0.0.1:7379:7379"]
+    volumes: ["config:/etc/raftkv:ro"]
 
 volumes:
   config:

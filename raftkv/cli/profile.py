@@ -199,5 +199,5 @@ def running_local_cluster() -> Path | None:
         return None
     from raftkv.deploy.processes import load_record
 
-    records = map(load_record, link.glob("*.pid"))
+    records = (load_record(path) for path in link.glob("*.pid") if path.stem != "gateway")
     return link.resolve() if any(one and one.is_alive() for one in records) else None

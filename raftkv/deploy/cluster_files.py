@@ -10,9 +10,10 @@ even briefly; a rendered file loads without errors or warnings.
 
 from __future__ import annotations
 
+import itertools
 import os
 import secrets
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
@@ -37,10 +38,17 @@ BASE_PORT = 7001
 # Offsets from a node's client port: 7001 for clients, 7101 for peers, 7201 for HTTP.
 PEER_PORT_STEP = 100
 ADMIN_PORT_STEP = 200
+# The gateway of `raftkv up` is on 7379: above all ports of the nodes, including 7301 and up for
+# TLS, and away from the round numbers at which a second cluster would begin.
+GATEWAY_PORT_STEP = 378
+_GATEWAY_PORT_STEP_DOWN = 22
+# Those of Redis, and of Redis Cluster's tutorial and macOS' AirPlay.
+_WELL_KNOWN_PORTS = (6379, 7000)
+_PORT_MAX = 65535
 DATA_DIRECTORY = "data"
 PEER_SECRET_NAME = "peer.secret"
 # The admin port of the last node must still be a valid port.
-BASE_PORT_MAX = 65535 - ADMIN_PORT_STEP - MEMBERS_MAX
+BASE_PORT_MAX = _PORT_MAX - ADMIN_PORT_STEP - MEMBERS_MAX
 # Paths for a node that runs on its own machine.
 HOST_DIRECTORY = "/etc/raftkv"
 HOST_CONFIG = "/etc/raftkv/node.toml"
@@ -49,6 +57,10 @@ HOST_PASSWORD = "/etc/raftkv/password"
 HOST_DATA = "/var/lib/raftkv"
 PASSWORD_NAME = "password"
 PROFILE_NAME = "profile.toml"
+GATEWAY_PROFILE_NAME = "gateway.toml"
+GATEWAY_PASSWORD_NAME = "gateway-password"
+GATEWAY_USER = "gateway"
+GATEWAY_RULES = "+raft|status +raft|members +raft|routing +raft|gateway"
 # The secret is as long as the HMAC-SHA256 digest that it keys.
 SECRET_BYTES = 32
 
@@ -132,6 +144,15 @@ def local_members(
     )
 
 
+def default_gateway_port(base_port: int, *, taken: Collection[int] = ()) -> int:
+    """Return the port of a local cluster's gateway; below the base port if the usual is unfit."""
+    ports = itertools.chain(
+        [base_port + GATEWAY_PORT_STEP], range(base_port - _GATEWAY_PORT_STEP_DOWN, 0, -1)
+    )
+    unfit = {*_WELL_KNOWN_PORTS, *taken}
+    return next((port for port in ports if port <= _PORT_MAX and port not in unfit), _PORT_MAX)
+
+
 def render_node_config(
     *,
     node_id: str,
@@ -142,6 +163,7 @@ def render_node_config(
     password_file: str = "",
     routing: str = "redirect",
     standalone: bool = False,
+    durable_pubsub: bool = False,
 ) -> str:
     """Render a config file with the per-node settings and the commonly changed ones.
 
@@ -158,6 +180,11 @@ def render_node_config(
     relative = "" if data_dir.startswith("/") else "  # relative to the working directory"
     clients = (
         '[clients]\nredis_mode = "standalone"  # cluster | standalone\n\n' if standalone else ""
+    )
+    notifications = (
+        "[notifications]\ndurable_pubsub = true  # messages go through the log\n\n"
+        if durable_pubsub
+        else ""
     )
     return f"""\
 {FILE_HEADER}
@@ -185,7 +212,7 @@ level = "linearizable"  # linearizable | lease | bounded | stale
 [writes]
 on_follower = {quoted(routing)}  # redirect | proxy
 
-{clients}[timing]
+{clients}{notifications}[timing]
 heartbeat_ms = 50
 election_timeout_ms = [300, 600]
 leader_wait_ms = 2000
@@ -206,6 +233,7 @@ def write_cluster(
     working_directory: str | Path = ".",
     routing: str = "redirect",
     standalone: bool = False,
+    durable_pubsub: bool = False,
     overwrite: bool = False,
     check: Callable[[Path, str], object] = lambda _path, _text: None,
 ) -> ClusterFiles:
@@ -221,6 +249,7 @@ def write_cluster(
             `data_directory`.
         routing: The value of `writes.on_follower`.
         standalone: Set `clients.redis_mode` to `standalone`.
+        durable_pubsub: Set `notifications.durable_pubsub`.
         overwrite: Replace existing config files. An existing secret is always kept, since running
             nodes may be using it.
         check: Called with each config's path and text before anything is written; may raise.
@@ -244,6 +273,7 @@ def write_cluster(
             peer_secret_file=secret_file,
             routing=routing,
             standalone=standalone,
+            durable_pubsub=durable_pubsub,
         )
         for number, member in enumerate(members, start=1)
     }
@@ -268,9 +298,10 @@ def write_for_hosts(
     base_port: int = BASE_PORT,
     routing: str = "redirect",
     standalone: bool = False,
+    durable_pubsub: bool = False,
     overwrite: bool = False,
 ) -> ClusterFiles:
-    """Write the configs, secrets and profile for a cluster with one node per host.
+    """Write the configs, secrets and profiles for a cluster with one node per host.
 
     Args:
         directory: Output directory, from which the operator copies the files.
@@ -279,6 +310,7 @@ def write_for_hosts(
         base_port: Client port on every host.
         routing: As in `write_cluster`.
         standalone: As in `write_cluster`.
+        durable_pubsub: As in `write_cluster`.
         overwrite: As in `write_cluster`.
 
     Raises:
@@ -287,15 +319,17 @@ def write_for_hosts(
     members = host_members(hosts, roles=roles, base_port=base_port)
     texts = {
         Path(directory) / f"node{number}.toml": render_host_config(
-            member, members, routing=routing, standalone=standalone
+            member, members, routing=routing, standalone=standalone, durable_pubsub=durable_pubsub
         )
         for number, member in enumerate(members, start=1)
     }
     texts[Path(directory) / PROFILE_NAME] = render_profile(members)
+    texts[Path(directory) / GATEWAY_PROFILE_NAME] = render_gateway_profile(members)
     secret_path, password_path = (
         Path(directory) / name for name in (PEER_SECRET_NAME, PASSWORD_NAME)
     )
-    write_files(texts, secret_path, password_path, overwrite=overwrite)
+    gateway_password = Path(directory) / GATEWAY_PASSWORD_NAME
+    write_files(texts, secret_path, password_path, gateway_password, overwrite=overwrite)
     return ClusterFiles(
         configs=tuple(texts)[: len(members)],
         peer_secret=secret_path,
@@ -340,6 +374,7 @@ def render_host_config(
     *,
     routing: str,
     standalone: bool = False,
+    durable_pubsub: bool = False,
     tls: bool = False,
 ) -> str:
     """Render the config of a node on its own machine; with `tls`, it has no plain client port."""
@@ -359,16 +394,31 @@ def render_host_config(
         password_file=HOST_PASSWORD,
         routing=routing,
         standalone=standalone,
+        durable_pubsub=durable_pubsub,
     )
 
 
 def render_profile(members: Sequence[Member], *, cacert: str = "") -> str:
     """Render the profile of the command line. It is valid in any directory with its files."""
+    return _profile("`raftkv` commands", members, password_file=PASSWORD_NAME, cacert=cacert)
+
+
+def render_gateway_profile(members: Sequence[Member], *, cacert: str = "") -> str:
+    """Render the profile of the gateways, which log in as a user of their own."""
+    return _profile(
+        "the gateway",
+        members,
+        user=GATEWAY_USER,
+        password_file=GATEWAY_PASSWORD_NAME,
+        cacert=cacert,
+    )
+
+
+def _profile(reader: str, members: Sequence[Member], **entries: str) -> str:
     return (
-        "# Tells `raftkv` commands where the cluster is. Paths are relative to this file.\n"
+        f"# Tells {reader} where the cluster is. Paths are relative to this file.\n"
         f"nodes = [{', '.join(quoted(member.client) for member in members)}]\n"
-        f"password_file = {quoted(PASSWORD_NAME)}\n"
-    ) + (f"cacert = {quoted(cacert)}\n" if cacert else "")
+    ) + "".join(f"{key} = {quoted(value)}\n" for key, value in entries.items() if value)
 
 
 def _on_host(host: str, port: int) -> str:
@@ -394,7 +444,7 @@ def write_files(texts: Mapping[Path, str], *secrets: Path, overwrite: bool) -> N
         directory.mkdir(parents=True, exist_ok=True)
         for path, text in texts.items():
             path.write_text(text, encoding="utf-8")
-            if path.name == PROFILE_NAME:
+            if path.name in (PROFILE_NAME, GATEWAY_PROFILE_NAME):
                 # Whatever the umask: commands refuse a profile that others may write.
                 path.chmod(0o644)
         for path in secrets:

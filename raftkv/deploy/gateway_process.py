@@ -44,7 +44,8 @@ class GatewayProcess(NodeProcess):
 
     def unready_reason(self) -> str:
         """Return why a resuming gateway cannot resume connections yet; empty if it can."""
-        states: list[str] = _STATE.findall(self._output())
+        # Another command may have restarted it, with the same log.
+        states: list[str] = _STATE.findall(_LISTENING.split(self._output())[-1])
         return states[-1] if states else "it is starting"
 
     def _output(self) -> str:

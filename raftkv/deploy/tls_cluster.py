@@ -1,6 +1,7 @@
 """Writes the files of a new cluster that uses TLS on every port: one directory per machine.
 
-The output directory is also that of the CA (`deploy.ca`), and has the operator's profile.
+The output directory is also that of the CA (`deploy.ca`), and has the profiles of the operator and
+of the gateways.
 
 Invariants: the CA's key is in no machine's directory, and a node's key only in its own. Existing
 secrets and an existing CA are kept.
@@ -31,6 +32,7 @@ def write_with_tls(
     base_port: int,
     routing: str,
     standalone: bool = False,
+    durable_pubsub: bool = False,
     overwrite: bool,
 ) -> ClusterFiles:
     """Like `cluster_files.write_for_hosts`, with certificates for `hosts` and `extra_hosts`.
@@ -46,13 +48,21 @@ def write_with_tls(
     homes = [directory / member.id for member in members]
     configs = {
         home / "node.toml": cluster_files.render_host_config(
-            member, members, routing=routing, standalone=standalone, tls=True
+            member,
+            members,
+            routing=routing,
+            standalone=standalone,
+            durable_pubsub=durable_pubsub,
+            tls=True,
         )
         + _tls_table(cluster)
         for home, member in zip(homes, members, strict=True)
     }
     profile = cluster_files.render_profile(members, cacert=f"{ca.CA_NAME}.pem")
     texts = {home / PROFILE_NAME: profile for home in (directory, *homes)} | configs
+    texts[directory / cluster_files.GATEWAY_PROFILE_NAME] = cluster_files.render_gateway_profile(
+        members, cacert=f"{ca.CA_NAME}.pem"
+    )
     if not overwrite:
         cluster_files.check_absent(texts)
     nodes = [
@@ -62,7 +72,8 @@ def write_with_tls(
     ca.write_certificates(directory, nodes, cluster=cluster, days=days, now=datetime.now(UTC))
     peer_secret = directory / cluster_files.PEER_SECRET_NAME
     password = directory / cluster_files.PASSWORD_NAME
-    cluster_files.write_files(texts, peer_secret, password, overwrite=True)
+    gateway_password = directory / cluster_files.GATEWAY_PASSWORD_NAME
+    cluster_files.write_files(texts, peer_secret, password, gateway_password, overwrite=True)
     try:
         for home in homes:
             for secret in (peer_secret, password):

@@ -31,7 +31,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.support.chaos.application import Application
 from tests.support.chaos.script import Script
-from tests.support.cluster.one_url import PAGE, code_block
+from tests.support.cluster.one_url import PAGE, code_block, with_contrib
 from tests.support.cluster.processes import Cluster, run_raftkv
 from tests.support.repo import ROOT
 
@@ -68,7 +68,7 @@ def install(script: Script, cluster: Cluster, application: Application) -> None:
     for command in rules.splitlines():
         operate(script, command)
     for file in ("settings.py", "tasks.py", "jobs.py"):
-        (script.directory / file).write_text(code_block(f"# {file}"))
+        (script.directory / file).write_text(with_contrib(code_block(f"# {file}")))
     for module in (_SITE, _SITE.with_name("rq_jobs.py")):
         shutil.copy(module, script.directory)
     application.environment |= {
@@ -114,7 +114,7 @@ def run(script: Script) -> str:
         with Application(cluster, options.patience) as application:
             install(script, cluster, application)
             celery = code_block("celery --app").strip() + f" --include {_SITE.stem}"
-            commands = (celery, code_block("RQ_REDIS_URL"))
+            commands = (celery, with_contrib(code_block("RQ_REDIS_URL")))
             workers = [application.start("sh", "-c", command) for command in commands]
             site = application.start(_PYTHON, _SITE.name, "serve")
             first = application.wait_for(

@@ -2,7 +2,8 @@
 
 Each process claims one block and hands out its ports in turn: the first half to clusters, which
 need three rows of ports, and the second half as single ports. A cluster that may outlive its turn
-uses `claim_ports`. Labs have the ports from 17400 to 25400.
+uses `claim_ports`, which has no port for the default gateway of `raftkv up`.
+Labs have the ports from 17400 to 25400.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import itertools
 import socket
 from collections.abc import Iterator, Sequence
 
+from raftkv.deploy.cluster_files import GATEWAY_PORT_STEP
 from raftkv.deploy.ports import are_free, claim_block
 
 _ROW_PORTS = 100
@@ -63,5 +65,5 @@ def free_port(width: int = 1) -> int:
 
 
 def free_base_port(nodes: int = 3) -> int:
-    """Return a base port at which all three ports of each node of a local cluster are free."""
-    return _take(_own_block()[1:_ROW_PORTS], nodes, _ROWS)
+    """Return a base port at which the ports of a local cluster and of its gateway are free."""
+    return _take(_own_block()[1:_ROW_PORTS], nodes, (*_ROWS, GATEWAY_PORT_STEP))

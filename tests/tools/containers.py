@@ -90,9 +90,13 @@ def play_compose(compose, *, is_compiled):
     for name in ("n1", "n2", "n3"):
         eventually(f"{compose.addresses[name]}:7001", password, ("SET", name, "kept"))
     wait_for_refusal(f"{compose.addresses['n1']}:7001")
+    gateway = f"{compose.addresses['gateway']}:7379"
+    setting = [b"durable-pubsub", b"yes"]
+    eventually(gateway, password, ("CONFIG", "GET", setting[0]), reply=setting)
+    wait_for_refusal(gateway)
     passed("compose: first start")
 
-    compose.stop("n2", "n3")
+    compose.stop("gateway", "n2", "n3")
     wait_until(lambda: not compose.is_healthy("n1"), "n1 is unhealthy")
     compose.stop("n1")
     compose.up(first_slot=2)

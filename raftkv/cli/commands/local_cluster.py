@@ -19,7 +19,8 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from raftkv.client.protocol import split_address
+from raftkv import Client
+from raftkv.client.protocol import decode_text, split_address
 from raftkv.config.loader import SETTINGS, load_config, parse_config
 from raftkv.deploy.cluster_files import (
     ADMIN_PORT_STEP,
@@ -27,6 +28,7 @@ from raftkv.deploy.cluster_files import (
     LOCAL_HOST,
     RoleCounts,
     check_shared,
+    default_gateway_port,
     local_members,
     write_cluster,
 )
@@ -35,7 +37,8 @@ from raftkv.deploy.node_process import NodeProcess
 from raftkv.deploy.ports import is_free
 from raftkv.deploy.processes import ProcessRecord, identity_of, load_record
 from raftkv.encoding.text import count_of
-from raftkv.errors import RaftKvError
+from raftkv.errors import ConfigError, RaftKvError
+from raftkv.secret_files import password_of, read_option_file
 from raftkv.types import MemberRole
 
 DIRECTORY_DEFAULT = Path("raftkv-data")
@@ -43,13 +46,16 @@ DIRECTORY_DEFAULT = Path("raftkv-data")
 NODES = 3
 # A node stops by itself within 5 s of SIGTERM.
 STOP_S_MAX = 15.0
+# How long the nodes stay up for the gateway, which delivers its answers and closes its sessions.
+_GATEWAY_STOP_S_MAX = 2.0
 _POLL_S = 0.05
 # Holds the current `--set` overrides, so that a restarted node gets them too.
 _OVERRIDES_FILE = "overrides.json"
 # Exists if the current run has a gateway.
 _GATEWAY_FILE = "gateway.port"
-_PASSWORD_FILE = "RAFTKV_PASSWORD_FILE"
-_LOGIN = ("RAFTKV_USER", "RAFTKV_PASSWORD", _PASSWORD_FILE)
+# Exists if that gateway is the default one.
+_DEFAULT_GATEWAY_FILE = "gateway.default"
+_USER, _PASSWORD, _PASSWORD_FILE = "RAFTKV_USER", "RAFTKV_PASSWORD", "RAFTKV_PASSWORD_FILE"
 
 
 class ClusterDirectoryError(RaftKvError):
@@ -98,39 +104,80 @@ class LocalNode(LocalProcess):
     """A node of the cluster.
 
     Attributes:
-        client: Its client address.
+        client: Its client address; `client_tls` is that for TLS, if it has one.
         role: Its role according to its config.
         password_file: Its `security.password_file`.
+        durable_pubsub: Its `notifications.durable_pubsub`.
     """
 
     def __init__(
         self, node_id: str, config: Path, client: str, addresses: tuple[str, ...],
         role: MemberRole = MemberRole.VOTER, password_file: str = "",
+        *, client_tls: str = "", durable_pubsub: bool = False,
     ) -> None:  # fmt: skip
         super().__init__(node_id, config.parent, Path(config.name))
         self.client = client
+        self.client_tls = client_tls
         self.addresses = addresses
         self.role = role
         self.password_file = password_file
+        self.durable_pubsub = durable_pubsub
+
+
+def _login_variables(nodes: Sequence[LocalNode]) -> dict[str, str]:
+    """Return the login that the environment gives any command, or else the first password."""
+    names = (_USER, _PASSWORD, _PASSWORD_FILE)
+    login = {name: os.environ[name] for name in names if os.environ.get(name)}
+    if _PASSWORD_FILE in login:
+        login[_PASSWORD_FILE] = os.path.abspath(login[_PASSWORD_FILE])
+    elif not login and nodes[0].password_file:
+        login[_PASSWORD_FILE] = nodes[0].password_file
+    return login
 
 
 class LocalGateway(GatewayProcess, LocalProcess):
     """A resuming gateway on loopback, in front of the nodes' plain ports.
 
-    It logs in as the environment says, like any command, or else with the first password.
+    Attributes:
+        is_default: Nobody asked for it, so the cluster counts as whole without it.
+        failure: Why this command has left it out; `remedy` says what to do.
     """
 
-    def __init__(self, directory: Path, nodes: Sequence[LocalNode], port: int) -> None:
+    def __init__(
+        self, directory: Path, nodes: Sequence[LocalNode], port: int, *, is_default: bool = False
+    ) -> None:
         listen, clients = f"{LOCAL_HOST}:{port}", ",".join(node.client for node in nodes)
         super().__init__("gateway", directory, ["--resume", "--nodes", clients, "--listen", listen])
         self.port = port
         self.addresses = (listen,)
         self.url = f"redis://{listen}"
-        self.login = {name: os.environ[name] for name in _LOGIN if os.environ.get(name)}
-        if _PASSWORD_FILE in self.login:
-            self.login[_PASSWORD_FILE] = os.path.abspath(self.login[_PASSWORD_FILE])
-        elif not self.login and nodes[0].password_file:
-            self.login[_PASSWORD_FILE] = nodes[0].password_file
+        self.login = _login_variables(nodes)
+        self.is_default = is_default
+        self.failure = self.remedy = ""
+
+    def try_to_spawn(self) -> None:
+        """Start it, or else set `failure`."""
+        if not is_free(self.addresses[0]):
+            remedy = "  Choose another port with --gateway, or none with --no-gateway."
+            self.give_up(f"{self.addresses[0]} is in use by another program", remedy)
+            return
+        try:
+            self.spawn()
+        except OSError as error:
+            self.give_up(f"it cannot be started: {error}")
+
+    def give_up(self, failure: str, remedy: str = "") -> None:
+        """Leave it out until the next restart."""
+        self.kill()
+        self.failure, self.remedy = failure, remedy
+
+    def has_ended(self) -> bool:
+        return bool(self.failure) or super().has_ended()
+
+    def adopt(self) -> bool:
+        if is_adopted := super().adopt():
+            self.failure = ""
+        return is_adopted
 
 
 class ClusterDirectory:
@@ -142,12 +189,23 @@ class ClusterDirectory:
         self.gateway: LocalGateway | None = None
         with contextlib.suppress(FileNotFoundError, ValueError):
             port = int((directory / _GATEWAY_FILE).read_bytes())
-            self.gateway = LocalGateway(directory, nodes, port)
+            is_default = (directory / _DEFAULT_GATEWAY_FILE).exists()
+            self.gateway = LocalGateway(directory, nodes, port, is_default=is_default)
 
     @property
     def processes(self) -> tuple[LocalProcess, ...]:
         """The gateway, if there is one, and the nodes."""
         return (self.gateway, *self.nodes) if self.gateway else self.nodes
+
+    @property
+    def default_gateway(self) -> LocalGateway | None:
+        """The gateway, unless `--gateway` asked for it."""
+        return self.gateway if self.gateway and self.gateway.is_default else None
+
+    @property
+    def required(self) -> tuple[LocalProcess, ...]:
+        """The processes that decide exit codes: all but the default gateway."""
+        return self.nodes if self.default_gateway else self.processes
 
     @property
     def clients(self) -> str:
@@ -166,12 +224,32 @@ class ClusterDirectory:
         place = "" if is_default else f" --dir {shlex.quote(str(self.directory))}"
         return f"raftkv up --restart{place}"
 
+    def open_client(self) -> Client[bytes]:
+        """Return a client that logs in as the gateway does.
+
+        Raises:
+            ConfigError: The password is missing, or its file cannot be read.
+        """
+        login = _login_variables(self.nodes)
+        password = login.get(_PASSWORD)
+        if _PASSWORD_FILE in login:
+            path = str(self.directory / login[_PASSWORD_FILE])
+            password = decode_text(password_of(read_option_file("password file", path)))
+        if login and not password:
+            raise ConfigError([f"{_USER} needs {_PASSWORD_FILE} or {_PASSWORD}"])
+        return Client(
+            self.clients, deadline_s=2.0, exactly_once=False, user=login.get(_USER),
+            password=password,
+        )  # fmt: skip
+
     def running(self) -> list[LocalProcess]:
-        """Return the processes that are alive according to their pid files."""
-        return [one for one in self.processes if one.record() is not None]
+        """Return the required processes that are alive according to their pid files."""
+        return [one for one in self.required if one.record() is not None]
 
     def check_free(self, gateway_port: int | None = None) -> None:
         """Check that no node is running and all ports are free.
+
+        A default gateway that has outlived its nodes is stopped.
 
         Raises:
             InUseError: The message names the conflict and the remedy.
@@ -184,9 +262,11 @@ class ClusterDirectory:
                 if (record := node.record()) is not None
             )
             advice = f"`raftkv down --dir {self.directory}` stops it."
-            if len(running) < len(self.processes):
+            if len(running) < len(self.required):
                 advice += f" `{self.restart_command}` starts the other nodes again."
             raise InUseError(f"already running in {self.directory}: {names}. {advice}")
+        if self.default_gateway and self.default_gateway.record():
+            self.stop()
         _check_addresses(
             self.nodes, "Stop it, or choose other ports with --base-port and another --dir."
         )
@@ -200,8 +280,14 @@ class ClusterDirectory:
             if node.client and not is_free(node.client)
         ]
 
-    def start(self, overrides: Sequence[str] = (), gateway_port: int | None = None) -> None:
-        """Start every node with these `--set` overrides, without waiting for readiness."""
+    def start(
+        self, overrides: Sequence[str] = (), gateway_port: int | None = None,
+        *, default_gateway: bool = False,
+    ) -> None:  # fmt: skip
+        """Start every node with these `--set` overrides, without waiting for readiness.
+
+        A gateway listens on `gateway_port` or, with `default_gateway`, on its default port.
+        """
         from_environment = [
             f"{key}={os.environ[setting.environment_name]}"
             for key, setting in SETTINGS.items()
@@ -210,12 +296,30 @@ class ClusterDirectory:
         text = json.dumps([*from_environment, *overrides])
         (self.directory / _OVERRIDES_FILE).write_text(text + "\n", encoding="utf-8")
         self.gateway = None
-        (self.directory / _GATEWAY_FILE).unlink(missing_ok=True)
+        self._forget_gateway()
+        if default_gateway:
+            # Edited configs may have any ports, and the gateway must not take one first.
+            addresses = [one for node in self.nodes for one in (*node.addresses, node.client_tls)]
+            ports = [split_address(one)[1] for one in addresses if one]
+            gateway_port = default_gateway_port(ports[0], taken=ports)
+            (self.directory / _DEFAULT_GATEWAY_FILE).touch()
         if gateway_port is not None:
-            self.gateway = LocalGateway(self.directory, self.nodes, gateway_port)
+            self.gateway = LocalGateway(
+                self.directory, self.nodes, gateway_port, is_default=default_gateway
+            )
             (self.directory / _GATEWAY_FILE).write_text(f"{gateway_port}\n", encoding="utf-8")
-        for one in self.processes:
-            one.spawn(*overrides)
+        self._spawn(self.processes, overrides)
+
+    def _spawn(self, processes: Sequence[LocalProcess], overrides: Sequence[str]) -> None:
+        for one in processes:
+            if one in self.required:
+                one.spawn(*overrides)
+        if self.default_gateway and self.default_gateway in processes:
+            self.default_gateway.try_to_spawn()
+
+    def _forget_gateway(self) -> None:
+        for name in (_GATEWAY_FILE, _DEFAULT_GATEWAY_FILE):
+            (self.directory / name).unlink(missing_ok=True)
 
     def restart(self) -> list[LocalProcess]:
         """Restart the stopped nodes with the saved `--set` overrides, and return them.
@@ -225,24 +329,26 @@ class ClusterDirectory:
             ClusterDirectoryError: The overrides cannot be read.
         """
         stopped = [one for one in self.processes if one.record() is None]
-        _check_addresses(stopped, "If that is the node, started by hand, it is already running.")
+        _check_addresses(
+            [one for one in stopped if one in self.required],
+            "If that is the node, started by hand, it is already running.",
+        )
         path = self.directory / _OVERRIDES_FILE
         try:
             overrides = json.loads(path.read_bytes()) if path.exists() else []
         except ValueError as error:
             raise ClusterDirectoryError(f"{path} is not valid JSON: {error}") from None
-        if self.gateway in stopped and self.gateway is not None:
-            # An override may name the password file.
-            current = open_cluster(self.directory, overrides)
-            if current is not None and current.gateway is not None:
-                self.gateway.login = current.gateway.login
-        for node in stopped:
-            node.spawn(*overrides)
+        # An override may name the password file, or choose durable Pub/Sub.
+        if stopped and (current := open_cluster(self.directory, overrides)):
+            self.nodes, self.gateway = current.nodes, current.gateway
+            names = {one.id for one in stopped}
+            stopped = [one for one in self.processes if one.id in names]
+        self._spawn(stopped, overrides)
         return stopped
 
     def ended(self) -> list[tuple[LocalProcess, int | None]]:
         """Return each exited node with its exit code, which is None if it was started elsewhere."""
-        return [(node, node.exit_code()) for node in self.processes if node.has_ended()]
+        return [(node, node.exit_code()) for node in self.required if node.has_ended()]
 
     def stop(
         self,
@@ -250,7 +356,7 @@ class ClusterDirectory:
         stop_s_max: float = STOP_S_MAX,
         killed: Callable[[LocalProcess], None] = lambda node: None,
     ) -> list[LocalProcess]:
-        """Stop the running nodes and the gateway concurrently.
+        """Stop the gateway, and then the running nodes concurrently.
 
         Args:
             stop_s_max: Seconds after which a node that is still running is killed.
@@ -261,8 +367,13 @@ class ClusterDirectory:
         """
         records = {node.id: node.record() or node.unrecorded() for node in self.processes}
         stopping = [node for node in self.processes if records[node.id] is not None]
-        for record in records.values():
-            if record is not None:
+        try:
+            if self.gateway and (record := records[self.gateway.id]) and record.terminate():
+                end_s = time.monotonic() + _GATEWAY_STOP_S_MAX
+                while _is_running(self.gateway, record) and time.monotonic() < end_s:
+                    time.sleep(_POLL_S)
+        finally:  # Also after a second Ctrl-C.
+            for record in filter(None, (records[node.id] for node in self.nodes)):
                 record.terminate()
         end_s = time.monotonic() + stop_s_max
         for node in stopping:
@@ -276,7 +387,7 @@ class ClusterDirectory:
         for node in self.processes:
             node.pid_file.unlink(missing_ok=True)
         (self.directory / _OVERRIDES_FILE).unlink(missing_ok=True)
-        (self.directory / _GATEWAY_FILE).unlink(missing_ok=True)
+        self._forget_gateway()
         return stopping
 
 
@@ -332,6 +443,8 @@ def open_cluster(directory: Path, overrides: Sequence[str] = ()) -> ClusterDirec
                 addresses=(config.listen.client, config.listen.peer, config.listen.admin),
                 role=config.own_member.role,
                 password_file=config.security.password_file,
+                client_tls=config.listen.client_tls,
+                durable_pubsub=config.notifications.durable_pubsub,
             )
         )
     return ClusterDirectory(directory, nodes) if nodes else None
@@ -365,6 +478,7 @@ def make_cluster(
     witnesses: int | None = None,
     routing: str = "proxy",
     standalone: bool = False,
+    durable_pubsub: bool = False,
     overrides: Sequence[str] = (),
 ) -> ClusterDirectory:
     """Return the cluster in a directory, creating it if necessary.
@@ -377,6 +491,7 @@ def make_cluster(
         witnesses: The same for witnesses.
         routing: `writes.on_follower` in the files of a new cluster.
         standalone: Set `clients.redis_mode` to `standalone` in those files.
+        durable_pubsub: Set `notifications.durable_pubsub` in those files.
         overrides: Arguments for `--set` to check against the files; they are not written.
 
     Raises:
@@ -398,6 +513,7 @@ def make_cluster(
             working_directory=directory,
             routing=routing,
             standalone=standalone,
+            durable_pubsub=durable_pubsub,
             check=lambda path, text: parse_config(
                 text, source=str(path), environment=os.environ, overrides=overrides
             ),

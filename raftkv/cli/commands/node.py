@@ -6,6 +6,7 @@ They import raftkv.config.loader, raftkv.deploy.cluster_files and raftkv.node on
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -25,6 +26,7 @@ OVERRIDES = click.option(
 ROUTINGS = click.Choice(["proxy", "redirect"])
 ROUTING_HELP = "Whether a follower forwards requests to the leader, or replies MOVED."
 STANDALONE_HELP = "Make every node look like a single Redis server, not a Redis Cluster."
+DURABLE_PUBSUB_HELP = "Log Pub/Sub messages, so that a resuming gateway's subscribers miss none."
 OBSERVERS = click.option(
     "--observers", type=click.IntRange(0, 14), metavar="N",
     help="How many of the nodes are observers, which hold the data but never vote.",
@@ -203,16 +205,18 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
               help="Client port of the first node; with --hosts, of each node.")  # fmt: skip
 @click.option("--routing", type=ROUTINGS, default="proxy", show_default=True, help=ROUTING_HELP)
 @click.option("--standalone", is_flag=True, help=STANDALONE_HELP)
+@click.option("--durable-pubsub", is_flag=True, help=DURABLE_PUBSUB_HELP)
 @click.option("--force", is_flag=True, help="Replace existing config files, but never the secret.")
 def init(
     nodes: int, observers: int | None, witnesses: int | None, hosts: str | None, directory: Path,
     base_port: int, routing: str, standalone: bool, force: bool, tls: bool, cluster: str | None,
-    extra_hosts: tuple[str, ...], days: int,
+    extra_hosts: tuple[str, ...], days: int, durable_pubsub: bool,
 ) -> None:  # fmt: skip
     """Write a config file for each node, and the secret that the nodes share.
 
     The files are for a cluster on this machine or, with --hosts, on several machines. Voters come
-    first, then observers, then witnesses.
+    first, then observers, then witnesses. --hosts also writes a profile for commands, and one for
+    gateways.
     """
     from raftkv.deploy.cluster_files import RoleCounts, write_cluster, write_for_hosts
 
@@ -232,6 +236,7 @@ def init(
             files = write_with_tls(
                 directory, names, cluster=cluster, extra_hosts=extra_hosts, days=days, roles=roles,
                 base_port=base_port, routing=routing, standalone=standalone, overwrite=force,
+                durable_pubsub=durable_pubsub,
             )  # fmt: skip
         elif hosts is not None:
             files = write_for_hosts(
@@ -241,6 +246,7 @@ def init(
                 base_port=base_port,
                 routing=routing,
                 standalone=standalone,
+                durable_pubsub=durable_pubsub,
                 overwrite=force,
             )
         else:
@@ -251,6 +257,7 @@ def init(
                 base_port=base_port,
                 routing=routing,
                 standalone=standalone,
+                durable_pubsub=durable_pubsub,
                 overwrite=force,
             )
     except ConfigError as error:
@@ -258,6 +265,7 @@ def init(
     notes = ["" if one.role == "voter" else f" ({one.role})" for one in files.members]
     if hosts is not None:
         _say_where_files_belong(files, names, notes, tls=tls)
+        _say_what_gateways_need(directory, tls=tls)
         return
     for path, note in zip(files.configs, notes, strict=True):
         click.echo(f"wrote {path}{note}")
@@ -296,6 +304,21 @@ def _say_where_files_belong(
     click.echo(
         "\nThat is the password of the user `default`, which clients need:\n"
         f"  raftkv status --nodes {files.members[0].client} --password-file {files.password}"
+    )
+
+
+def _say_what_gateways_need(directory: Path, *, tls: bool) -> None:
+    from raftkv.deploy import cluster_files as names
+
+    password = directory / names.GATEWAY_PASSWORD_NAME
+    authority = f", {directory / 'ca.pem'}" if tls else ""
+    # Through a pipe, the password appears in no list of processes.
+    click.echo(
+        f"\nGateways need {directory / names.GATEWAY_PROFILE_NAME}{authority} and {password} in "
+        f"{names.HOST_DIRECTORY}.\nOnce the cluster runs, add their user:\n"
+        f'  echo "ACL SETUSER {names.GATEWAY_USER} on >$(cat {shlex.quote(str(password))}) '
+        f'{names.GATEWAY_RULES}" |\n'
+        f"    raftkv cli --profile {shlex.quote(str(directory / names.PROFILE_NAME))}"
     )
 
 

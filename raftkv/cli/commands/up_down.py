@@ -2,6 +2,9 @@
 
 A terminal gets a live table, other outputs one line per event. cli.commands.local_cluster manages
 the processes.
+
+Scripts read these lines, so the default gateway changes none of them and no exit code. It only adds
+lines of its own, on standard output.
 """
 
 from __future__ import annotations
@@ -9,12 +12,11 @@ from __future__ import annotations
 import contextlib
 import errno
 import json
-import math
 import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -37,6 +39,7 @@ from raftkv.cli.commands.local_cluster import (
     open_cluster,
 )
 from raftkv.cli.commands.node import (
+    DURABLE_PUBSUB_HELP,
     OBSERVERS,
     ROUTING_HELP,
     ROUTINGS,
@@ -45,10 +48,11 @@ from raftkv.cli.commands.node import (
     check_routing,
     refuse,
 )
+from raftkv.cli.commands.up_checks import DurablePubSubCheck, GatewayCheck, Reporter
 from raftkv.cli.diagnosis import findings
 from raftkv.client.protocol import split_address
 from raftkv.client.status import NodeStatus
-from raftkv.deploy.cluster_files import BASE_PORT
+from raftkv.deploy.cluster_files import BASE_PORT, GATEWAY_PORT_STEP
 from raftkv.deploy.restore_marker import unfinished_restore
 from raftkv.encoding.text import count_of
 from raftkv.errors import ConfigError
@@ -56,8 +60,6 @@ from raftkv.errors import ConfigError
 # Generous, because the first election waits for all members and the machine may be busy.
 _READY_S_MAX = 30.0
 _REFRESH_S = 0.5
-# A gateway that is still not ready this long after the nodes is reported.
-_GATEWAY_S = 5.0
 _EXIT_MEANINGS = {
     0: "stopped as asked",
     2: "bad config",
@@ -66,8 +68,6 @@ _EXIT_MEANINGS = {
     6: "the disk failed, or an internal error",
     7: "refused by the cluster",
 }
-
-Reporter = Callable[[str], None]
 
 _DIRECTORY = click.option(
     "--dir", "directory", default=DIRECTORY_DEFAULT, show_default=True, metavar="DIR",
@@ -109,8 +109,13 @@ def _exit_label(code: int) -> str:
 @click.option("--standalone", is_flag=True,
               help=f"{STANDALONE_HELP} Written to new files; overrides existing ones for this "
                    "run.")  # fmt: skip
+@click.option("--durable-pubsub", is_flag=True,
+              help=f"{DURABLE_PUBSUB_HELP} Written to new files; overrides existing ones for this "
+                   "run.")  # fmt: skip
 @click.option("--gateway", type=click.IntRange(1, 65535), metavar="PORT",
-              help="Also run a gateway, whose clients notice no failover.")  # fmt: skip
+              help="Port of the gateway, whose clients notice no failover. If given, the gateway "
+                   f"must start. [default: the base port + {GATEWAY_PORT_STEP}]")  # fmt: skip
+@click.option("--no-gateway", is_flag=True, help="Run no gateway.")
 @click.option("--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE",
               help="Override one setting on every node for this run; may be repeated.")  # fmt: skip
 @click.option(
@@ -126,24 +131,31 @@ def up(
     base_port: int | None,
     routing: str | None,
     standalone: bool,
+    durable_pubsub: bool,
     gateway: int | None,
+    no_gateway: bool,
     overrides: tuple[str, ...],
     detach: bool,
     restart: bool,
 ) -> None:
-    """Start a cluster on this machine and show its state.
+    """Start a cluster and a gateway on this machine, and show their state.
 
     Ctrl-C stops it. Its data stays in DIR for the next time. The exit code is 4 if a
     port is in use or the cluster already runs.
     """
     if restart:
-        if any((nodes, observers, witnesses, base_port, routing, standalone, gateway, overrides)):
+        layout = (nodes, observers, witnesses, base_port, gateway, no_gateway)
+        if any((*layout, routing, standalone, durable_pubsub, overrides)):
             raise click.UsageError(
                 "--restart keeps the settings of the running cluster, and takes only --dir"
             )
         _restart(directory)
         return
     check_routing(routing, standalone=standalone)
+    if gateway and no_gateway:
+        raise click.UsageError("Give either --gateway or --no-gateway.")
+    if durable_pubsub:
+        overrides = ("notifications.durable_pubsub=true", *overrides)
     if standalone:
         overrides = ("clients.redis_mode=standalone", *overrides)
     if routing is not None:
@@ -159,16 +171,17 @@ def up(
             witnesses=witnesses,
             routing=routing or "proxy",
             standalone=standalone,
+            durable_pubsub=durable_pubsub,
             overrides=overrides,
         )
         cluster.check_free(gateway)
     _set_profile_aside(cluster)
     with _stop_signals():
         try:
-            cluster.start(overrides, gateway)
+            cluster.start(overrides, gateway, default_gateway=not (gateway or no_gateway))
             count = count_of(len(cluster.nodes), "node")
             _say(f"Starting {count} in {cluster.directory}")
-            view = _View(cluster)
+            view = _View(cluster, durable_pubsub=durable_pubsub)
             if detach:
                 _wait_until_ready(view)
                 return
@@ -190,9 +203,10 @@ def down(directory: Path) -> None:
     """Stop the cluster that `up` started in DIR, and keep its data."""
     cluster = _existing_cluster(directory)
     stopped = cluster.stop(killed=_report_killed)
-    for node in stopped:
+    required = [one for one in stopped if one in cluster.required]
+    for node in required or stopped:
         click.echo(f"{node.id} stopped")
-    if not stopped:
+    if not required:
         click.echo(f"Nothing is running in {directory}")
     _report_left_alone(cluster)
 
@@ -252,14 +266,19 @@ def _restart(directory: Path) -> None:
     cluster = _existing_cluster(directory)
     with _refusals():
         started = cluster.restart()
+    names = ", ".join(one.id for one in started if one in cluster.required)
+    _say(f"Starting {names} again" if names else f"Every node in {directory} is running")
     if not started:
-        _say(f"Every node in {directory} is running")
         return
-    _say(f"Starting {', '.join(node.id for node in started)} again")
-    if failure := _await_leader(_View(cluster)):
+    view = _View(cluster)
+    failure = _await_leader(view)
+    if failure and names:
         terminal.echo_error(failure)
         raise SystemExit(terminal.EXIT_FAILED)
-    _say(f"Ready: {cluster.clients}")
+    if names:
+        _say(f"Ready: {cluster.clients}")
+    if cluster.default_gateway in started and (view.gateway.url or failure):
+        _say(f"URL:   {view.gateway.url}" if view.gateway.url else view.gateway.problem)
 
 
 class _StopRequestedError(Exception):
@@ -302,7 +321,7 @@ def _stop(cluster: ClusterDirectory, *, failed: bool = False) -> None:
     _say("\nStopping ...")
     already = {node.id for node, _ in cluster.ended()}
     stopped = cluster.stop(killed=_report_killed)
-    for node in stopped:
+    for node in (one for one in stopped if one in cluster.required):
         code = node.exit_code()
         if node.id not in already:
             _say(f"{node.id} stopped")
@@ -329,15 +348,15 @@ def _report_left_alone(cluster: ClusterDirectory) -> None:
 class _View:
     """Polls the state of the node processes and reports changes."""
 
-    def __init__(self, cluster: ClusterDirectory) -> None:
+    def __init__(self, cluster: ClusterDirectory, *, durable_pubsub: bool = False) -> None:
         self.cluster = cluster
         self.statuses: list[NodeStatus] = []
         self._client = Client(cluster.clients, deadline_s=1.0)
         self._threads = ThreadPoolExecutor(max_workers=len(cluster.nodes))
         self._reported: set[str] = set()
         self._leader = ""
-        self.gateway_problem = ""
-        self._gateway_due_s = time.monotonic() + _GATEWAY_S
+        self.gateway = GatewayCheck(cluster)
+        self._durable_pubsub = DurablePubSubCheck(cluster, is_chosen=durable_pubsub)
 
     def close(self) -> None:
         self._threads.shutdown(cancel_futures=True)
@@ -346,7 +365,12 @@ class _View:
     def refresh(self, say: Reporter) -> None:
         """Query every node and report what changed since the last call."""
         self.statuses = list(self._threads.map(self._ask, self.cluster.nodes))
-        for node, code in self.cluster.ended():
+        # Before the exits are reported, so that none that it has seen is missed.
+        self.gateway.refresh(say, has_leader=self.has_leader)
+        ended, gateway = self.cluster.ended(), self.cluster.default_gateway
+        if gateway and gateway.has_ended() and not gateway.failure:
+            ended.append((gateway, gateway.exit_code()))
+        for node, code in ended:
             if node.id not in self._reported:
                 self._reported.add(node.id)
                 self._report_exit(node, code, say)
@@ -360,22 +384,8 @@ class _View:
                 self._leader = leader.node_id
                 term = f" in term {leader.term}" if leader.term else ""
                 say(f"{leader.node_id} leads{term} at {leader.address}")
-        self._check_gateway(say)
-
-    def _check_gateway(self, say: Reporter) -> None:
-        gateway = self.cluster.gateway
-        if gateway is None:
-            return
-        reason = "it has ended" if gateway.has_ended() else gateway.unready_reason()
-        self.gateway_problem = reason and f"the gateway is not ready: {reason.rstrip('.')}"
-        if not reason or not self.has_leader or gateway.has_ended():
-            self._gateway_due_s = time.monotonic() + _GATEWAY_S
-        elif time.monotonic() > self._gateway_due_s:
-            self._gateway_due_s = math.inf
-            say(click.style(self.gateway_problem, fg="yellow"))
-            if any(code in reason for code in ("NOAUTH", "NOPERM", "WRONGPASS")):
-                say("  To give it a login, set RAFTKV_USER and RAFTKV_PASSWORD_FILE for `up`.")
-            say(f"  Full log: {gateway.log}")
+        if self.is_led:
+            self._durable_pubsub.refresh(say, self.statuses)
 
     def _ask(self, node: LocalNode) -> NodeStatus:
         status = self._client.node_status(node.client)
@@ -398,10 +408,19 @@ class _View:
         return any(status.is_leader for status in self.statuses)
 
     @property
+    def is_led(self) -> bool:
+        """Whether every node reports an elected leader."""
+        return self.has_leader and all(status.leader_id for status in self.statuses)
+
+    @property
+    def problem(self) -> str:
+        """What is missing besides a leader and the default gateway."""
+        of_gateway = "" if self.cluster.default_gateway else self.gateway.problem
+        return of_gateway or (self._durable_pubsub.problem if self.is_led else "")
+
+    @property
     def is_ready(self) -> bool:
-        """Whether every node reports an elected leader, and the gateway resumes connections."""
-        is_led = self.has_leader and all(status.leader_id for status in self.statuses)
-        return is_led and not self.gateway_problem
+        return self.is_led and not self.problem and not self.gateway.is_awaited
 
     @property
     def has_nodes(self) -> bool:
@@ -449,7 +468,8 @@ def _public_status(node: LocalNode) -> NodeStatus | None:
 def _hints(cluster: ClusterDirectory) -> list[str]:
     """Return suggested commands to try next."""
     first_port = cluster.nodes[0].client.rpartition(":")[2]
-    redis_options = f"-p {cluster.gateway.port}" if cluster.gateway else f"-c -p {first_port}"
+    chosen = None if cluster.default_gateway else cluster.gateway
+    redis_options = f"-p {chosen.port}" if chosen else f"-c -p {first_port}"
     hints = [
         "raftkv set greeting hello",
         "raftkv cli",
@@ -472,18 +492,19 @@ def _await_leader(view: _View) -> str:
                     "the gateway ended" if ended[0][0] is view.cluster.gateway else "a node ended"
                 )
             if time.monotonic() > end_s:
-                if view.has_leader and view.gateway_problem:
-                    return view.gateway_problem
-                return f"no leader within {_READY_S_MAX:.0f} s"
+                if view.has_leader and view.problem:
+                    return view.problem
+                if not view.is_led:
+                    return f"no leader within {_READY_S_MAX:.0f} s"
             time.sleep(0.1)
     return ""
 
 
-def _announce(cluster: ClusterDirectory, say: Reporter) -> None:
-    say(f"Ready: {cluster.clients}")
-    if cluster.gateway:
-        say(f"URL:   {cluster.gateway.url}")
-    say(f"Watch: {cluster.page}")
+def _announce(view: _View, say: Reporter) -> None:
+    say(f"Ready: {view.cluster.clients}")
+    if view.gateway.url:
+        say(f"URL:   {view.gateway.url}")
+    say(f"Watch: {view.cluster.page}")
 
 
 def _wait_until_ready(view: _View) -> None:
@@ -492,7 +513,7 @@ def _wait_until_ready(view: _View) -> None:
         terminal.echo_error(f"{failure}; stopping the others")
         view.cluster.stop(killed=_report_killed)
         raise SystemExit(terminal.EXIT_FAILED)
-    _announce(view.cluster, _say)
+    _announce(view, _say)
     _say("Try:   " + "\n       ".join(_hints(view.cluster)))
     _say(f"Stop:  raftkv down --dir {view.cluster.directory}")
 
@@ -510,12 +531,15 @@ def _show_while_running(view: _View) -> None:
 
 
 def _show_lines(view: _View) -> None:
-    ready = False
+    ready = has_url = False
     while view.has_nodes:
         view.refresh(click.echo)
         if view.is_ready and not ready:
             ready = True
-            _announce(view.cluster, click.echo)
+            _announce(view, click.echo)
+        elif ready and view.gateway.url and not has_url:
+            click.echo(f"URL:   {view.gateway.url}")
+        has_url = has_url or (ready and bool(view.gateway.url))
         time.sleep(_REFRESH_S if ready else 0.1)
     view.refresh(click.echo)
 
@@ -545,10 +569,10 @@ def _panel(view: _View) -> Any:
     )
     text, colour = findings.summary(view.statuses)
     lines = [Text(text, style=colour), Text("")]
-    if view.gateway_problem:
-        lines.insert(1, Text(view.gateway_problem, style="yellow"))
-    elif view.cluster.gateway:
-        lines += [Text(f"  For Redis clients: {view.cluster.gateway.url}", style="dim")]
+    if problem := view.problem or view.gateway.problem:
+        lines.insert(1, Text(problem, style="yellow"))
+    elif view.gateway.url:
+        lines += [Text(f"  For Redis clients: {view.gateway.url}", style="dim")]
     if view.has_leader:
         lines += [Text(f"  In a browser: {view.cluster.page}", style="dim")]
         lines += [Text("  In another shell:", style="dim")]

@@ -18,7 +18,9 @@ import pytest
 import redis
 
 from raftkv import Client
+from raftkv.deploy.cluster_files import default_gateway_port
 from raftkv.deploy.ports import are_free, is_free
+from raftkv.deploy.processes import load_record
 from tests.support import waiting
 from tests.support.cli.process import WAIT_S, raftkv
 from tests.support.free_ports import free_base_port, free_port
@@ -88,7 +90,8 @@ def start(tmp_path: Path) -> Iterator[Start]:
     base_port = free_base_port()
     started: list[Up] = []
 
-    def launch(*options: str) -> Up:
+    def launch(*options: str, gateway: bool = False) -> Up:
+        options = options if gateway else ("--no-gateway", *options)
         started.append(Up(tmp_path / "cluster", base_port, *options))
         return started[-1]
 
@@ -103,7 +106,7 @@ wait_until = partial(waiting.wait_until, limit_s=WAIT_S, pause_s=0.05)
 
 
 def test_up_serves_every_command_on_every_node_and_stops_cleanly(start: Start) -> None:
-    up = start()
+    up = start(gateway=True)
     up.wait_for("Ready:")
     addresses = up.nodes.split(",")
     assert raftkv("set", "greeting", "hello", nodes=addresses[0]) == (0, "OK\n", "")
@@ -232,7 +235,7 @@ def test_the_gateway_resumes_once_up_is_ready_and_is_managed_like_a_node(start, 
     port, password = free_port(), tmp_path / "password"
     password.write_text("secret\n")
     password.chmod(0o600)
-    up = start("--gateway", str(port), "--set", f"security.password_file={password}")
+    up = start("--gateway", str(port), "--set", f"security.password_file={password}", gateway=True)
     url = up.wait_for("URL:").split()[1]
     with redis.from_url(url, password="secret", socket_timeout=WAIT_S) as store:
         store.client_setname("kept")
@@ -264,6 +267,91 @@ def test_a_detached_gateway_needs_a_free_port_and_stops_with_down(tmp_path):
     assert are_free([port])
 
 
+def test_the_default_gateway_resumes_subscribers_and_its_death_is_no_failure(start, tmp_path):
+    password = tmp_path / "password"
+    password.write_text("secret\n")
+    password.chmod(0o600)
+    up = start("--durable-pubsub", "--set", "security.password_file=../password", gateway=True)
+    url = up.wait_for("URL:").split()[1]
+    with redis.from_url(url, password="secret", socket_timeout=WAIT_S) as store:
+        assert store.config_get("durable-pubsub") == {"durable-pubsub": "yes"}
+        with store.pubsub() as subscriber:
+            subscriber.subscribe("news")
+            assert subscriber.get_message(timeout=WAIT_S)["type"] == "subscribe"
+            os.kill(up.pid_of(up.wait_for(" leads").split()[0]), signal.SIGKILL)
+            store.publish("news", "after")
+            assert subscriber.get_message(timeout=WAIT_S)["data"] == b"after"
+    os.kill(up.pid_of("gateway"), signal.SIGKILL)
+    up.wait_for("gateway ended (killed by SIGKILL)")
+    assert up.stop() == 0
+    assert not [line for line in up.lines if "cannot check" in line]
+
+
+class Detached:
+    """A cluster of one node, run with `raftkv up --detach`."""
+
+    def __init__(self, directory):
+        self.directory, self.base_port = directory, free_base_port()
+        self.node = f"127.0.0.1:{self.base_port}"
+        self.port = default_gateway_port(self.base_port)
+        self.url_line = f"URL:   redis://127.0.0.1:{self.port}\n"
+
+    def run(self, *words):
+        code, output, errors = raftkv(*words, "--dir", str(self.directory))
+        assert (code, errors) == (0, ""), output
+        return output
+
+    def up(self, *options):
+        output = self.run("up", "-d", "--nodes", "1", "--base-port", str(self.base_port), *options)
+        assert f"\nReady: {self.node}\n" in output
+        return output
+
+    def kill_the_node(self):
+        record = load_record(self.directory / "n1.pid")
+        record.kill()
+        wait_until(lambda: not record.is_alive() and is_free(self.node))
+
+
+@pytest.fixture
+def detached(tmp_path):
+    yield (cluster := Detached(tmp_path))
+    cluster.run("down")
+    assert are_free([cluster.port])
+
+
+def test_up_goes_on_without_a_default_gateway_that_cannot_bind_or_log_in(detached, monkeypatch):
+    with socket.create_server(("127.0.0.1", detached.port)):
+        output = detached.up()
+    assert f"no gateway: 127.0.0.1:{detached.port} is in use" in output
+    assert "URL:" not in output
+    plain_reply(detached.node, "ACL", "SETUSER", "default", ">secret")
+    assert "no gateway: it cannot log in: NOAUTH" in detached.run("up", "--restart")
+    assert are_free([detached.port])
+    monkeypatch.setenv("RAFTKV_PASSWORD", "secret")
+    assert detached.run("up", "--restart").endswith(detached.url_line)
+
+    # The gateway that outlives its node is no obstacle. Without a password, the next one exits.
+    detached.kill_the_node()
+    monkeypatch.delenv("RAFTKV_PASSWORD")
+    monkeypatch.setenv("RAFTKV_USER", "gateway")
+    output = detached.up("--durable-pubsub")
+    assert "gateway ended (exit code 2" in output
+    assert "cannot check that durable Pub/Sub is in force" in output
+    assert "URL:" not in output
+
+
+def test_durable_pubsub_is_off_until_it_is_chosen_and_then_in_force(detached):
+    question = (detached.node, "CONFIG GET", "durable-pubsub")
+    assert detached.url_line in detached.up()
+    assert plain_reply(*question) == {"durable-pubsub": "no"}
+    wait_until(lambda: plain_reply(detached.node, "CONFIG SET", "durable-pubsub", "no") is True)
+    assert detached.run("down") == "n1 stopped\n"
+    assert "undoes an earlier `CONFIG SET" in detached.up("--durable-pubsub", "--no-gateway")
+    assert plain_reply(*question) == {"durable-pubsub": "yes"}
+    assert are_free([detached.port])
+    assert "durable_pubsub" not in (detached.directory / "node1.toml").read_text()
+
+
 def test_up_refuses_nodes_with_only_a_tls_port(tmp_path):
     port = free_base_port()
     raftkv("init", "--nodes", "1", "--dir", str(tmp_path), "--base-port", str(port))
@@ -282,7 +370,7 @@ def test_detach_and_down(tmp_path: Path) -> None:
     with contextlib.ExitStack() as cleaning:
         cleaning.callback(raftkv, "down", "--dir", directory)
         code, output, errors = raftkv(
-            "up", "--dir", directory, "--base-port", str(base_port), "--detach"
+            "up", "--dir", directory, "--base-port", str(base_port), "--detach", "--no-gateway"
         )
         assert code == 0, output + errors
         assert "Ready:" in output

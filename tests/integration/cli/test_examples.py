@@ -36,8 +36,8 @@ def base_port() -> int:
 
 
 def moved(text: str, base: int) -> str:
-    """Move the client, peer and admin ports of the pages to another base port."""
-    return re.sub(r"\b7[012]0[123]\b", lambda match: str(int(match[0]) - 7001 + base), text)
+    """Move the client, peer, admin and gateway ports of the pages to another base port."""
+    return re.sub(r"\b(7[012]0[123]|7379)\b", lambda match: str(int(match[0]) - 7001 + base), text)
 
 
 def environment(base: int) -> dict[str, str]:
@@ -68,7 +68,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A running local cluster, as `raftkv up` starts it; its working directory."""
     directory = tmp_path_factory.mktemp("readme")
     place = ["--dir", str(directory / "cluster")]
-    run([*RAFTKV, "up", "--detach", *place, "--base-port", str(base_port())], directory)
+    up = arguments(readme_block("Try it", "sh").split("&&")[-1])
+    run([*up, "--detach", *place, "--base-port", str(base_port())], directory)
     yield directory
     run([*RAFTKV, "down", *place], directory)
 

@@ -263,7 +263,7 @@ def test_back_to_the_second_before_a_flushall(tmp_path):
         )
         assert "Restored 3 keys" in output
         try:
-            code, _, errors = raftkv("up", "--detach", "--dir", str(restored))
+            code, _, errors = raftkv("up", "--detach", "--no-gateway", "--dir", str(restored))
             assert code == 0, errors
             assert contents([f"127.0.0.1:{base_port + number}" for number in range(3)]) == before
         finally:
@@ -280,7 +280,7 @@ def test_up_serves_a_restored_cluster_whose_default_user_has_a_password(tmp_path
         options = ("--size", 1, "--base-port", base_port, "--new-password", f"default={password}")
         run("restore", file, "--dir", restored, *options)
         try:
-            code, output, errors = raftkv("up", "--detach", "--dir", str(restored))
+            code, output, errors = raftkv("up", "--detach", "--no-gateway", "--dir", str(restored))
             assert (code, errors) == (0, "")
             assert "n1 leads at" in output
             get = ("get", "greeting", "--port", base_port, "--deadline", WAIT_S)

@@ -17,9 +17,10 @@ from tests.support.programs import require_tool
 
 pytestmark = pytest.mark.slow
 
-INSTALL, INIT_WITH_TLS, START, CHECK, PIN_NODE, PIN_COPIES, COMPILE, INIT_WITHOUT_TLS = blocks(
-    "", page="deploy.md"
-)
+(
+    INSTALL, INIT_WITH_TLS, START, CHECK, PIN_NODE, PIN_COPIES, ADD_GATEWAY_USER,
+    COMPILE, INIT_WITHOUT_TLS,
+) = blocks("", page="deploy.md")  # fmt: skip
 (
     CONNECT, CERTIFY_N4,
     CERTIFY, OFFER, REQUIRE, MOVE_CLIENTS, CLOSE_PLAIN_PORT,
@@ -56,7 +57,20 @@ def deploy(hosts, init):
     assert "n3" in hosts.admin.type(CHECK)
     for node in hosts.nodes[:3]:
         node.type(PIN_NODE)
-    assert "is now pinned" in hosts.admin.type(PIN_COPIES)
+    assert "gateway.toml is now pinned" in hosts.admin.type(PIN_COPIES)
+    assert hosts.admin.type(ADD_GATEWAY_USER) == "OK\n"
+
+
+def assert_that_a_gateway_serves(hosts):
+    """Run one with the profile that `init` wrote."""
+    said = hosts.admin.type("""(
+        raftkv gateway --resume --profile new-cluster/gateway.toml > gateway.log 2>&1 &
+        trap "kill $!" EXIT
+        timeout 60 sh -c 'until grep -qs " ready$" gateway.log; do sleep 0.05; done' ||
+            cat gateway.log
+        REDISCLI_AUTH=$(cat new-cluster/password) redis-cli CONFIG GET durable-pubsub
+    )""")
+    assert said.split() == ["durable-pubsub", "yes"]
 
 
 def wait_until_healthy(hosts, asking, *, nodes=3):
@@ -123,6 +137,7 @@ def test_tls_from_the_start_and_every_renewal(hosts):
     deploy(hosts, INIT_WITH_TLS)
     assert admin.type(CONNECT) == "OK\n"
     assert_only_tls(hosts)
+    assert_that_a_gateway_serves(hosts)
 
     files = [r1.file(f"/etc/raftkv/{name}") for name in ("ca.pem", "peer.secret")]
     old = [file.read_text() for file in files]
@@ -154,5 +169,6 @@ def test_tls_turned_on_later(hosts):
     admin.type(MOVE_CLIENTS)
     in_turn(hosts, CLOSE_PLAIN_PORT)
     assert_only_tls(hosts)
+    assert_that_a_gateway_serves(hosts)
     assert hosts.nodes[1].type("raftkv get greeting") == "hello\n"
     add_a_fourth_node(hosts)

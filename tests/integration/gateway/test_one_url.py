@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from raftkv.contrib.redis import Redis
-from tests.support.cluster.one_url import Manual
+from tests.support.cluster.one_url import Manual, with_contrib
 from tests.support.cluster.processes import WAIT_S
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT
@@ -33,23 +33,40 @@ def python_of_apps():
 
 
 @pytest.fixture
-def manual(tmp_path):
-    with Manual(tmp_path) as manual:
+def way():
+    return "contrib"
+
+
+@pytest.fixture
+def manual(tmp_path, way):
+    overrides = ["notifications.durable_pubsub=true"] if way == "resuming" else []
+    with Manual(tmp_path, *overrides) as manual:
         yield manual
 
 
-def test_applications_keep_working_and_lose_no_job(python_of_apps, manual):
+@pytest.mark.parametrize(
+    ("way", "faults"),
+    [
+        ("resuming", "kill"),
+        ("contrib", "majority kill"),
+        pytest.param("resuming", "majority pause each", marks=pytest.mark.long),
+        pytest.param("contrib", "majority pause each", marks=pytest.mark.long),
+    ],
+)
+def test_applications_keep_working_and_lose_no_job(python_of_apps, manual, way, faults):
     python, names = python_of_apps
     manual.add_cache()
-    manual.start_gateway()
-    manual.environment |= {
-        "REDIS_URL": manual.url,
-        "PATH": f"{Path(python).parent}:{os.environ['PATH']}",
-    }
+    if way == "resuming":
+        manual.start_resuming_gateway()
+        url, adapted = manual.resuming_url, str
+    else:
+        manual.start_gateway()
+        url, adapted = manual.url, with_contrib
+    manual.environment |= {"REDIS_URL": url, "PATH": f"{Path(python).parent}:{os.environ['PATH']}"}
     for file in APPLICATIONS.values():
-        (manual.directory / file).write_text(manual.block(f"# {file}"))
+        (manual.directory / file).write_text(adapted(manual.block(f"# {file}")))
     load = ROOT / "tests" / "support" / "cluster" / "one_url_load.py"
-    running = {name: manual.run(name, f"{python} {load} {name}") for name in names}
+    running = {name: manual.run(name, f"{python} {load} {name} {way}") for name in names}
 
     def progress(name):
         for other, process in running.items():
@@ -62,21 +79,27 @@ def test_applications_keep_working_and_lose_no_job(python_of_apps, manual):
         for name, before in [(name, progress(name)) for name in running]:
             manual.cluster.wait_until(lambda n=name, b=before: progress(n) > b + 1, name)
 
-    with Redis.from_url(manual.url) as store:
+    with Redis.from_url(url) as store:
         all_make_progress()
         for name, start in WORKERS.items():
-            running[f"{name} worker"] = manual.run(f"{name} worker", manual.block(start))
+            running[f"{name} worker"] = manual.run(f"{name} worker", adapted(manual.block(start)))
         all_make_progress()
-        manual.lose_the_majority()
-        all_make_progress()
-        manual.pause_the_leader(all_make_progress)
-        all_make_progress()
-        manual.kill_each_node(all_make_progress)
+        for fault in faults.split():
+            {
+                "majority": manual.lose_the_majority,
+                "pause": lambda: manual.pause_the_leader(all_make_progress),
+                "kill": lambda: manual.cluster.wait_for_leader().kill(),
+                "each": lambda: manual.kill_each_node(all_make_progress),
+            }[fault]()
+            all_make_progress()
     (manual.directory / "stop").touch()
     for name in names:
         assert running.pop(name).wait(2 * WAIT_S) == 0, manual.log(name)
     assert [name for name, worker in running.items() if worker.poll() is not None] == []
-    assert any("hits=0" not in node.info("caches")["cache0"] for node in manual.cluster.nodes)
+    alive = [node for node in manual.cluster.nodes if node.is_running]
+    assert any("hits=0" not in node.info("caches")["cache0"] for node in alive)
+    if way == "resuming":
+        assert "Connection to broker lost" not in manual.log("celery worker")
 
 
 def check_that_writes_survive(manual, url):

@@ -124,7 +124,12 @@ def test_both_urls_survive_a_failover_while_the_clock_is_frozen(monkeypatch):
             with redis.from_url(cluster.resuming_url, socket_timeout=WAIT_S) as store:
                 store.client_setname("kept")
                 assert store.incr("visits") == 1
-                cluster.kill_leader()
+                with redis.from_url(cluster.resuming_url) as other, other.pubsub() as subscriber:
+                    subscriber.subscribe("news")
+                    assert subscriber.get_message(timeout=WAIT_S)["type"] == "subscribe"
+                    cluster.kill_leader()
+                    store.publish("news", "after")
+                    assert subscriber.get_message(timeout=WAIT_S)["data"] == b"after"
                 assert (store.incr("visits"), store.client_getname()) == (2, "kept")
             with redis.from_url(cluster.url, socket_timeout=WAIT_S) as store:
                 assert store.get("visits") == b"2"
@@ -142,6 +147,7 @@ def test_the_resuming_url_of_one_node_survives_a_reset_and_a_restart(monkeypatch
         cluster.reset()
         with redis.from_url(url, socket_timeout=WAIT_S) as store:
             store.client_setname("kept")
+            assert store.config_get("durable-pubsub") == {"durable-pubsub": "yes"}
             assert store.incr("visits") == 1
             cluster.restart("n1")
             assert (store.incr("visits"), store.client_getname()) == (2, "kept")

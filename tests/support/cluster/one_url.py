@@ -25,6 +25,15 @@ def code_block(start: str, page: Path = PAGE) -> str:
     return text
 
 
+def with_contrib(block: str) -> str:
+    """Change an application's code block as "Without the resuming gateway" says."""
+    block = changed = re.sub(r', "?socket_timeout(=|": )60', "", block)
+    for old, new in re.findall(r"^-(.*\n)((?:\+.*\n)+)", code_block("@@"), re.MULTILINE):
+        changed = changed.replace(old, re.sub(r"(?m)^\+", "", new))
+    assert changed != block or block.startswith("celery --app"), block
+    return changed
+
+
 class Manual:
     """Three nodes with TLS and the users of the page; a context manager.
 
@@ -33,11 +42,11 @@ class Manual:
         environment: That of the programs which `run` starts.
     """
 
-    def __init__(self, directory: Path):
+    def __init__(self, directory: Path, *overrides: str):
         self.directory = directory
         self.port = free_port()
         self.environment = node_environment()
-        self.cluster = Cluster(directory, overrides=("writes.on_follower=proxy",))
+        self.cluster = Cluster(directory, overrides=("writes.on_follower=proxy", *overrides))
         self._stack = contextlib.ExitStack()
 
     def __enter__(self):
@@ -75,7 +84,11 @@ class Manual:
 
     @property
     def url(self):
-        return self.block("export REDIS_URL").split("'")[1]
+        return self.block("export REDIS_URL='rediss:").split("'")[1]
+
+    @property
+    def resuming_url(self):
+        return self.block("export REDIS_URL='redis:").split("'")[1]
 
     def run(self, name, command):
         """Start a shell command, which writes to `name`.log and ends with this object."""
@@ -92,6 +105,12 @@ class Manual:
 
     def start_gateway(self):
         self._serve("gateway", f"{sys.executable} -m {self.block('raftkv gateway')}")
+
+    def start_resuming_gateway(self):
+        (self.directory / "etc/gateway.toml").write_text(self.block("# /etc/raftkv/gateway.toml"))
+        options = f"--resume --profile etc/gateway.toml --listen 127.0.0.1:{self.port}"
+        self._serve("gateway", f"{sys.executable} -m raftkv gateway {options}")
+        self.cluster.wait_until(lambda: " ready\n" in self.log("gateway"), "the gateway is ready")
 
     def add_cache(self):
         command = f"{self.block('raftkv cache add').strip()} --yes"

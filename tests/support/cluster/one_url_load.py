@@ -1,11 +1,12 @@
 """Uses the applications of docs/howto/one-url.md, whose modules are in the working directory.
 
-    python one_url_load.py django|fastapi|celery|rq
+    python one_url_load.py django|fastapi|celery|rq resuming|contrib
 
 Prints a line for each call, until a file named `stop` exists; then checks that nothing was lost.
 Start workers after the first line.
 Any error ends it.
-It needs the application's libraries and `raftkv.contrib`, but no dependency of raftkv.
+It needs the application's libraries, but no dependency of raftkv.
+With `contrib`, it also loses replies, and has the jobs recovered; otherwise none may need that.
 """
 
 import itertools
@@ -19,6 +20,7 @@ import time
 WAIT_S = 60.0
 # Jobs are skipped while this many wait, because a busy machine may take seconds for each.
 BACKLOG_MAX = 5
+LOSES_REPLIES = sys.argv[-1] == "contrib"
 
 
 def numbers():
@@ -32,7 +34,8 @@ def wait_for(unfinished, recover):
     end_s = time.monotonic() + WAIT_S
     while left := unfinished():
         assert time.monotonic() < end_s, f"lost: {left}"
-        recover()
+        if LOSES_REPLIES:
+            recover()
         time.sleep(0.2)
 
 
@@ -78,18 +81,19 @@ def use_celery():
         with app.connection_for_write() as connection:
             connection.default_channel.qos.restore_visible(interval=1)
 
-    # A result whose announcement is lost, after the wait for it has begun.
-    awaited = app.AsyncResult("unannounced")
-    stored = app.backend.encode({"task_id": awaited.id, "status": "SUCCESS", "result": 7})
-    key = app.backend.get_key_for_task(awaited.id)
-    threading.Timer(0.5, store.set, (key, stored)).start()
-    assert awaited.get(timeout=WAIT_S) == 7
-
-    # Two pops whose replies are lost, as happens if a node dies at the wrong moment.
     results = {-1: add.delay(-1, 1)}
-    assert store.rpop("celery")
-    pass_the_visibility_timeout()
-    assert store.rpop("celery")
+    if LOSES_REPLIES:
+        # A result whose announcement is lost, after the wait for it has begun.
+        awaited = app.AsyncResult("unannounced")
+        stored = app.backend.encode({"task_id": awaited.id, "status": "SUCCESS", "result": 7})
+        key = app.backend.get_key_for_task(awaited.id)
+        threading.Timer(0.5, store.set, (key, stored)).start()
+        assert awaited.get(timeout=WAIT_S) == 7
+
+        # Two pops whose replies are lost, as happens if a node dies at the wrong moment.
+        assert store.rpop("celery")
+        pass_the_visibility_timeout()
+        assert store.rpop("celery")
     results |= {
         number: add.delay(number, 1) for number in numbers() if store.llen("celery") < BACKLOG_MAX
     }
@@ -103,9 +107,10 @@ def use_rq():
     from jobs import enqueue, queue
 
     store = queue.connection
-    # A pop whose reply is lost, as for Celery.
     jobs = {-1: enqueue(operator.add, -1, 1)}
-    assert store.lmove(queue.key, queue.intermediate_queue_key)
+    if LOSES_REPLIES:
+        # A pop whose reply is lost, as for Celery.
+        assert store.lmove(queue.key, queue.intermediate_queue_key)
     jobs |= {
         number: enqueue(operator.add, number, 1) for number in numbers() if len(queue) < BACKLOG_MAX
     }
@@ -129,3 +134,4 @@ def use_rq():
 if __name__ == "__main__":
     sys.path[0] = os.getcwd()
     globals()[f"use_{sys.argv[1]}"]()
+    assert ("raftkv" in sys.modules) == LOSES_REPLIES

@@ -12,6 +12,8 @@ import pytest
 from raftkv.config.loader import SETTINGS, load_config, parse_config
 from raftkv.config.schema import ListenConfig
 from raftkv.deploy.cluster_files import (
+    BASE_PORT_MAX,
+    default_gateway_port,
     ensure_local_peer_secret,
     ensure_peer_secret,
     local_members,
@@ -228,3 +230,19 @@ def test_hosts_that_are_none(tmp_path: Path, hosts: list[str]) -> None:
     with pytest.raises(ConfigError):
         write_for_hosts(tmp_path / "new", hosts)
     assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize(
+    ("base_port", "taken", "port"),
+    [(7001, (), 7379), (6001, (), 5979), (6622, (), 6600), (65157, (), 65535),
+     (BASE_PORT_MAX, (), 65298), (7001, (7379, 6979), 6978), (7022, (7400,), 6999)],
+)  # fmt: skip
+def test_the_default_gateway_avoids_well_known_and_taken_ports(base_port, taken, port):
+    assert default_gateway_port(base_port, taken=taken) == port
+
+
+def test_the_default_gateway_leaves_room_for_more_nodes_and_clusters():
+    grown = [(base, 15) for base in range(6001, 9000, 50)]
+    neighbours = [(base, 7) for base in (*range(7001, 7050), *range(6001, 9000, 10))]
+    for base, nodes in grown + neighbours:
+        assert (default_gateway_port(7001) - base) % 100 >= nodes

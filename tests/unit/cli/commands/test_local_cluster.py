@@ -212,6 +212,9 @@ def test_up_says_what_is_in_the_way(run: Run, cluster_here: ClusterDirectory, po
         (["--set", "node.data_dir=shared"], "node.data_dir: differs between nodes"),
         (["--set", "listen.client=127.0.0.1:1"], "listen.client: differs between nodes"),
         (["--restart", "--set", "limits.maxmemory=1"], "takes only --dir"),
+        (["--restart", "--durable-pubsub"], "takes only --dir"),
+        (["--restart", "--no-gateway"], "takes only --dir"),
+        (["--gateway", "1", "--no-gateway"], "either --gateway or --no-gateway"),
     ],
 )
 def test_up_refuses_a_bad_override_before_it_starts_a_node(run, cluster_here, words, problem):

@@ -5,11 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.cli.profile import read_profile
 from raftkv.config.loader import load_config
 from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import Identity, save_identity
 from tests.support.cli.runner import Run
 from tests.support.free_ports import free_base_port
+from tests.support.guides import blocks
 
 
 @pytest.fixture(autouse=True)
@@ -43,9 +45,28 @@ def test_init_writes_proxy_routing_unless_asked_otherwise(run, place, words, rou
         (["--hosts", "a.example,b.example", "--tls"], "n2/node.toml"),
     ],
 )
-def test_init_writes_standalone_mode(run, place, path):
+def test_init_writes_standalone_mode_and_durable_pubsub_on_request(run, place, path):
     assert run("init", "--dir", "made", "--standalone", *place).exit_code == 0
     assert load_config(f"made/{path}").config.clients.redis_mode == "standalone"
+    assert "durable_pubsub" not in Path("made", path).read_text()
+    assert run("init", "--dir", "made", "--force", "--durable-pubsub", *place).exit_code == 0
+    assert load_config(f"made/{path}").config.notifications.durable_pubsub
+
+
+@pytest.mark.parametrize("tls", [[], ["--tls"]])
+def test_init_gives_gateways_a_profile_and_a_password_of_their_own(run, tls):
+    init = ("init", "--hosts", "a.example,b.example", "--dir", "new-cluster", *tls)
+    (add_user,) = blocks("6. Add the gateways", page="deploy.md")
+    assert add_user.splitlines()[0] in run(*init).stdout
+    own, operator = (read_profile(f"new-cluster/{name}.toml") for name in ("gateway", "profile"))
+    assert (own.nodes, own.cacert, own.user) == (operator.nodes, operator.cacert, "gateway")
+    file = Path(own.password_file)
+    password = file.read_text()
+    assert password != Path(operator.password_file).read_text()
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert "/gateway-password" in Path("new-cluster/.gitignore").read_text().split()
+    assert run(*init, "--force").exit_code == 0
+    assert file.read_text() == password
 
 
 @pytest.mark.parametrize("command", ["init", "up"])
