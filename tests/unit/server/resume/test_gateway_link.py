@@ -381,6 +381,9 @@ class TestLimits:
             encode_frame(frames.BATCH, 2, BATCH_HEAD.pack(0, 1, 0) + b"PING\r\n"),
             encode_frame(frames.BATCH, 1, BATCH_HEAD.pack(1, -1, 0) + b"INCR n\r\n"),
             encode_frame(frames.SETTINGS, 0, b"\x90"),
+            encode_frame(frames.OPTIONS, 0, b"\x91\x01"),
+            encode_frame(frames.SUBSCRIPTION, 1, b"\x03c"),
+            encode_frame(frames.POSITION, 0, b"short"),
         ],
     )
     def test_a_malformed_frame_closes_the_client(self, client, data):
