@@ -305,6 +305,8 @@ class ResumedClient(asyncio.Protocol):
             self._host.counters.resumed += 1
             self._host.counters.subscribers_resumed += bool(conversation.subscriptions)
             self._awaits_node, self._restores = False, 0
+            # With BCAST, other connections may have filled its cache since the link was lost.
+            self.write(conversation.invalidation())
             self.advance()
         else:
             self.write(conversation.receive(kind, count, body))
@@ -420,7 +422,7 @@ class ResumedClient(asyncio.Protocol):
         else:
             self._empty_cache()
             # Idle clients follow later, so that they do not delay the others.
-            if queue.requests or queue.unparsed or self._conversation.subscriptions:
+            if queue.requests or queue.unparsed or self._conversation.awaits_pushes:
                 self.start_link()
 
     def _drop_link(self) -> None:

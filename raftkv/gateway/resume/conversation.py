@@ -180,6 +180,10 @@ class Conversation:
         growth = len(self.subscriptions) - before
         self._subscription_bytes += growth * (len(body) + _SUBSCRIPTION_BYTES)
 
+    @property
+    def awaits_pushes(self) -> bool:
+        return bool(self.subscriptions or self.flags & frames.HAS_CACHE)
+
     def invalidation(self) -> bytes:
         """Return the message that empties the client's cache, if it has one."""
         return frames.INVALIDATE_ALL if self.flags & frames.HAS_CACHE else b""

@@ -187,6 +187,19 @@ def test_only_a_waiting_client_that_has_asked_gets_notices(node, served):
         assert names == [b"FAILING_OVER", b"FAILED_OVER"] * (len(names) // 2)
 
 
+def test_a_cache_is_emptied_when_its_link_is_lost_and_when_tracking_goes_on(node, served):
+    wire, _ = served
+    wire.call("HELLO", 3)
+    wire.call("CLIENT", "TRACKING", "ON", "BCAST")
+    node.kill()
+    assert wire.read() == [b"invalidate", None]
+    node.start()
+    # Other connections may have filled the cache meanwhile.
+    assert wire.read() == [b"invalidate", None]
+    node.call("SET", "k", "v")
+    assert wire.read() == [b"invalidate", [b"k"]]
+
+
 def test_a_client_that_left_stops_waiting(node, served):
     wire, statistics = served
     wire.send(b"BRPOP jobs 0\r\n")
