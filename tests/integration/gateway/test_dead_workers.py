@@ -12,6 +12,7 @@ from tests.support.cases import long
 from tests.support.chaos import network
 from tests.support.cluster.gateways import ClusterGateway
 from tests.support.cluster.production import ProductionCluster
+from tests.support.cluster.wire import Wire
 from tests.support.programs import require_release
 
 pytestmark = pytest.mark.slow
@@ -91,3 +92,18 @@ def test_later_jobs_reach_living_workers_and_the_machine_may_return(tmp_path, ca
             far.wait_until(lambda: blocked() == WORKERS)
             store.lpush("jobs", *range(JOBS))
             far.wait_until(lambda: store.llen("far") == JOBS)
+
+
+@pytest.mark.long
+def test_a_living_gateway_keeps_its_links_through_a_pause_and_a_frozen_node(tmp_path):
+    with ProductionCluster(tmp_path, size=1) as cluster:
+        cluster.start()
+        (node,) = cluster.nodes
+        with Wire(cluster.entry("resume")) as worker:
+            worker.send(b"BRPOP jobs 15\r\n")
+            node.call("CLIENT", "PAUSE", 6000, "ALL")
+            node.call("PING")
+            with frozen(node.process):
+                assert node.status(timeout_s=6) is None
+            assert worker.read() is None
+        assert "gateway_silent" not in node.log_text()
