@@ -26,7 +26,12 @@ def publish(keyspace: Keyspace, command: Command) -> object:
     _, channel, text, sharded, receivers = command
     if type(channel) is not bytes or type(text) is not bytes or type(receivers) is not int:
         raise TypeError("a logged message has an operand of a wrong type")
-    keyspace.local.published.append((channel, text, SHARD_CHANNEL if sharded else CHANNEL))
+    local, message = keyspace.local, (channel, text, SHARD_CHANNEL if sharded else CHANNEL)
+    if local.events is None:
+        local.published.append(message)
+    else:
+        # In its place among the keyspace events, which are rolled back too.
+        local.events.add_messages([message])
     return receivers
 
 

@@ -134,10 +134,9 @@ class EventQueue:
             self._append(key, name, self._kind, QUEUED_BYTES_MAX)
 
     def add_messages(self, messages: list[tuple[bytes, bytes, int]]) -> None:
-        """Queue the messages of a command that has ended."""
+        """Queue the messages of a command."""
         for channel, text, kind in messages:
             self._append(channel, text, kind, _MESSAGE_FACTOR * QUEUED_BYTES_MAX)
-        self._final_count = len(self.events)
 
     def _append(self, subject: bytes, text: bytes, kind: int, bytes_max: int) -> None:
         self._position += 1

@@ -44,7 +44,7 @@ class NodeLocal:
         met_overdue: That read has met something that has, but is still live by the log.
         denied: ACL denials from scripts, sessions and leases, as (user name, reason).
         events: Receives keyspace events; set only during a batch whose events are recorded.
-        published: The channel, text and kind of each message of the current command.
+        published: The current command's messages as (channel, text, kind), without `events`.
         forward_markers: Markers of the forwarded requests in the last batch.
         at_checkpoint: Whether the last batch asked all nodes to compare their snapshot hashes.
     """

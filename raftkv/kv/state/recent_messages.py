@@ -50,10 +50,11 @@ class RecentMessages:
         """Record that an event up to this position is not kept."""
         self._complete_after = max(self._complete_after, position)
 
-    def after(self, position: int) -> list[Event] | None:
-        """Return all events after a position, or None if any may be missing."""
-        if position < self._complete_after:
-            return None
+    def reaches(self, position: int) -> bool:
+        """Whether all events after a position are kept."""
+        return position >= self._complete_after
+
+    def after(self, position: int) -> list[Event]:
         events = []
         for event in reversed(self._events):
             if event[3] <= position:

@@ -66,6 +66,7 @@ def _subscribing(kind: str) -> Handler:
 
 def _unsubscribing(kind: str) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
+        context.node.events.catch_up()
         mailbox = context.client.mailbox
         command = arguments[0].lower()
         names = arguments[1:] or list(getattr(mailbox, kind))
@@ -90,9 +91,9 @@ def handle_spublish(context: CommandContext, arguments: list[bytes]) -> object:
     return context.node.publications.publish(arguments[1], arguments[2], sharded=True)
 
 
-def _counted(context: CommandContext) -> Subscriptions:
-    """Return the subscriptions for a reply to PUBSUB."""
-    context.node.subscriptions.elsewhere.note_counted()
+def _counted(context: CommandContext, channels: list[bytes] | None = None) -> Subscriptions:
+    """Return the subscriptions for a reply to PUBSUB about these channels, or about all."""
+    context.node.subscriptions.elsewhere.note_counted(channels)
     return context.node.subscriptions
 
 
@@ -129,7 +130,8 @@ def _serves_as_replica(context: CommandContext) -> bool:
 
 def _counting(kind: int) -> Handler:
     def handle(context: CommandContext, arguments: list[bytes]) -> object:
-        subscriptions, is_counted = _counted(context), not _serves_as_replica(context)
+        subscriptions = _counted(context, arguments[2:])
+        is_counted = not _serves_as_replica(context)
         counts: list[object] = []
         for name in arguments[2:]:
             counts += (name, subscriptions.count(kind, name) if is_counted else 0)

@@ -1,6 +1,7 @@
 """Delays SUBSCRIBE and PUBSUB while `durable-pubsub` is on, until this node can answer truthfully.
 
 A follower applies the leader's log before it subscribes, or the client would get old messages.
+If it can, it does so before it unsubscribes too, or the client would miss acknowledged ones.
 PUBSUB waits for the subscribers that gateways restore after an election.
 """
 
@@ -16,12 +17,13 @@ from raftkv.server.pipeline.request_pipeline import RequestPipeline
 from raftkv.server.pipeline.router import Route
 
 SUBSCRIBING: Final = frozenset(("subscribe", "psubscribe", "ssubscribe"))
+UNSUBSCRIBING: Final = frozenset(("unsubscribe", "punsubscribe", "sunsubscribe"))
 # How the channels and patterns begin that Sentinel clients subscribe to.
 _SENTINEL_CHANNELS: Final = (b"+", b"-", b"[-+]", b"switch-master")
 
 
 def is_for_sentinel(names: list[bytes]) -> bool:
-    return all(name.startswith(_SENTINEL_CHANNELS) for name in names)
+    return bool(names) and all(name.startswith(_SENTINEL_CHANNELS) for name in names)
 
 
 class PubSubWaits:
@@ -41,15 +43,18 @@ class PubSubWaits:
     ) -> Route:
         """Return `HERE`, `REFUSE_LEADERLESS`, or `WAIT` after deferring the request."""
         node, arguments = self._node, requests[position]
-        if spec.name in SUBSCRIBING:
+        subscribes = spec.name in SUBSCRIBING
+        if subscribes or spec.name in UNSUBSCRIBING:
             if node.leads or node.is_witness or is_for_sentinel(arguments[1:]):
                 return Route.HERE
             if pipeline.rechecked_request is arguments:
                 pipeline.rechecked_request = None
                 return Route.HERE
             if node.leader is not None and not pipeline.is_late:
-                self._acl_check.catch_up(pipeline, requests, position, is_required=True)
+                self._acl_check.catch_up(pipeline, requests, position, is_required=subscribes)
                 return Route.WAIT
+            if not subscribes:
+                return Route.HERE
         elif not counts_subscribers(spec) or self._may_count():
             return Route.HERE
         elif (node.leads or node.leader is not None) and not node.draining:

@@ -6,7 +6,9 @@ restorations have died down, and a subscriber that it has overlooked nonetheless
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
+from zlib import crc32
 
 from raftkv.server.pipeline.context import PipelineContext
 
@@ -16,6 +18,13 @@ DELAY_MS_MAX: Final = 4000
 _QUIET_MS: Final = 500
 # A subscriber's last position is this much older, at most, than the failure of its leader is known.
 _UNNOTICED_MS: Final = 3000
+# Counts are remembered by a hash of their channel, which bounds the memory. Peers exchange it.
+_HASHES: Final = 1 << 16
+_ALL_CHANNELS: Final = _HASHES
+
+
+def hashes_of(channels: list[bytes] | None) -> list[int]:
+    return [_ALL_CHANNELS] if channels is None else [crc32(one) % _HASHES for one in channels]
 
 
 class CountDelay:
@@ -25,7 +34,7 @@ class CountDelay:
         self._context = context
         self._term = 0
         self._ends_ms = self._ends_ms_max = 0
-        self._counted = (0, 0)  # the term, and the cluster's time
+        self._counted: dict[int, tuple[int, int]] = {}  # the term, and the cluster's time
 
     def follow_leader(self) -> bool:
         """Begin the delay if there is a new leader; return whether there is a leader."""
@@ -52,12 +61,14 @@ class CountDelay:
         quiet_ms = self._context.clock.now_ms() + _QUIET_MS
         self._ends_ms = min(max(self._ends_ms, quiet_ms), self._ends_ms_max)
 
-    def note_counted(self, term: int) -> None:
+    def note_counted(self, term: int, hashes: Iterable[int]) -> None:
         """Record that a node has answered PUBSUB. A deposed leader still counts its subscribers."""
         if term >= self._context.replica.term:
-            self._counted = (term, self._context.replica.store.present_ms)
+            moment = (term, self._context.replica.store.present_ms)
+            self._counted.update({one: moment for one in hashes if 0 <= one <= _ALL_CHANNELS})
 
-    def has_overlooked(self, term: int, time_ms: int) -> bool:
+    def has_overlooked(self, term: int, time_ms: int, channels: list[bytes]) -> bool:
         """Whether PUBSUB may have missed a subscriber that was last known to be connected then."""
         is_current = term == self._context.replica.term
-        return self._counted >= (term, time_ms if is_current else time_ms + _UNNOTICED_MS)
+        last = max(self._counted.get(one, (0, 0)) for one in (_ALL_CHANNELS, *hashes_of(channels)))
+        return last >= (term, time_ms if is_current else time_ms + _UNNOTICED_MS)

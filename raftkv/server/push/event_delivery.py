@@ -15,11 +15,8 @@ from typing import Final
 
 from raftkv.config.event_flags import normalize_event_flags
 from raftkv.errors import format_traceback
-from raftkv.kv.catalog.databases import client_name, database_of, prefix_in
 from raftkv.kv.state.event_queue import EventQueue
 from raftkv.kv.state.recent_messages import (
-    KEYEVENT,
-    KEYSPACE,
     SHARD_CHANNEL,
     Event,
     end_of_entry,
@@ -27,6 +24,7 @@ from raftkv.kv.state.recent_messages import (
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.push.mailbox import Mailbox
 from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
+from raftkv.server.push.replay_index import ReplayIndex, notifications_of
 
 # Limits: events delivered per call of `turn`. Within them, each call takes a quarter of the queue,
 # so that delivery keeps up with a steady load, and one large command does not stall the node.
@@ -34,6 +32,7 @@ _TURN_EVENTS_MIN: Final = 1024
 _TURN_EVENTS_MAX: Final = 16 * 1024
 # The same for their size, so that subscribers can read between the large messages of a burst.
 _TURN_BYTES_MIN: Final = 1024 * 1024
+_INDEX_KEPT_MS: Final = 2000
 _SKIPPED: Final = "this node has installed a snapshot, or could not queue all events"
 _UNMATCHED: Final = "matching the patterns took too long"
 
@@ -52,6 +51,8 @@ class EventDelivery:
             normalize_event_flags(context.config.notifications.keyspace_events),
             lambda: bool(subscriptions.channels or subscriptions.patterns),
         )
+        self._index: ReplayIndex | None = None
+        self._index_ends_ms = 0
         store = context.replica.store
         self.queue.recent = store.event_queue.recent
         store.event_queue = self.queue
@@ -78,7 +79,7 @@ class EventDelivery:
             self._context.flush_queue.flush_soon()
 
     def catch_up(self) -> None:
-        """Deliver all that waits, so that a new subscriber gets nothing old."""
+        """Deliver all that waits, before a subscription begins or ends."""
         if self.queue.recent is not None:
             self._context.accounts.follow()
             self._deliver(len(self.queue.events))
@@ -99,14 +100,24 @@ class EventDelivery:
         else:
             context.statistics.messages_received += messages
 
-    def missed_since(self, position: int) -> list[Event] | None:
-        """Return the delivered events after a position, or None if some are unknown."""
-        return None if self.queue.recent is None else self.queue.recent.after(position)
+    def can_replay(self, position: int) -> bool:
+        """Whether all events that were delivered after a position are known."""
+        return self.queue.recent is not None and self.queue.recent.reaches(position)
 
-    def replay(self, events: list[Event], mailbox: Mailbox) -> None:
-        """Deliver events to one subscriber."""
+    def replay(self, position: int, mailbox: Mailbox) -> None:
+        """Deliver those events to one subscriber."""
+        assert self.queue.recent is not None
+        if self._index is None or not self.can_replay(self._index.start):
+            self._index = ReplayIndex(position)
+        self._index_ends_ms = self._context.clock.now_ms() + _INDEX_KEPT_MS
+        self._index.extend(self.queue.recent, position)
         own = self._subscriptions.only(mailbox, [getattr(mailbox, kind) for kind in KINDS])
-        if not all(_publish(event, own) for event in events):
+        dropped = own.matcher.dropped
+        channels = [*own.channels, *own.shard_channels]
+        if own.patterns:
+            channels += filter(own.has_pattern_for, self._index.by_channel)
+        events = self._index.after(position, channels)
+        if own.matcher.dropped != dropped or not all(_publish(event, own) for event in events):
             mailbox.end_after_gap(_UNMATCHED)
 
     def _close_after_gap(self) -> None:
@@ -126,6 +137,8 @@ class EventDelivery:
         """Report the events that were lost since the last call."""
         context, queue = self._context, self.queue
         self._close_after_gap()
+        if self._index is not None and context.clock.now_ms() >= self._index_ends_ms:
+            self._index = None
         context.statistics.messages_dropped += queue.dropped
         queue.dropped = 0
         if queue.failure is not None:
@@ -140,9 +153,6 @@ def _publish(event: Event, subscriptions: Subscriptions) -> bool:
     if kind <= SHARD_CHANNEL:
         subscriptions.deliver(subject, text, sharded=kind == SHARD_CHANNEL)
     else:
-        database, name = database_of(prefix_in(subject)), client_name(subject)
-        if kind & KEYSPACE:
-            subscriptions.deliver(b"__keyspace@%d__:%b" % (database, name), text, key=subject)
-        if kind & KEYEVENT:
-            subscriptions.deliver(b"__keyevent@%d__:%b" % (database, text), name, key=subject)
+        for channel, message in notifications_of(event):
+            subscriptions.deliver(channel, message, key=subject)
     return subscriptions.matcher.dropped == dropped

@@ -93,8 +93,8 @@ class Elsewhere(Protocol):
         """Note a change of this node's subscribers."""
         ...
 
-    def note_counted(self) -> None:
-        """Note that PUBSUB is being answered."""
+    def note_counted(self, channels: list[bytes] | None) -> None:
+        """Note that PUBSUB is being answered, for these channels or for all."""
         ...
 
     def flush(self) -> None:
@@ -162,6 +162,9 @@ class Subscriptions:
             kind.update({name: {listener: None} for name in of_kind})
         own._matchers = {name: self._matchers.get(name) for name in own.patterns}
         return own
+
+    def has_pattern_for(self, channel: bytes) -> bool:
+        return bool(self.matcher.matching(self._matchers, channel))
 
     def _changed(self, kind: dict[bytes, _Listeners], name: bytes) -> None:
         self.elsewhere.changed([one is kind for one in self.by_kind].index(True), name)

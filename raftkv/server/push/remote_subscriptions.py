@@ -14,7 +14,7 @@ Runs only on the event loop thread.
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -26,17 +26,18 @@ from raftkv.seams import PEER_SUBSCRIPTIONS
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.ports import PeerLinks
 from raftkv.server.push.channel_patterns import Patterns
-from raftkv.server.push.count_delay import CountDelay
+from raftkv.server.push.count_delay import CountDelay, hashes_of
 from raftkv.server.push.pubsub import KINDS, PATTERNS, Subscriptions
 from raftkv.types import NodeId
 
 # The position of its kind in `KINDS`, and the channel or pattern.
 _Name = tuple[int, bytes]
 # Body of a frame: whether it replaces all earlier counts, then rows of kind, name and count.
-# While `durable-pubsub` is on, it may also be `_RESEND`, or the term in which PUBSUB was answered.
+# While `durable-pubsub` is on, it may also be `_RESEND`, or what PUBSUB has counted, by term.
 _RESEND: Final = 0
 _BODY: Final = msgspec.msgpack.Decoder(
-    int
+    Literal[0]
+    | dict[int, list[int]]
     | tuple[
         bool,
         list[
@@ -75,7 +76,7 @@ class RemoteSubscriptions:
     ) -> None:
         self._delay = delay
         self._leader: NodeId | None = None
-        self._counted_term = 0  # until the peers have been told
+        self._counted: dict[int, set[int]] = {}  # until the peers have been told
         self._context = context
         self._local = local
         self._network = network
@@ -122,11 +123,12 @@ class RemoteSubscriptions:
 
     # ------------------------------------------------------------ sending
 
-    def note_counted(self) -> None:
+    def note_counted(self, channels: list[bytes] | None) -> None:
         """Record that PUBSUB is being answered; the next tick tells the other nodes."""
         if self._is_durable:
-            self._counted_term = self._context.replica.term
-            self._delay.note_counted(self._counted_term)
+            term, hashes = self._context.replica.term, hashes_of(channels)
+            self._counted.setdefault(term, set()).update(hashes)
+            self._delay.note_counted(term, hashes)
 
     def changed(self, kind: int, name: bytes) -> None:
         """Note that the number of local subscribers of a channel or pattern has changed."""
@@ -148,10 +150,10 @@ class RemoteSubscriptions:
             return
         room = context.link_share_bytes
         has_sent = False
-        term, self._counted_term = self._counted_term, 0
+        counted, self._counted = self._counted, {}
         for node, peer in [*self._peers.items()]:
-            if term:
-                network.send(node, PEER_SUBSCRIPTIONS, msgspec.msgpack.encode(term))
+            if counted and network.queued_bytes(node) < room:
+                network.send(node, PEER_SUBSCRIPTIONS, msgspec.msgpack.encode(counted))
                 has_sent = True
             while network.queued_bytes(node) < room and (body := self._next_frame(peer)):
                 network.send(node, PEER_SUBSCRIPTIONS, body)
@@ -185,8 +187,9 @@ class RemoteSubscriptions:
             if content == _RESEND:
                 peer.unsent, peer.must_reset = None, True
                 return
-            if isinstance(content, int):
-                self._delay.note_counted(content)
+            if isinstance(content, dict):
+                for term, hashes in content.items():
+                    self._delay.note_counted(term, hashes)
                 return
             resets, rows = content
             if resets:

@@ -13,7 +13,7 @@ from typing import Final
 from raftkv.errors import CommandError
 from raftkv.resp.parser import Request
 from raftkv.server.command_table import CommandSpec, CommandTable, Kind
-from raftkv.server.pipeline.pubsub_waits import SUBSCRIBING
+from raftkv.server.pipeline.pubsub_waits import SUBSCRIBING, UNSUBSCRIBING
 from raftkv.server.push.invalidations import CHANNEL as INVALIDATIONS
 from raftkv.server.push.sentinel_events import SENTINEL_CHANNELS
 
@@ -36,7 +36,6 @@ _ALONE: Final = """
 """
 # These are safe only on a link that saves `push_state`.
 _WITH_PUSHES: Final = frozenset(("client|id", "client|caching"))
-_UNSUBSCRIBING: Final = frozenset(("unsubscribe", "punsubscribe", "sunsubscribe"))
 # Their messages are never logged.
 _NODE_CHANNELS: Final = frozenset((INVALIDATIONS, *SENTINEL_CHANNELS))
 
@@ -84,7 +83,7 @@ def _handling_with_pushes(table: CommandTable, spec: CommandSpec, request: Reque
     elif spec.name == "client|tracking":
         is_safe = b"redirect" not in map(bytes.lower, request)
     else:
-        is_safe = spec.name in _UNSUBSCRIBING
+        is_safe = spec.name in UNSUBSCRIBING
     return Handling.ALONE if is_safe else Handling.RELAYED
 
 

@@ -192,12 +192,12 @@ class PushState:
         position = index * POSITIONS_PER_ENTRY + number
         if position > events.position():
             return Obstacle.BEHIND
-        missed = events.missed_since(position)
-        if missed is None:
+        if not events.can_replay(position):
             return Obstacle.MISSED
-        if delay.has_overlooked(term, time_ms):
+        mailbox = self._connection.mailbox
+        if delay.has_overlooked(term, time_ms, [*mailbox.channels, *mailbox.shard_channels]):
             return Obstacle.OVERLOOKED
-        events.replay(missed, self._connection.mailbox)
+        events.replay(position, mailbox)
         delay.note_restored()
         stream.flush_soon()
         return Obstacle.NO_ROOM if stream.ending else None

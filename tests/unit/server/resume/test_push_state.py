@@ -9,6 +9,7 @@ import pytest
 from raftkv.config.schema import NotificationsConfig
 from raftkv.kv.state import event_queue, recent_messages
 from raftkv.resp import gateway_frames as frames
+from raftkv.server.push import replay_index
 from raftkv.server.push.count_delay import DELAY_MS_MAX, DELAY_MS_MIN
 from tests.support.repo import GOLDEN
 from tests.support.server.harness import Client
@@ -84,7 +85,9 @@ class TestEveryMessageIsLogged:
         assert publisher.replies() == [1, OK, QUEUED, [1], 1]
         assert texts(client.listen()) == [*"123"]
 
-    def test_a_trial_and_an_aborted_transaction_publish_nothing(self, cluster):
+    @pytest.mark.parametrize("events", ["", "KEA"])
+    def test_a_trial_and_an_aborted_transaction_publish_nothing(self, cluster, events):
+        direct(cluster, ["CONFIG", "SET", "notify-keyspace-events", events])
         client = subscribed(cluster)
         direct(cluster, "WATCH k", "SET k 1", "MULTI", "PUBLISH c watched", "EXEC")
         direct(cluster, "MULTI", "PUBLISH c tried", "SORT none", "EXEC")
@@ -183,6 +186,13 @@ class TestDeliveryAtApply:
         direct(cluster, "MULTI", *[f"PUBLISH c {'x' * 500_000}"] * 20, "EXEC")
         assert (len(client.listen()), client.ended) == (20, None)
 
+    def test_messages_and_events_arrive_in_order_and_before_the_unsubscription(self, cluster):
+        direct(cluster, "CONFIG SET notify-keyspace-events E$")
+        client = cluster.client("follower")
+        cluster.ask(client, "HELLO 3", "PSUBSCRIBE *")
+        replies = cluster.ask(client, "MULTI", "PUBLISH c 1", "SET 2 x", "EXEC", "PUNSUBSCRIBE")
+        assert texts(one for one in replies if one[0] == b"pmessage") == [*"12"]
+
     def test_only_sentinel_clients_subscribe_without_a_leader(self, cluster):
         server = cluster.server("follower")
         cut_off(cluster, server.node.name)
@@ -275,6 +285,21 @@ class TestRestoring:
         client.lose()
         direct(cluster, "MSET secret 1 own 2")
         assert texts(client.listen()) == ["own"]
+
+    @pytest.mark.pure
+    def test_replays_examine_the_messages_of_others_once(self, cluster, monkeypatch):
+        clients, examined, group = [], [], replay_index._grouped
+        monkeypatch.setattr(
+            replay_index,
+            "_grouped",
+            lambda events: group(examined.append(one) or one for one in events),
+        )
+        for number in range(3):
+            clients.append(subscribed(cluster))
+            clients[-1].lose()
+            direct(cluster, f"PUBLISH c {number}", "PUBLISH other x", "SPUBLISH c x")
+        assert [texts(clients[at].listen()) for at in (1, 0, 2)] == [[*"12"], [*"012"], ["2"]]
+        assert len(examined) == 9
 
     def test_a_leader_that_is_behind_lets_the_gateway_try_again(self, cluster):
         client = subscribed(cluster)
@@ -381,12 +406,13 @@ class TestCounts:
             cluster.kill_leader()
         assert_closed(client)
 
-    def test_a_late_subscriber_is_resumed_if_nobody_has_counted(self, cluster):
+    def test_a_late_subscriber_is_resumed_if_nobody_has_counted_its_channels(self, cluster):
         client = subscribed(cluster)
         direct(cluster, "PUBSUB NUMSUB c", "PUBLISH c 1")
         cluster.sim.run(100)
         fail_over(cluster, client)
         cluster.sim.run(DELAY_MS_MAX + 500)
+        direct(cluster, "PUBSUB NUMSUB other")
         assert texts(client.listen()) == ["1"]
 
     def test_a_subscriber_of_a_silent_leader_counts_once(self, cluster):
