@@ -199,8 +199,10 @@ class ResumedClient(asyncio.Protocol):
         return "" if host.has_room else "the memory that clients share is full; see --read-ahead"
 
     def _update_reading(self) -> None:
+        # A client reads no notice either, until it has sent all.
+        is_stuck = self._notices.is_open or (self._stall is not None and self._stall.is_stuck)
         is_wanted = self._conversation.queue.unparsed_bytes < _BUFFER_BYTES or (
-            self._stall is not None and self._stall.is_stuck and not self._read_ahead_obstacle()
+            is_stuck and not self._read_ahead_obstacle()
         )
         if is_wanted != self._is_reading and not (self._is_gone or self._transport.is_closing()):
             self._is_reading = is_wanted
@@ -230,6 +232,7 @@ class ResumedClient(asyncio.Protocol):
                 batch is not None and (is_leader_silent or self._is_overdue(now_s))
             )
             self._push(self._notices.failing_over(now_s) if waits else self._notices.failed_over())
+            self._update_reading()
 
     def _is_overdue(self, now_s: float) -> bool:
         conversation = self._conversation

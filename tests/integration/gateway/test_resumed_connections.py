@@ -200,6 +200,16 @@ def test_a_cache_is_emptied_when_its_link_is_lost_and_when_tracking_goes_on(node
     assert wire.read() == [b"invalidate", [b"k"]]
 
 
+def test_a_client_with_notices_can_finish_a_large_request_during_an_outage(node, served):
+    wire, _ = served
+    wire.call("HELLO", 3)
+    wire.call("CLIENT", "MAINT_NOTIFICATIONS", "ON")
+    node.kill()
+    wire.send(encode("STRLEN", "k" * 1000) * 40_000 + b"PING\r\n")
+    node.start()
+    assert [*iter(wire.read, b"PONG")].count(0) == 40_000
+
+
 def test_a_client_that_left_stops_waiting(node, served):
     wire, statistics = served
     wire.send(b"BRPOP jobs 0\r\n")
