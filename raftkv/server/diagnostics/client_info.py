@@ -131,8 +131,8 @@ def describe(
         "tot-cmds": connection.usage.request_count,
     }
     if session.gateway:
-        fields["gateway"] = session.gateway.encode()
         fields["resumable"] = int(_is_resumable(connection))
+        fields["gateway"] = session.gateway.encode()
     shown = (
         b"%b=%b" % (name.encode(), value if isinstance(value, bytes) else b"%d" % value)
         for name, value in fields.items()
