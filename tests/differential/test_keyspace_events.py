@@ -130,5 +130,5 @@ def test_random_requests_alone_and_in_transactions(redis_server):
 def test_every_write_has_a_rule_or_no_event_of_its_own():
     without = {Opcode(opcode).name for opcode in ONCE_OPCODES - RULES.keys()}
     assert {name for name in without if not name.startswith(("LEASE", "SCRIPT", "FUNCTION"))} == {
-        *("EXEC", "TXN", "EVAL", "FLUSH", "SWAPDB", "XACK")
+        *("EXEC", "TXN", "EVAL", "FLUSH", "SWAPDB", "XACK", "PUBLISH")
     }
