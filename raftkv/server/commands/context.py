@@ -60,7 +60,7 @@ class NodeContext:
         shared_settings: For CONFIG SET of a cluster-wide parameter.
         internal_requests: For RAFT BACKUP DONE.
         gateway_sessions: For RAFT GATEWAY.
-        gateway_liveness: Likewise.
+        gateway_liveness: For its heartbeats.
     """
 
     config: Config

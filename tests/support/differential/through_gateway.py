@@ -23,7 +23,7 @@ from tests.support.differential.replies import Failed
 
 # Parts of the ids of tests that cannot use a gateway.
 LEFT_OUT = (
-    # Subscribers are not resumed.
+    # Without durable-pubsub, subscribers are not resumed.
     "test_keyspace_events.py",
     # These call our modules, and send no requests.
     "test_acl.py",
