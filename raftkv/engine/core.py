@@ -321,6 +321,10 @@ class RaftCore:
         """
         return self._engine.transfer.begin(target)
 
+    def could_take_over(self, node_id: NodeId) -> bool:
+        """Whether a peer may be given the lead now, answers, and keeps up."""
+        return self._engine.transfer.could_take_over(node_id)
+
     def successor_rank(self, node_id: NodeId) -> tuple[int, ...]:
         """Return a key that is greatest for the peer that could serve soonest as the leader."""
         return self._engine.transfer.successor_rank(node_id)

@@ -22,6 +22,7 @@ from raftkv.engine.ready import (
     PeerApplied,
     PeerBusy,
     PeerDown,
+    PeerFitness,
     PeerMessage,
     PeerSending,
     PeerUp,
@@ -134,6 +135,8 @@ class Engine:
             self.replication.resume(state, item.hello.last_index)
         elif type(item) is PeerDown:
             self._on_peer_down(item.node)
+        elif type(item) is PeerFitness:
+            self.transfer.on_peer_fitness(item)
         elif type(item) is DiskSpace:
             self.local.disk_full = item.full
             self.local.refuses_commands = item.full and not item.has_margin

@@ -16,7 +16,7 @@ from raftkv.engine.library import Raft
 from raftkv.engine.local_node import LocalNode
 from raftkv.engine.membership import Membership
 from raftkv.engine.messages import TimeoutNow
-from raftkv.engine.ready import PeerApplied
+from raftkv.engine.ready import PeerApplied, PeerFitness
 from raftkv.types import NodeId
 
 
@@ -69,10 +69,25 @@ class LeaderTransfer:
         if state is not None:
             state.applied_index, state.keeps_up = item.applied_index, item.keeps_up
 
+    def on_peer_fitness(self, item: PeerFitness) -> None:
+        """Record how unfit a peer is to lead."""
+        state = self._members.peers.get(item.node)
+        if state is not None:
+            state.unfitness = item.unfitness
+
+    def could_take_over(self, node_id: NodeId) -> bool:
+        """Whether a peer may be given the lead now, answers, and keeps up."""
+        if self.refusal(node_id):
+            return False
+        state = self._members.peers[node_id]
+        is_silent = self._detector.silent_ms(state) > self._settings.election_timeout_min_ms
+        return state.keeps_up and not state.full and not is_silent
+
     def successor_rank(self, node_id: NodeId) -> tuple[int, ...]:
         """Return a key that is greatest for the peer that could serve soonest as the leader.
 
-        Reports differ in age, so applied indexes only order the peers that do not keep up.
+        Reports differ in age, so applied indexes only order the peers that do not keep up. An
+        unfit peer that keeps up comes before a fit one that does not: it can hand over later.
         """
         state = self._members.peers.get(node_id)
         if state is None:
@@ -80,6 +95,7 @@ class LeaderTransfer:
         return (
             self._detector.hears(state) and not state.full,
             state.keeps_up,
+            -state.unfitness,
             0 if state.keeps_up else state.applied_index,
             # A peer reports nothing during a long command.
             state.busy_until_ms - self._local.now_ms <= self._settings.election_timeout_max_ms,

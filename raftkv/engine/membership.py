@@ -49,6 +49,7 @@ class PeerState:
         busy_until_ms: End of the time that it announced as busy; its silence counts from here.
         applied_index: What it last reported as applied over the current link, or 0.
         keeps_up: That index was close to the commit index.
+        unfitness: Its last `PeerFitness` over the current link, or 0.
     """
 
     node: NodeId
@@ -67,6 +68,7 @@ class PeerState:
     busy_until_ms: int = -(1 << 62)
     applied_index: Index = Index(0)
     keeps_up: bool = False
+    unfitness: int = 0
 
     @property
     def supports_reads(self) -> bool:
@@ -202,7 +204,7 @@ class Membership:
         state.hello = hello
         state.admitted = state.admitted or hello.admitted
         state.full = False
-        state.applied_index, state.keeps_up = Index(0), False
+        state.applied_index, state.keeps_up, state.unfitness = Index(0), False, 0
         return state
 
     def on_peer_down(self, state: PeerState) -> None:

@@ -207,6 +207,13 @@ class PeerApplied(NamedTuple):
     keeps_up: bool
 
 
+class PeerFitness(NamedTuple):
+    """Engine input: how unfit a member is to lead. 0 is fit, and more is worse."""
+
+    node: NodeId
+    unfitness: int
+
+
 class Synced(Struct, frozen=True):
     """Engine input: every WAL write up to `sequence` is durable."""
 
@@ -258,6 +265,7 @@ Inbound = (
     | PeerBusy
     | PeerSending
     | PeerApplied
+    | PeerFitness
     | Synced
     | DiskSpace
     | SnapshotTaken

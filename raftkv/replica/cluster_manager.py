@@ -10,6 +10,8 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.catch_up import CatchUp
+from raftkv.replica.cluster.fitness import Fitness
+from raftkv.replica.cluster.handover import Handover
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership, new_role_refusal
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
@@ -48,6 +50,8 @@ class ClusterManager:
         self.address_check.compare(core.committed_configuration)
         # No peer is linked yet, and every hello will carry the result.
         self.address_check.take_unannounced()
+        self.fitness = Fitness(context)
+        self.handover = Handover(context, self.fitness, self.leader_transfer, self.address_check)
         self.version_upgrade = VersionUpgrade(
             config.node.id, observer, newest_cluster_version, config.limits, core.log.last_index
         )

@@ -70,6 +70,9 @@ class Housekeeping:
             self._log.reader.start(ready.wanted)
         if self._context.wal.needs_segment():
             self._log.space.prepare()
+            if self._log.space.missing_bytes:
+                # The last segment may fill before the next upkeep.
+                self._check_fitness(now_ms)
         if ready.committed or ready.install is not None or self.caches.is_active:
             self.caches.turn(now_ms)
         is_incremental = self._incremental.pending
@@ -102,6 +105,7 @@ class Housekeeping:
         self._log.durability.mark_if_quiet(now_ms)
         context.time_keeper.turn(now_ms)
         cluster.leader_transfer.turn(now_ms)
+        self._check_fitness(now_ms)
         cluster.address_check.turn(core, context.network, cluster.leader_transfer, now_ms)
         snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
         if leads:
@@ -116,6 +120,12 @@ class Housekeeping:
         if core.is_witness:
             # Its log is also compacted between snapshots.
             snapshots.compactor.cut_wal()
+
+    def _check_fitness(self, now_ms: int) -> None:
+        cluster, space = self._cluster, self._log.space
+        cluster.fitness.report("disk", space.shortage)
+        cluster.fitness.turn()
+        cluster.handover.turn(now_ms, is_urgent=space.is_running_out)
 
     def tidy_store(self) -> None:
         """Log the internal errors that commands and reads have hit, and free some memory."""

@@ -15,7 +15,7 @@ from raftkv.replica.runtime.slow_links import SlowLinks
 from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
-from raftkv.seams import PEER_BUSY, PEER_CACHES, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
+from raftkv.seams import PEER_BUSY, PEER_CACHES, PEER_FITNESS, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import NodeId
 
@@ -57,6 +57,7 @@ class PeerInput:
         self._cluster.version_upgrade.linked(node, hello)
         self._context.time_keeper.note_old(hello.last_index)
         self._cluster.address_check.linked(node, hello)
+        self._cluster.fitness.linked(node)
         self._cluster.corruption_check.report_soon()
         self._inbox.add(PeerUp(node, hello))
         self._context.wake()
@@ -85,6 +86,7 @@ class PeerInput:
         self._outbox.forget(node)
         self._cluster.version_upgrade.lost(node)
         self._cluster.address_check.lost(node)
+        self._cluster.fitness.lost(node)
         self._inbox.add(PeerDown(node))
         self._context.wake()
 
@@ -142,6 +144,9 @@ class PeerInput:
                 self._snapshots.receive(node, message)
         elif kind == PEER_CACHES:
             self._housekeeping.caches.receive(node, body)
+        elif kind == PEER_FITNESS:
+            self._inbox.add(self._cluster.fitness.received(node, body))
+            self._context.wake()
         elif kind == PEER_STATE:
             report = self._cluster.corruption_check.received(node, body)
             if not report.is_answer:

@@ -86,6 +86,8 @@ def build_status(
         level=version,
         upgrade_waits_for=cluster.version_upgrade.held_back_by(version, core.configuration),
         clock_error_ms=context.time_keeper.error_ms(clock.now_ms()),
+        fitness_warning=cluster.fitness.warning,
+        lua_warning=cluster.fitness.lua_warning,
         address_warning=cluster.address_check.warning,
         certificate_warning=warnings.text("certificate"),
         password_warning=warnings.text("password"),

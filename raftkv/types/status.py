@@ -115,6 +115,8 @@ class Status:
         level: The cluster version; see `raftkv.kv.catalog.cluster_version`.
         clock_error_ms: This node's wall clock minus log time.
         address_warning: Set if the config file and the cluster disagree on this node's addresses.
+        fitness_warning: Set if this voter is unfit to lead; see `replica.cluster.fitness`.
+        lua_warning: Set if this node cannot run scripts, and another member can.
         password_warning: Set if any client that reaches this node has full access.
         certificate_warning: Set if the certificate expires soon, or a new one failed to load.
         memory_warning: Set if the process is near its memory limit.
@@ -172,6 +174,8 @@ class Status:
     level: int = 0
     clock_error_ms: int = 0
     address_warning: str = ""
+    fitness_warning: str = ""
+    lua_warning: str = ""
     certificate_warning: str = ""
     password_warning: str = ""
     memory_warning: str = ""
@@ -298,6 +302,8 @@ class Status:
             "settings": self.settings_warning,
             "pin": self.pin_warning,
             "lag": self.lag_warning,
+            "fitness": self.fitness_warning,
+            "lua": self.lua_warning,
         }
 
     @property

@@ -89,6 +89,7 @@ TOMBSTONES: Final = VERSION_5  # WATCH notices a key that is created and removed
 COUNTED_CHUNKS: Final = VERSION_6  # WHOLE names the number of chunks that it needs
 DRYRUN_REDIS_7_4_RULES: Final = VERSION_6  # subcommands of COMMAND; WAIT is in @blocking
 DURABLE_PUBSUB: Final = VERSION_6
+FITNESS_REPORTS: Final = VERSION_6  # members tell each other whether they are fit to lead
 GATEWAY_PUSHES: Final = VERSION_6  # links carry push messages, and the state that resumes them
 
 # Behaviour that only one version has.

@@ -64,6 +64,10 @@ class AddressCheck:
     def lost(self, node: NodeId) -> None:
         self._misplaced.pop(node, None)
 
+    def is_misplaced(self, node: NodeId) -> bool:
+        """Whether a linked member has reported a mismatch."""
+        return self._misplaced.get(node, False)
+
     def compare(self, committed: Configuration) -> None:
         """Compare the config file with a committed configuration."""
         before, self.warning = self.warning, self._difference(committed)

@@ -17,6 +17,11 @@ class LeaderTransfer:
         self._target: NodeId | None = None
         self._completion: Completion | None = None
 
+    @property
+    def is_active(self) -> bool:
+        """Whether a request waits for its outcome."""
+        return self._completion is not None
+
     def begin(self, target: NodeId | None, completion: Completion) -> None:
         """Start a leadership transfer; `completion` receives the new leader's id."""
         refusal = self._core.transfer_refusal(target)

@@ -80,6 +80,21 @@ class DiskSpaceGuard:
         self.missing_bytes = 0
         self.path = wal.path
 
+    @property
+    def shortage(self) -> str:
+        """The state in words; empty if there is enough space."""
+        if self.full:
+            return "disk full"
+        return "disk nearly full" if self.missing_bytes else ""
+
+    @property
+    def is_running_out(self) -> bool:
+        """Whether the log is full, or in the last quarter of its last segment."""
+        return self.full or (
+            self.missing_bytes > 0
+            and self._wal.room_bytes() < _FRAME_SLACK_BYTES + self._wal.segment_bytes // 4
+        )
+
     def check(self, needed_bytes: int) -> bool:
         """Ensure that `needed_bytes` can be written, and return whether the state changed.
 

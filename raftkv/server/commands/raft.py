@@ -153,6 +153,8 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_apply_lag_ms": status.apply_lag_ms,
         "raft_lag_warning": status.lag_warning,
         "raft_build": BUILD,
+        "raft_fitness_warning": status.fitness_warning,
+        "raft_lua_warning": status.lua_warning,
     }
 
 

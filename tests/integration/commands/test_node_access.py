@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import redis
 
-from tests.support.cluster.processes import Cluster
+from raftkv.deploy.cluster_files import RoleCounts
+from tests.support.cluster.processes import Cluster, run_raftkv
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import split_address
-from tests.support.repo import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -44,12 +44,29 @@ def test_all_nodes_agree_after_transactions_and_scripts_that_ask_about_a_node(tm
         cluster.check_hashes()
 
 
+def test_a_leader_without_lupa_warns_and_hands_over(tmp_path):
+    with Cluster(tmp_path, overrides=STEADY, roles=RoleCounts(0, 1)) as cluster:
+        lacking, able, witness = cluster.nodes
+        lacking.hide_lua()
+        witness.hide_lua()
+        cluster.start()
+        cluster.wait_until_upgraded()
+        cluster.wait_until_converged()
+        cluster.try_to_make_leader(lacking)
+        cluster.wait_until(lambda: cluster.leader() is able, "the node with Lua leads", 20)
+        with connect(able) as client, client.lock("lock"):
+            pass
+        health = run_raftkv("health", "--strict", "--nodes", able.client, directory=tmp_path)
+        assert health.returncode == 1
+        assert "scripts run on n2, but not on this node" in health.stdout + health.stderr
+        assert 'reason="Lua is missing (wrong architecture)"' in lacking.log_text()
+        assert not witness.status(10)["lua_warning"]
+
+
 def test_a_node_without_lupa_refuses_scripts_and_keeps_running(tmp_path):
-    (tmp_path / "broken").mkdir()
-    (tmp_path / "broken" / "lupa.py").write_text("raise ImportError('wrong architecture')")
     with Cluster(tmp_path, size=1, overrides=STEADY) as cluster:
         (node,) = cluster.nodes
-        node.environment = {"PYTHONPATH": f"{tmp_path / 'broken'}:{ROOT}"}
+        node.hide_lua()
         cluster.start()
         with connect(node) as client:
             for run in (client.eval, client.eval_ro):

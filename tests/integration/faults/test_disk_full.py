@@ -22,7 +22,7 @@ from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts
 from tests.support.cluster.processes import SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode, run_raftkv
 from tests.support.cluster.stalls import STEADY, wait_for_log
 from tests.support.cluster.tmpfs import mount
-from tests.support.cluster.wire import ReplyError, Wire
+from tests.support.cluster.wire import ReplyError, Wire, call
 from tests.support.cluster.writers import fill, read_all
 
 pytestmark = pytest.mark.slow
@@ -37,6 +37,9 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     # No snapshot is due, and there is no space for one that frees log: so a full disk stays full.
     overrides = (*SMALL_SEGMENTS, "limits.disk_reserve_bytes_max=0")
     with on_small_disks(tmp_path_factory.mktemp("full"), overrides, DISK_BYTES) as cluster:
+        # So n1 has no fit successor, and leads even with a full disk.
+        for node in cluster.nodes[1:]:
+            node.hide_lua()
         yield cluster
 
 
@@ -60,6 +63,8 @@ def cluster(running: Cluster) -> Iterator[Cluster]:
     for node in running.nodes:
         ballast(node).unlink(missing_ok=True)
     running.heal()
+    running.make_leader(running["n1"])
+    running.wait_until_settled()
     yield running
     for node in running.nodes:
         ballast(node).unlink(missing_ok=True)
@@ -95,9 +100,33 @@ def write_until_refused(node: ClusterNode) -> tuple[dict[str, bytes], list[str]]
     return written, refusals
 
 
+def write_at_leader(node: ClusterNode, *request: str | bytes | int) -> object:
+    """Send a request to a node, and follow its redirect."""
+    reply = node.call(*request)
+    while str(reply).startswith("MOVED"):
+        reply = call(str(reply).split()[-1], *request)
+    return reply
+
+
 def is_full(node: ClusterNode) -> bool:
     status = node.status(WAIT_S)
     return status is not None and status["disk_full"] == 1
+
+
+def test_a_leader_whose_disk_fills_hands_over_before_it_refuses_a_write(tmp_path: Path) -> None:
+    with on_small_disks(tmp_path, SMALL_SEGMENTS, 2 * DISK_BYTES) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        cluster.wait_until_converged()
+        leader = cluster.wait_for_leader()
+        fill_disk(leader)
+        for number in range(400):
+            assert write_at_leader(leader, "SET", number, os.urandom(10_000)) == b"OK"
+        assert cluster.wait_for_leader() is not leader
+        assert re.search(r'handing_over to=n\d reason="disk nearly full"', leader.log_text())
+        assert "unfit to lead: disk" in leader.http("/readyz")[1]
+        shown = run_raftkv("status", "--nodes", leader.client, directory=tmp_path)
+        assert "unfit to lead: disk" in shown.stdout
 
 
 def test_a_leader_without_space_refuses_definitely_and_goes_on_reading(cluster: Cluster) -> None:
@@ -251,7 +280,7 @@ def test_a_snapshot_frees_log_although_something_else_has_filled_all_disks(
                 request = ("SET", f"k{number % 50}", b"%d" % number + b"v" * 2000)
                 # A snapshot on a full disk waits `PATIENCE_FULL_MS` for a checkpoint. A write may
                 # time out meanwhile, which closes its connection.
-                cluster.wait_until(lambda: node.call(*request) == b"OK", "writes go on")  # noqa: B023
+                cluster.wait_until(lambda: write_at_leader(node, *request) == b"OK", "writes go on")  # noqa: B023
 
         write(leader, 1000)
         reserves = [node.data_dir / "snapshots" / "reserve" for node in cluster.nodes]
@@ -260,6 +289,8 @@ def test_a_snapshot_frees_log_although_something_else_has_filled_all_disks(
             fill_disk(node)
         # Three times what the log could take without a snapshot.
         write(leader, 1500)
+        # Each disk is nearly full again and again, but leadership does not circle.
+        assert sum(node.log_text().count("handing_over") for node in cluster.nodes) <= 2
         wait_for_log(leader, "disk_nearly_full")
         # A node starts on such a disk, too.
         leader.kill()

@@ -82,6 +82,13 @@ class ClusterNode(ManagedNode):
         """
         super().spawn(*self.cluster.overrides, *self.overrides, *overrides)
 
+    def hide_lua(self) -> None:
+        """Make the import of lupa fail from the next start on."""
+        broken = self.directory / "broken"
+        broken.mkdir(exist_ok=True)
+        (broken / "lupa.py").write_text("raise ImportError('wrong architecture')")
+        self.environment["PYTHONPATH"] = f"{broken}:{ROOT}"
+
     def _launch(self, arguments: Sequence[str]) -> Process:
         if is_in_use() and self.module == "raftkv" and not (self.environment or self.inside):
             return fork_server_of(self.fork_server).start(

@@ -16,6 +16,7 @@ from raftkv.client.watching import WatchState
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
+from raftkv.replica.cluster import fitness
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.resp.scanner import scan_requests
@@ -184,6 +185,17 @@ def snapshot_message_seeds() -> list[bytes]:
         msgspec.msgpack.encode(transfer.SnapshotChunk(3, "c" * 32, 1000, 10, b"data")),
         msgspec.msgpack.encode(transfer.SnapshotAnswer(3, "c" * 32, 1000)),
     ]
+
+
+def run_fitness_report(data: bytes) -> None:
+    """An arbitrary fitness report must be rejected, or survive a round trip."""
+    with contextlib.suppress(ProtocolError):
+        report = fitness.decode(data)
+        assert fitness.decode(fitness.encode(report)) == report
+
+
+def fitness_report_seeds() -> list[bytes]:
+    return [fitness.encode(fitness.Report(causes, 900, False)) for causes in ((), ("disk", "lua"))]
 
 
 def run_state_report(data: bytes) -> None:
@@ -452,6 +464,7 @@ TARGETS = {
     "raft-message": Target(run_raft_message, raft_message_seeds),
     "snapshot-message": Target(run_snapshot_message, snapshot_message_seeds),
     "state-report": Target(run_state_report, state_report_seeds),
+    "fitness-report": Target(run_fitness_report, fitness_report_seeds),
     "handshake": Target(run_handshake, handshake_seeds),
     "forwards": Target(run_forwards, forward_seeds),
     "published": Target(run_published, published_seeds),

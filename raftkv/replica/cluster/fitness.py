@@ -1,0 +1,188 @@
+"""Decides whether a node is fit to lead, and exchanges that with the other members (ADR 84).
+
+A node sends its report when it changes and on each new link, and a report is forgotten with its
+link. Nothing here affects safety: an unfit node votes, and can be elected.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+from raftkv.engine.ready import PeerFitness
+from raftkv.errors import ProtocolError
+from raftkv.kv.catalog import cluster_version
+from raftkv.replica.context import ReplicaContext
+from raftkv.seams import PEER_FITNESS
+from raftkv.types import NodeId
+
+Cause = Literal["disk", "memory", "damage", "lua"]
+
+# After this long, a node counts as if it had never been ill.
+RECOVERED_MS: Final = 3_600_000
+
+
+class Report(msgspec.Struct, array_like=True, frozen=True):
+    """What a node tells its peers. Later versions may add causes and fields.
+
+    Attributes:
+        well_ms: Time since it was last ill, at most `RECOVERED_MS`.
+    """
+
+    causes: Annotated[tuple[str, ...], msgspec.Meta(max_length=16)]
+    well_ms: Annotated[int, msgspec.Meta(ge=0)]
+    is_stopping: bool
+
+    @property
+    def is_ill(self) -> bool:
+        """Whether it has a cause that comes and goes, which is any but the lack of Lua."""
+        return any(cause != "lua" for cause in self.causes)
+
+
+encode: Final = msgspec.msgpack.Encoder().encode
+_DECODER: Final = msgspec.msgpack.Decoder(Report)
+
+
+def decode(body: bytes) -> Report:
+    """Raises `ProtocolError` if the frame is invalid."""
+    try:
+        return _DECODER.decode(body)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ProtocolError(f"invalid fitness report: {error}") from None
+
+
+def is_fit(report: Report, *, needs_lua: bool) -> bool:
+    """Whether a node is fit to lead."""
+    return not (report.is_ill or report.is_stopping or (needs_lua and "lua" in report.causes))
+
+
+class Fitness:
+    """What speaks against this node as the leader, and against each linked peer.
+
+    Attributes:
+        reason: Why this node is unfit to lead, as of the last turn; empty if it is fit.
+    """
+
+    def __init__(self, context: ReplicaContext) -> None:
+        self._context = context
+        self._reasons: dict[Cause, str] = {}
+        self._well_since_ms = context.clock.now_ms() - RECOVERED_MS
+        self._is_stopping = False
+        self._linked: set[NodeId] = set()
+        self._untold: set[NodeId] = set()
+        # Each report with the time of its arrival.
+        self._peers: dict[NodeId, tuple[Report, int]] = {}
+        self._logged: tuple[Cause, ...] = ()
+        self.reason = ""
+
+    def report(self, cause: Cause, reason: str) -> None:
+        """Set a cause with a short reason, or clear it with an empty one. Repeating is cheap."""
+        if bool(reason) != (cause in self._reasons):
+            self._untold |= self._linked
+            self._context.wake()
+        if reason:
+            self._reasons[cause] = reason
+        elif self._reasons.pop(cause, "") and cause != "lua":
+            self._well_since_ms = self._context.clock.now_ms()
+
+    def causes_of(self, node: NodeId) -> tuple[str, ...]:
+        """Return the current causes of this node or a peer; none for a peer without a report."""
+        if node == self._context.config.node.id:
+            return self.own().causes
+        return self._peers[node][0].causes if node in self._peers else ()
+
+    def own(self) -> Report:
+        """Return this node's current report."""
+        well_ms = min(RECOVERED_MS, self._context.clock.now_ms() - self._well_since_ms)
+        return Report(tuple(sorted(self._reasons)), well_ms, self._is_stopping)
+
+    def fit_peers(self, now_ms: int) -> dict[NodeId, int]:
+        """Return the peers that are fit to replace this node, and for how long each was well."""
+        own = self.own()
+        # Clients lose nothing if an ill leader without Lua hands over to a node without it.
+        needs_lua = not (own.is_ill and "lua" in own.causes)
+        return {
+            node: report.well_ms + now_ms - arrived_ms
+            for node, (report, arrived_ms) in self._peers.items()
+            if is_fit(report, needs_lua=needs_lua)
+        }
+
+    # ----------------------------------------------------------------- warnings
+
+    @property
+    def warning(self) -> str:
+        """`Status.fitness_warning`."""
+        return f"unfit to lead: {self.reason}" if self.reason else ""
+
+    @property
+    def lua_warning(self) -> str:
+        """`Status.lua_warning`."""
+        if "lua" not in self._reasons or self._context.core.is_witness:
+            return ""
+        others = [
+            one.id
+            for one in self._context.core.configuration.members
+            if not one.is_witness and one.id in self._peers and "lua" not in self.causes_of(one.id)
+        ]
+        if not others:
+            return ""
+        return (
+            f"scripts run on {', '.join(others)}, but not on this node: install the Python package "
+            "lupa, and restart it"
+        )
+
+    # -------------------------------------------------------------------- peers
+
+    def linked(self, node: NodeId) -> None:
+        self._linked.add(node)
+        self._untold.add(node)
+
+    def lost(self, node: NodeId) -> None:
+        self._linked.discard(node)
+        self._untold.discard(node)
+        self._peers.pop(node, None)
+
+    def received(self, node: NodeId, body: bytes) -> PeerFitness:
+        """Record a peer's report, and return the engine's input for it.
+
+        Raises:
+            ProtocolError: The frame is invalid.
+        """
+        report = decode(body)
+        self._peers[node] = report, self._context.clock.now_ms()
+        ranked = (
+            not report.is_stopping,
+            is_fit(report, needs_lua=False),
+            is_fit(report, needs_lua=True),
+        )
+        return PeerFitness(node, ranked.count(False))
+
+    def turn(self) -> None:
+        """Send this node's report to the peers that lack it, and log a change."""
+        context = self._context
+        if context.draining and not self._is_stopping:
+            self._is_stopping = True
+            self._untold |= self._linked
+        if self._untold and context.store.cluster_version >= cluster_version.FITNESS_REPORTS:
+            body = encode(self.own())
+            untold, self._untold = self._untold, set()
+            for node in sorted(untold):
+                context.network.send(node, PEER_FITNESS, body)
+        if (self._reasons or self._logged) and not self._is_stopping:
+            self._judge()
+
+    def _judge(self) -> None:
+        context, needs_lua = self._context, bool(self.lua_warning)
+        voters = [one.id for one in context.core.configuration.data_voters]
+        has_choice = len(voters) > 1 and context.config.node.id in voters
+        causes: tuple[Cause, ...] = ()
+        if has_choice and not is_fit(self.own(), needs_lua=needs_lua):
+            causes = tuple(one for one in sorted(self._reasons) if needs_lua or one != "lua")
+        self.reason = "; ".join(self._reasons[cause] for cause in causes)
+        if causes != self._logged:
+            self._logged = causes
+            if causes:
+                context.observer.event("unfit_to_lead", reason=self.reason)
+            else:
+                context.observer.event("fit_to_lead")
