@@ -405,6 +405,8 @@ class Replica:
     def drain(self) -> None:
         """Stop accepting writes. Those already proposed still get their replies."""
         self.context.draining = True
+        # Before any transfer, or an unfit successor would hand back.
+        self.cluster.fitness.turn()
         self.log.durability.draining = True
         self.writes.headroom.disable()
         self.writes.batches.fail_new(SHUTTING_DOWN)
