@@ -181,6 +181,23 @@ class NoSpaceAtSyncError(DiskFailedError):
     """A sync failed for lack of space. Fatal, unless nothing depends on the file yet."""
 
 
+class FileLostError(DiskFailedError):
+    """A file has an unreadable sector, or was deleted while it was being written.
+
+    The attributes are those of `DamagedDataError`.
+    """
+
+    def __init__(self, text: str, file: str, position: int, detail: str) -> None:
+        super().__init__(text)
+        self.file = file
+        self.position = position
+        self.detail = detail
+
+
+class DirectoryLostError(DiskFailedError):
+    """The data directory was deleted, moved or unmounted under a running node."""
+
+
 class DirectoryInUseError(StorageError):
     """Another process has locked the data directory."""
 

@@ -214,6 +214,22 @@ class Disk(Protocol):
         ...
 
 
+class Device(Protocol):
+    """What the checks of a data directory need from a real file system. Both methods block."""
+
+    def keep_directory(self) -> None:
+        """Check that the directory is still the locked one, and replace a deleted lock file.
+
+        Raises:
+            DirectoryLostError, DirectoryInUseError: The node must stop.
+        """
+        ...
+
+    def drop_cache(self, name: str, size: int) -> None:
+        """Make the next read of a file's first `size` bytes, or with 0 of all, reach the disk."""
+        ...
+
+
 class Network(Protocol):
     """Connections to the other members. Messages are lost only if a connection drops."""
 
@@ -300,6 +316,7 @@ NOT_LEADER = Failure("not leader", definite=True)
 NO_LEADER = Failure("no leader elected", definite=True)
 DISK_FULL = Failure("disk full", definite=True)
 STATES_DIFFER = Failure("the states of the nodes differ", definite=True)
+SNAPSHOT_DAMAGED = Failure("the new snapshot file was damaged or deleted", definite=True)
 OVERLOADED = Failure("overloaded", definite=True)
 DISCARDED = Failure("entry discarded", definite=True)
 SHUTTING_DOWN = Failure("shutting down", definite=True)

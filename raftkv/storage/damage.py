@@ -8,9 +8,17 @@ therefore safe if, and only if, a majority of the other nodes is healthy.
 from __future__ import annotations
 
 import shlex
+from typing import Final
 
-from raftkv.errors import DamagedDataError
+from raftkv.errors import DamagedDataError, FileLostError
 from raftkv.seams import Disk
+
+# The errors of one file, which a running node can repair.
+FILE_DAMAGE: Final = (DamagedDataError, FileLostError)
+
+
+class StrayBytesError(DamagedDataError):
+    """Preallocated space is not zero, unless the WAL has reached that position by now."""
 
 
 class UnknownVersionError(Exception):

@@ -21,8 +21,10 @@ from collections.abc import Callable
 
 from raftkv.errors import (
     DirectoryInUseError,
+    DirectoryLostError,
     DiskFailedError,
     DiskFullError,
+    FileLostError,
     NoSpaceAtSyncError,
     StorageError,
 )
@@ -35,6 +37,8 @@ LOCK_NAME = "lock"
 # in a large unit.
 _ZEROS = bytes(64 * 1024)
 _NO_SPACE = frozenset((errno.ENOSPC, errno.EDQUOT))
+# A bad sector, or a checksum of the file system that does not match.
+_UNREADABLE = frozenset((errno.EIO, errno.EBADMSG))
 # Errors from file systems that do not support fallocate.
 _NO_FALLOCATE = frozenset((errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP))
 
@@ -54,6 +58,13 @@ def _sync_failed(error: OSError, path: str) -> DiskFailedError:
         "and network file systems can. Free some space, and move node.data_dir to another "
         "file system"
     )
+
+
+def _is_at(path: str, file: os.stat_result | None) -> bool:
+    try:
+        return file is not None and os.path.samestat(os.stat(path), file)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
 
 
 def sync_data(descriptor: int) -> None:
@@ -116,7 +127,10 @@ class RealFile:
                 got += len(data)
             return b"".join(parts)
         except OSError as error:
-            raise _translate(error, "cannot read", self._path) from error
+            failure = _translate(error, "cannot read", self._path)
+            if error.errno in _UNREADABLE:
+                failure = FileLostError(str(failure), self._path, position, f"{error.strerror}")
+            raise failure from error
 
     def size(self) -> int:
         try:
@@ -185,7 +199,7 @@ class RealFile:
 
 
 class RealDisk:
-    """A data directory; implements `seams.Disk`.
+    """A data directory; implements `seams.Disk` and `seams.Device`.
 
     Args:
         directory: Created with mode 0700 if missing.
@@ -202,6 +216,8 @@ class RealDisk:
     def __init__(self, directory: str) -> None:
         self._directory = os.path.abspath(directory)
         self._lock_descriptor = -1
+        self._locked_directory: os.stat_result | None = None
+        self._made: set[str] = set()
         self.keys: DataKeys = NO_KEYS
         self.read_count = 0
         try:
@@ -246,7 +262,29 @@ class RealDisk:
             os.pwrite(descriptor, b"%d\n" % os.getpid(), 0)
         except OSError:
             pass
+        self.unlock()
         self._lock_descriptor = descriptor
+        self._locked_directory = os.stat(self._directory)
+
+    def keep_directory(self) -> None:
+        """See `seams.Device`. The directory must be locked."""
+        if not _is_at(self._directory, self._locked_directory):
+            raise DirectoryLostError(
+                f"the data directory {self._directory} was deleted, moved or unmounted"
+            )
+        if not _is_at(self.path(LOCK_NAME), os.fstat(self._lock_descriptor)):
+            self.lock()
+
+    def drop_cache(self, name: str, size: int) -> None:
+        """See `seams.Device`. Only Linux can."""
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError), open(self.path(name), "rb", buffering=0) as file:
+                os.posix_fadvise(file.fileno(), 0, size, os.POSIX_FADV_DONTNEED)
+
+    def _remake(self, directory: str) -> None:
+        """Create a subdirectory again if another program has deleted it."""
+        if directory in self._made and not self.exists(directory):
+            self.make_directory(directory)
 
     def unlock(self) -> None:
         """Release the lock, if it is held."""
@@ -262,6 +300,8 @@ class RealDisk:
             FileExistsError: `create` is true and the file exists.
         """
         path = self.path(name)
+        if create:
+            self._remake(os.path.dirname(name))
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         try:
             return RealFile(os.open(path, flags, 0o600), path, self._count_read)
@@ -290,6 +330,7 @@ class RealDisk:
     def make_directory(self, name: str) -> None:
         """Durably create a directory, unless it exists."""
         path = self.path(name)
+        self._made.add(name)
         try:
             os.mkdir(path, 0o700)
         except FileExistsError:
@@ -304,7 +345,10 @@ class RealDisk:
         try:
             os.replace(self.path(source), path)
         except OSError as error:
-            raise _translate(error, "cannot rename to", path) from error
+            failure = _translate(error, "cannot rename to", path)
+            if isinstance(error, FileNotFoundError):
+                failure = FileLostError(str(failure), self.path(source), 0, "the file was deleted")
+            raise failure from error
 
     def remove(self, name: str) -> None:
         """Delete a file if it exists; durable after `sync_directory`."""
@@ -322,6 +366,7 @@ class RealDisk:
         Raises:
             DiskFailedError: Must not be retried; the node must stop.
         """
+        self._remake(directory)
         self._sync_path(self.path(directory))
 
     def free_bytes(self) -> int:

@@ -114,7 +114,8 @@ class DiskReserve:
 
     def take_back(self, name: str) -> None:
         """Turn an abandoned snapshot file into the disk reserve, keeping its space allocated."""
-        self._disk.rename(name, RESERVE_NAME)
+        if self._disk.exists(name):
+            self._disk.rename(name, RESERVE_NAME)
         self._lent_bytes = 0
 
     def release(self) -> None:

@@ -359,6 +359,21 @@ def walk(file: DiskFile, size: int) -> Iterator[list[bytes]]:
         raise SnapshotFormatError(position, "the footer's counts do not match the chunks")
 
 
+def verify_frames(file: DiskFile, size: int) -> Iterator[int]:
+    """Yield the size of each frame. Like `walk`, for a file whose chunks were decoded before."""
+    footer, _ = read_footer(file, size)
+    digest = hashlib.blake2b(digest_size=DIGEST_SIZE)
+    position = 0
+    while position < size - FOOTER_SIZE:
+        header, head, body = read_frame(file, position, size)
+        digest.update(head)
+        digest.update(body)
+        position += HEADER_SIZE + header.length
+        yield HEADER_SIZE + header.length
+    if footer.digest != digest.digest():
+        raise SnapshotFormatError(position, "the file digest does not match")
+
+
 def intact_bytes(file: DiskFile, size: int) -> int:
     """Return the offset after the last intact frame of a possibly incomplete file."""
     position = 0

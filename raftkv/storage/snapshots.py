@@ -17,6 +17,7 @@ import dataclasses
 import hashlib
 import re
 from collections.abc import Collection, Iterator
+from contextlib import closing
 
 from raftkv.errors import DamagedDataError, DiskFullError, ProtocolError
 from raftkv.seams import Disk, DiskFile
@@ -37,6 +38,7 @@ from raftkv.storage.snapshot_format import (
     intact_bytes,
     read_footer,
     read_header,
+    verify_frames,
     walk,
 )
 from raftkv.types import SnapshotMeta
@@ -52,7 +54,18 @@ _PART_SUFFIX = ".part"
 
 def snapshot_name(meta: SnapshotMeta) -> str:
     """Name of a snapshot's file in the data directory."""
-    return f"{DIRECTORY}/{meta.index:020d}-{meta.term:010d}.snapshot"
+    return f"{snapshot_prefix(meta.index)}{meta.term:010d}.snapshot"
+
+
+def snapshot_prefix(index: int) -> str:
+    """The beginning of the name of a snapshot at `index`."""
+    return f"{DIRECTORY}/{index:020d}-"
+
+
+def index_of(name: str) -> int:
+    """Return the index in a snapshot's name; 0 for any other file."""
+    found = re.match(rf"{DIRECTORY}/([0-9]{{20}})-", name)
+    return int(found[1]) if found else 0
 
 
 class SnapshotStore:
@@ -169,7 +182,25 @@ class SnapshotStore:
         except BaseException:
             file.close()
             raise
-        return RawSnapshot(file, meta, content_id(footer_frame))
+        return RawSnapshot(file, meta, content_id(footer_frame), _ReportDamage(self._disk, name))
+
+    def check(self, name: str) -> Iterator[int]:
+        """Verify a snapshot in steps, and yield the bytes of each. Ends early if it is pruned.
+
+        Raises:
+            DamagedDataError: It is damaged.
+            FileNotFoundError: It does not exist.
+        """
+        with closing(open_file(self._disk, name)) as file, _ReportDamage(self._disk, name):
+            step_bytes = 0
+            for size in verify_frames(file, file.size()):
+                step_bytes += size
+                if step_bytes >= self._chunk_bytes // 2:
+                    yield step_bytes
+                    step_bytes = 0
+                    if not self._disk.exists(name):
+                        return
+            yield step_bytes
 
     def _read_ends(self, name: str, file: DiskFile) -> tuple[SnapshotMeta, bytes]:
         """Read the header and footer; return the metadata and the raw footer frame."""
@@ -318,15 +349,19 @@ class RawSnapshot:
         size: File size in bytes.
     """
 
-    def __init__(self, file: DiskFile, meta: SnapshotMeta, content: str) -> None:
+    def __init__(
+        self, file: DiskFile, meta: SnapshotMeta, content: str, report_damage: _ReportDamage
+    ) -> None:
         self._file = file
+        self._report_damage = report_damage
         self.meta = meta
         self.content_id = content
         self.size = file.size()
 
     def read(self, offset: int, size: int) -> bytes:
         """Return up to `size` bytes from `offset`. Blocks; may run on a worker."""
-        return self._file.read(offset, min(size, max(0, self.size - offset)))
+        with self._report_damage:
+            return self._file.read(offset, min(size, max(0, self.size - offset)))
 
     def close(self) -> None:
         self._file.close()

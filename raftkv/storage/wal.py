@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from raftkv.encoding.framing import encode_frame_header
@@ -24,6 +25,7 @@ from raftkv.engine.ready import LogEntry, RecoveredLog, SnapshotRecord, WalRecor
 from raftkv.errors import DiskFailedError, DiskFullError, NoSpaceAtSyncError
 from raftkv.seams import Disk, DiskFile, Observer
 from raftkv.storage.damage import damaged
+from raftkv.storage.damaged_files import set_aside
 from raftkv.storage.wal_format import (
     BATCH_HEAD,
     DIRECTORY,
@@ -74,6 +76,7 @@ class Wal:
         segment_bytes: Size of new segments.
         last_sequence: Highest write sequence number written.
         synced_sequence: Highest write sequence number that is durable.
+        prepared: The file for the next segment, once it is ready.
     """
 
     def __init__(
@@ -102,11 +105,14 @@ class Wal:
         file = disk.open(segment_name(last.number))
         self._writer = SegmentWriter(last, file, recovered.digest, kept_bytes)
         self._writer.marked_end = last.end
-        self._prepared: PreparedSegment | None = None
+        self.prepared: PreparedSegment | None = None
         self._unsynced: dict[int, DiskFile] = {}
         self._unmarked: list[tuple[Segment, DiskFile]] = []
         self._directory_changed = False
         self._job: SyncJob | None = None
+        # Names of damaged segments, until their files are set aside, and the newest one's number.
+        self._damaged: set[str] = set()
+        self._newest_damaged = 0
         self._failed = False
 
     @classmethod
@@ -300,13 +306,13 @@ class Wal:
         minus the reserve. A small value does not imply a full disk: the next segment may not have
         been prepared yet.
         """
-        prepared = self._prepared
+        prepared = self.prepared
         whole = 0 if prepared is None else prepared.size - self._overhead_bytes
         return max(0, self._writer.entry_limit - self._writer.segment.end, whole)
 
     def needs_segment(self) -> bool:
         """Whether the next segment still has to be prepared."""
-        return self._prepared is None
+        return self.prepared is None
 
     @property
     def path(self) -> str:
@@ -367,12 +373,12 @@ class Wal:
             DiskFailedError: The node must stop.
         """
         needed = self._overhead_bytes + frame_bytes
-        prepared = self._prepared
+        prepared = self.prepared
         if prepared is None:
             size = max(self.segment_bytes, needed)
-            self._prepared = prepare(self._disk, NEXT_NAME, size, spread=not frame_bytes)
+            self.prepared = prepare(self._disk, NEXT_NAME, size, spread=not frame_bytes)
         elif prepared.size < needed:
-            self._prepared = self._grown(prepared, needed)
+            self.prepared = self._grown(prepared, needed)
 
     def _kept_bytes(self, *, reserve: bool) -> int:
         """Bytes reserved at the end of a segment, which a frame may not use."""
@@ -434,13 +440,15 @@ class Wal:
 
     def _take_prepared(self, needed: int) -> PreparedSegment:
         """Return a file of at least `needed` bytes; changes nothing if there is no space."""
-        prepared = self._prepared
+        if not self._disk.exists(NEXT_NAME):
+            self.discard_prepared()
+        prepared = self.prepared
         if prepared is None:
             return prepare(self._disk, URGENT_NAME, max(self.segment_bytes, needed), spread=False)
         if prepared.size < needed:
             # A single frame may be larger than a whole segment.
             prepared = self._grown(prepared, needed)
-        self._prepared = None
+        self.prepared = None
         return prepared
 
     def _grown(self, prepared: PreparedSegment, needed: int) -> PreparedSegment:
@@ -448,7 +456,7 @@ class Wal:
             return grow(prepared, needed)
         except NoSpaceAtSyncError as error:
             # The file's content on disk is now unknown. Discard it and prepare another later.
-            self._prepared = None
+            self.prepared = None
             prepared.file.close()
             self._disk.remove(prepared.name)
             raise DiskFullError(str(error)) from error
@@ -559,8 +567,75 @@ class Wal:
             DiskFailedError: The node must stop.
         """
         for name in names:
+            if name in self._damaged:
+                self._damaged.remove(name)
+                set_aside(self._disk, name)
             self._disk.remove(name)
             self._disk.sync_directory(DIRECTORY)
+
+    # -------------------------------------------------------------- repair
+
+    def file_sizes(self) -> list[tuple[str, int]]:
+        """Return the name and size of each file, oldest first."""
+        sizes = [(segment_name(one.number), one.size) for one in self._segments]
+        prepared = self.prepared
+        return sizes if prepared is None else [*sizes, (prepared.name, prepared.size)]
+
+    def segment_copies(self) -> list[Segment]:
+        """Return the state of each segment, for use on another thread."""
+        return [replace(one) for one in self._segments]
+
+    def discard_prepared(self) -> bool:
+        """Give up the prepared segment; return whether there was one."""
+        prepared, self.prepared = self.prepared, None
+        if prepared is not None:
+            prepared.file.close()
+        return prepared is not None
+
+    def note_damaged(self, name: str, *, stray_position: int | None) -> bool:
+        """Record that a segment is damaged or missing; return False if that is outdated.
+
+        Args:
+            name: Name of its file.
+            stray_position: Set if all that was found is a used byte at this offset.
+        """
+        for one in self._segments:
+            if segment_name(one.number) == name:
+                used = one.end if one is self._writer.segment else one.end + MARK_SIZE
+                if stray_position is not None and stray_position < used:
+                    return False
+                self._damaged.add(name)
+                self._newest_damaged = max(self._newest_damaged, one.number)
+                return True
+        return False
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether `compact` has yet to drop a damaged segment."""
+        return self._newest_damaged >= self._segments[0].number
+
+    @property
+    def needs_rewrite(self) -> bool:
+        """Whether the log still depends on a damaged segment."""
+        restart = self._restart
+        return self.is_damaged and (restart is None or restart[0] <= self._newest_damaged)
+
+    def rewrite(self, sequence: WriteSequence, records: Sequence[WalRecord]) -> None:
+        """Write the whole log as the first frame of a new segment, which needs no earlier one.
+
+        The header holds the term and the vote. If the frame is torn, the header still names the
+        last index, so recovery cannot take a shorter log for the whole.
+
+        Args:
+            sequence: As for `append`.
+            records: A `SnapshotRecord` of the log's base, and every entry after it.
+
+        Raises:
+            DiskFullError: There is no space for the segment; nothing has changed.
+            DiskFailedError: The node must stop.
+        """
+        self._start_segment(self.frame_bytes(records), reserve=False)
+        self.append(sequence, records, Index(self._state.commit_hint))
 
     # ------------------------------------------------------------- reading
 
@@ -596,5 +671,5 @@ class Wal:
         self._writer.file.close()
         for _, file in self._unmarked:
             file.close()
-        if self._prepared is not None:
-            self._prepared.file.close()
+        if self.prepared is not None:
+            self.prepared.file.close()

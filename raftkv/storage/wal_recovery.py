@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
+from raftkv.encoding.deflate import crc32
 from raftkv.encoding.framing import HEADER_SIZE, MAGIC
 from raftkv.engine.log_on_disk import (
     ENTRY_OVERHEAD_BYTES,
@@ -341,6 +342,7 @@ class Recovery:
             self._replay_frame(data, frame, number, replay)
             self._digest.update(data[position : position + HEADER_SIZE])
             position = segment.end = frame.end
+        segment.checksum = crc32(memoryview(data)[:position])
         if following is not None:
             if position > limit:
                 detail = f"the segment says that the previous one ends at byte {limit}"
@@ -498,6 +500,7 @@ class Recovery:
             replay.sequence += 1
             frame = self._write_mark(last, replay, SyncedEnd(last.number, last.end))
             self._digest.update(frame[:HEADER_SIZE])
+            last.checksum = crc32(frame, last.checksum)
             last.end += MARK_SIZE
 
     def _rewrite_unproven(self, segment: Segment) -> None:

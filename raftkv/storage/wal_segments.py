@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from raftkv.encoding.deflate import crc32
 from raftkv.encoding.framing import HEADER_SIZE
 from raftkv.engine.log_on_disk import EvictedEntries
 from raftkv.engine.ready import LogEntry
@@ -52,6 +53,7 @@ class Segment:
         end: Offset after the last frame, excluding the closing mark.
         marked: Whether a durable closing mark at `end` records that the next segment exists.
         cipher: Cipher for the records; None if they are unencrypted.
+        checksum: CRC-32 of the bytes before `end`, for `storage.file_checks`.
     """
 
     number: int
@@ -61,6 +63,7 @@ class Segment:
     end: int
     marked: bool = False
     cipher: Cipher | None = None
+    checksum: int = 0
 
 
 @dataclass(slots=True)
@@ -102,9 +105,11 @@ class SegmentWriter:
 
     def write(self, header: bytes, frame: bytes) -> None:
         """Write one frame, which begins with `header`."""
-        write_preallocated(self.file, frame, self.segment.end)
+        segment = self.segment
+        write_preallocated(self.file, frame, segment.end)
         self.digest.update(header)
-        self.segment.end += len(frame)
+        segment.checksum = crc32(frame, segment.checksum)
+        segment.end += len(frame)
 
     def may_mark(self) -> bool:
         """Whether the last frame is no sync mark, and there is room for one."""
@@ -231,6 +236,7 @@ def make_segment(header: SegmentHeader, frame: bytes, cipher: Cipher | None) -> 
         base_index=header.base_index,
         end=len(frame),
         cipher=cipher,
+        checksum=crc32(frame),
     )
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from posixpath import dirname
 from typing import NamedTuple
 
-from raftkv.errors import DiskFailedError, DiskFullError, NoSpaceAtSyncError
+from raftkv.errors import DiskFailedError, DiskFullError, FileLostError, NoSpaceAtSyncError
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import NO_KEYS
 
@@ -162,7 +162,7 @@ class CrashingDisk:
 
     def rename(self, source: str, target: str) -> None:
         if source not in self.seen:
-            raise DiskFailedError(f"no file {source} to rename")
+            raise FileLostError(f"no file {source} to rename", self.path(source), 0, "deleted")
         self._change(source, target)
         self.seen[target].renamed = self.number
 
