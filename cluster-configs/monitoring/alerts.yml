@@ -137,6 +137,17 @@ groups:
             no writes.
           runbook: docs/howto/monitor.md#raftkvdiskfull
 
+      - alert: RaftkvFileDamaged
+        expr: >-
+          raftkv_warning{kind="damage"} == 1
+          or ignoring (kind, event) increase(raftkv_events_total{event="file_damaged"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} of {{ $labels.raftkv_cluster }} has found a damaged or
+            missing file, or cannot check its files.
+          runbook: docs/howto/monitor.md#raftkvfiledamaged
+
       - alert: RaftkvSlowSync
         expr: histogram_quantile(0.9, rate(raftkv_sync_seconds_bucket[2m])) > 0.1
         for: 5m

@@ -71,6 +71,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         warnings: The node's current warnings by kind, as in `Status.warnings_by_kind`.
         backup_age_s: Age of the newest backup; -1 if there is none, None from older versions.
         archive_lag_s: The same for the end of the archive.
+        files_checked_ms: Wall clock time of the last check of all files; None from older versions.
+        file_repairs: Files repaired since the node started.
         election_timeout_ms: The node's minimum election timeout.
         disk_used_bytes: Size of the data directory; 0 while unknown.
         disk_free_bytes: Free space on its file system; 0 while unknown.
@@ -114,6 +116,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     warnings: dict[str, str] = {}
     backup_age_s: int | None = None
     archive_lag_s: int | None = None
+    files_checked_ms: int | None = None
+    file_repairs: int = 0
     election_timeout_ms: int = 0
     peers: list[PeerReport] = []
     members: list[MemberReport] = []
@@ -196,6 +200,8 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         warnings={kind: text for kind, text in warnings.items() if text},
         backup_age_s=status.backup_age_ms // 1000,
         archive_lag_s=status.archive_lag_ms // 1000,
+        files_checked_ms=status.files.checked_ms,
+        file_repairs=status.files.repairs,
         election_timeout_ms=extras.election_timeout_ms,
         peers=peers,
         members=[

@@ -84,6 +84,8 @@ def unready_reasons(
         reasons.append(f"founding: waiting for {', '.join(status.waiting_for)}")
     elif awaited:
         reasons.append(f"not linked: waiting for {', '.join(awaited)}")
+    if status.files.repairing:
+        reasons.append(status.damage_warning)
     if status.address_warning:
         reasons.append(f"another address: {status.address_warning}")
     if status.leader_id is None:

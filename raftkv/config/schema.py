@@ -40,6 +40,7 @@ __all__ = [
     "ARGUMENT_OVERHEAD_BYTES",
     "Address",
     "BackupConfig",
+    "StorageConfig",
     "Choice",
     "ClientsConfig",
     "Config",
@@ -140,6 +141,19 @@ class DurabilityConfig:
     sync_interval_ms: Annotated[
         int, Number(10, 60_000, "ms", 'Time between syncs when `sync = "interval"`.')
     ] = 1000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StorageConfig:
+    """[storage]: how a running node rereads its files to find damage."""
+
+    scrub_bytes_per_second: Annotated[
+        int, Number(1 << 16, 1 << 32, "bytes", "Pace at which all files are reread.")
+    ] = 2 << 20
+    scrub_interval_seconds: Annotated[
+        int,
+        Number(0, 31_536_000, "s", "Pause after the start, and after each pass over all files."),
+    ] = 60
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -447,6 +461,7 @@ class Config:
     listen: ListenConfig
     members: tuple[Member, ...]
     durability: DurabilityConfig = field(default_factory=DurabilityConfig)
+    storage: StorageConfig = field(default_factory=StorageConfig)
     reads: ReadsConfig = field(default_factory=ReadsConfig)
     writes: WritesConfig = field(default_factory=WritesConfig)
     clients: ClientsConfig = field(default_factory=ClientsConfig)

@@ -16,6 +16,7 @@ from raftkv.engine.messages import AppendReply
 from raftkv.engine.proposals import Proposals
 from raftkv.engine.read_index import ReadIndex
 from raftkv.engine.ready import (
+    CompactLog,
     DiskSpace,
     EntriesRead,
     Inbound,
@@ -142,7 +143,7 @@ class Engine:
             self.local.refuses_commands = item.full and not item.has_margin
         elif type(item) is EntriesRead:
             self.replication.on_entries_read(item)
-        elif type(item) is SnapshotTaken:
+        elif type(item) is SnapshotTaken or type(item) is CompactLog:
             self.on_snapshot_taken(item.keep_from)
         elif type(item) is SnapshotReceived:
             self.on_snapshot_received(item.node, item.meta)

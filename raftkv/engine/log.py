@@ -47,6 +47,7 @@ class RaftLog:
         last_sequence: Sequence number of the latest WAL write that the engine has requested.
         hard_state_sequence: That of the write that contains the latest term and vote.
         synced: That up to which all writes are durable.
+        is_pinned: The WAL is damaged, so no entry may be evicted.
     """
 
     def __init__(
@@ -82,6 +83,7 @@ class RaftLog:
         self.last_sequence = sequence
         self._next_sequence = WriteSequence(sequence + 1)
         self.synced = sequence
+        self.is_pinned = False
         self.records: list[WalRecord] = []
         self.memory_bytes = memory_bytes(entries)
 
@@ -166,6 +168,15 @@ class RaftLog:
             self.allocate_sequence()
         return records
 
+    def as_records(self) -> list[WalRecord]:
+        """Return the WAL records that restore the whole log, which must be in memory."""
+        if self.evicted_index != self.base_index:
+            raise AssertionError(f"the entries up to {self.evicted_index} are not in memory")
+        records: list[WalRecord] = [SnapshotRecord(self.base_index, self.base_term)]
+        for command, index, term in self._entries[1:]:
+            records.append(EntryRecord(Index(index), Term(term), command))
+        return records
+
     def allocate_sequence(self) -> WriteSequence:
         """Return the sequence number for a WAL write. A sync mark needs one without records."""
         sequence = self.last_sequence = self._next_sequence
@@ -177,6 +188,8 @@ class RaftLog:
 
         Entries above `index`, and entries that are not durable, are always kept.
         """
+        if self.is_pinned:
+            return
         entries = self._entries
         end = min(index, self.durable_index()) - entries[0][1] + 1
         count = excess(entries, 1, end, bytes_excess=self.memory_bytes - bytes_max)

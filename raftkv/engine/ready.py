@@ -239,6 +239,12 @@ class SnapshotTaken(NamedTuple):
     keep_from: Index
 
 
+class CompactLog(NamedTuple):
+    """Engine input: drop the entries below `keep_from`, which an earlier snapshot covers."""
+
+    keep_from: Index
+
+
 class SnapshotReceived(NamedTuple):
     """Engine input: a snapshot from the leader is verified and durable, ready to install."""
 
@@ -269,6 +275,7 @@ Inbound = (
     | Synced
     | DiskSpace
     | SnapshotTaken
+    | CompactLog
     | SnapshotReceived
     | EntriesRead
 )

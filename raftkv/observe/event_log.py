@@ -33,6 +33,8 @@ RECORDED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "clock_error": ("error_ms",),
     "disk_full": (),
     "disk_space_returned": (),
+    "file_damaged": ("file", "reason"),
+    "file_repaired": ("file", "duration_ms"),
     "formats_raised": ("to",),
     "leader_changed": ("role", "term", "leader", "silent_ms"),
     "majority_lost": (),

@@ -101,6 +101,18 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
         "1 while a full disk prevents appending log entries",
         lambda status: status.disk_full,
     ),
+    "raftkv_file_check_time_seconds": (
+        "Unix time at which the last complete check of all files began",
+        lambda status: status.files.checked_ms / 1000,
+    ),
+    "raftkv_file_repair_time_seconds": (
+        "Unix time of the last repair of a file; 0 if none since the start",
+        lambda status: status.files.repaired_ms / 1000,
+    ),
+    "raftkv_file_repairing": (
+        "1 while the node replaces a damaged or missing file, and acknowledges nothing",
+        lambda status: bool(status.files.repairing),
+    ),
     "raftkv_first_index": ("First log index still kept", lambda status: status.first_index),
     "raftkv_has_leader": (
         "1 when a leader that holds the data is known",
@@ -193,7 +205,8 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_role": ("1 for this node's current role, 0 for the others", ("role",)),
     "raftkv_warning": (
         "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
-        "peer, clock, backup, archive, settings, pin, lag, fitness, lua, certificate or password",
+        "peer, clock, backup, archive, settings, pin, lag, fitness, lua, damage, "
+        "certificate or password",
         ("kind",),
     ),
 }

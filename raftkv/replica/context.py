@@ -1,8 +1,8 @@
 """What all parts of a replica share: the engine, the store, the node's seams, and how to stop.
 
-A failed write or fsync, damaged data, a broken invariant or any unexpected error, in a turn or in a
-worker's callback, stops the node immediately. It sends no further message or reply, and retries
-nothing.
+A failed write or fsync, damage beyond repair, a broken invariant or any unexpected error, in a turn
+or in a worker's callback, stops the node immediately. It sends no further message or reply, and
+retries nothing.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from traceback import clear_frames
 
 from raftkv.config.schema import Config
 from raftkv.engine.core import ContradictionError
-from raftkv.errors import DamagedDataError
+from raftkv.errors import DamagedDataError, FileLostError
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.time_keeper import TimeKeeper
 from raftkv.replica.ports import Stopped, stopped_by
@@ -22,7 +22,7 @@ from raftkv.replica.runtime.guarded_worker import GuardedWorker
 from raftkv.replica.runtime.stalls import Stalls
 from raftkv.replica.writes.apply import EntryFailedError, report_failed_entry
 from raftkv.seams import Clock, Network, Observer, Worker
-from raftkv.storage.damage import contradiction_advice
+from raftkv.storage.damage import FILE_DAMAGE, contradiction_advice
 from raftkv.storage.wal_format import DIRECTORY as WAL_DIRECTORY
 
 
@@ -35,6 +35,8 @@ class ReplicaContext:
         wake: Schedules a turn.
         draining: The node is shutting down, and accepts no more writes.
         stopped: Why the replica has stopped; None while it runs.
+        on_damage: Starts the repair of a file; set by `replica.files.repair`.
+        on_suspicion: Has all files checked soon; likewise.
     """
 
     def __init__(
@@ -62,6 +64,8 @@ class ReplicaContext:
         self._on_stop = on_stop
         self.draining = False
         self.stopped: Stopped | None = None
+        self.on_damage: Callable[[DamagedDataError | FileLostError], None] = self.fail
+        self.on_suspicion: Callable[[], None] = lambda: None
         self.time_keeper = TimeKeeper(
             disk=self.disk,
             background=self.background,
@@ -98,6 +102,13 @@ class ReplicaContext:
         if self.stopped is None:
             self.stopped = Stopped(0, "closed")
         self.stalls.close()
+
+    def repair_or_fail(self, error: BaseException) -> None:
+        """Handle an error of a read: repair a damaged file, and stop for anything else."""
+        if not isinstance(error, FILE_DAMAGE) or error.file == self.disk.path(""):
+            self.fail(error)
+        elif self.stopped is None:
+            self.on_damage(error)
 
     def fail(self, error: BaseException) -> None:
         """Stop permanently: send no further message or reply, and write no further record."""

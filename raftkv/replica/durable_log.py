@@ -49,7 +49,11 @@ class DurableLog:
             keeps_margin=core.is_witness,
         )
         self.reader = LogReader(
-            disk=context.disk, wal=wal, background=background, deliver=self._entries_read, fail=fail
+            disk=context.disk,
+            wal=wal,
+            background=background,
+            deliver=self._entries_read,
+            fail=context.repair_or_fail,
         )
         self.tracer = Tracer(core, waits_for_syncs=settings.sync == "always")
         self.admission = Admission(context.disk, identity, wal, context.observer)

@@ -10,6 +10,7 @@ from raftkv.replica.caches.seed import SeedProposal
 from raftkv.replica.cluster_manager import ClusterManager
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.durable_log import DurableLog
+from raftkv.replica.files.repair import FileRepair
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.write_path import WritePath
@@ -35,6 +36,7 @@ class Housekeeping:
         log: DurableLog,
         cluster: ClusterManager,
         snapshots: SnapshotManager,
+        files: FileRepair,
         writes: WritePath,
         incremental: IncrementalWork,
     ) -> None:
@@ -44,6 +46,7 @@ class Housekeeping:
         self._log = log
         self._cluster = cluster
         self._snapshots = snapshots
+        self._files = files
         self._writes = writes
         self._incremental = incremental
         self._upkeep_ms = 0
@@ -100,6 +103,7 @@ class Housekeeping:
         core, store = context.core, context.store
         leads = core.has_own_noop
         snapshots.send(ready.snapshot_peers, store, now_ms)
+        self._files.turn(now_ms)
         snapshots.snapshotter.turn(store, now_ms)
         snapshots.backups.turn(now_ms, needs_space=self._log.space.missing_bytes > 0)
         self._log.durability.mark_if_quiet(now_ms)
@@ -107,6 +111,8 @@ class Housekeeping:
         cluster.leader_transfer.turn(now_ms)
         self._check_fitness(now_ms)
         cluster.address_check.turn(core, context.network, cluster.leader_transfer, now_ms)
+        if core.leader_id is None and not core.is_witness:
+            snapshots.checkpoints.compare_without_leader(store, now_ms)
         snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
         if leads:
             self._writes.clock.steer(now_ms)
@@ -125,7 +131,7 @@ class Housekeeping:
         cluster, space = self._cluster, self._log.space
         cluster.fitness.report("disk", space.shortage)
         cluster.fitness.turn()
-        cluster.handover.turn(now_ms, is_urgent=space.is_running_out)
+        cluster.handover.turn(now_ms, is_urgent=space.is_running_out or self._files.is_active)
 
     def tidy_store(self) -> None:
         """Log the internal errors that commands and reads have hit, and free some memory."""

@@ -14,6 +14,7 @@ applies. No message is sent before the state that it depends on is durable; see
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from raftkv.config.schema import Config
@@ -26,6 +27,8 @@ from raftkv.replica.cluster.membership import PendingChange
 from raftkv.replica.cluster_manager import ClusterManager
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.durable_log import DurableLog
+from raftkv.replica.files.repair import FileRepair
+from raftkv.replica.files.scrubber import Scrubber
 from raftkv.replica.housekeeping import Housekeeping
 from raftkv.replica.incremental_work import IncrementalWork
 from raftkv.replica.log.disk_space import needed_bytes
@@ -36,6 +39,7 @@ from raftkv.replica.peer_input import PeerInput
 from raftkv.replica.ports import Collector, RandomSource, ReplicaListener, Stopped, Stopwatches
 from raftkv.replica.read_path import ReadPath
 from raftkv.replica.recovery import Recovered
+from raftkv.replica.runtime.guarded_worker import GuardedWorker
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.status import build_status
 from raftkv.replica.write_path import WritePath
@@ -46,6 +50,7 @@ from raftkv.seams import (
     NOT_LEADER,
     SHUTTING_DOWN,
     Clock,
+    Device,
     Failure,
     Network,
     Observer,
@@ -76,6 +81,7 @@ class Replica:
         network: Network,
         syncer: Worker,
         background: Worker,
+        checker: Worker,
         observer: Observer,
         random: RandomSource,
         wake: Callable[[], None],
@@ -84,6 +90,7 @@ class Replica:
         group_commit_clients_min: int = GROUP_COMMIT_CLIENTS_MIN,
         inbox_bytes_max: int = INBOX_BYTES_MAX,
         collector: Collector | None = None,
+        device: Device | None = None,
         newest_cluster_version: int = cluster_version.NEWEST,
         stopwatches: Stopwatches | None = None,
     ) -> None:
@@ -96,6 +103,7 @@ class Replica:
             network: Links to the other members.
             syncer: Runs fsync jobs, one at a time.
             background: Runs all other blocking jobs, one at a time.
+            checker: Runs the reads that check the files.
             observer: Receives log events.
             random: Source of batch seeds; the engine has its own reference to it.
             wake: Schedules a call to `turn`.
@@ -105,6 +113,7 @@ class Replica:
                 requests.
             inbox_bytes_max: Bytes of peer messages per iteration, not counting the last message.
             collector: Notified before and after large batches are applied.
+            device: The file system under the data directory, unless that is simulated.
             newest_cluster_version: Newest cluster version that this node claims to support.
             stopwatches: Receive latency measurements.
         """
@@ -144,6 +153,16 @@ class Replica:
             discard=incremental.retire,
             catch_up=lambda completion: self.reads.take_token(completion, ask=True),
         )
+        scrubber = Scrubber(
+            context,
+            snapshots=recovered.snapshots,
+            schedule=snapshots.schedule,
+            disk_id=recovered.identity.disk_id,
+            worker=GuardedWorker(checker, context.fail),
+            device=device,
+        )
+        report_unfit = partial(cluster.fitness.report, "damage")
+        self.files = FileRepair(context, log, snapshots, scrubber, report_unfit)
         self._applier = Applier(
             context,
             in_flight=self.writes.batches.in_flight,
@@ -158,6 +177,7 @@ class Replica:
             log=log,
             cluster=cluster,
             snapshots=snapshots,
+            files=self.files,
             writes=self.writes,
             incremental=incremental,
         )
@@ -522,6 +542,7 @@ class Replica:
             self.cluster,
             self.snapshots,
             self.log.space,
+            self.files.stats(),
             self.warnings,
             self._housekeeping.caches,
         )

@@ -76,6 +76,7 @@ class SnapshotManager:
             present_ms=context.time_keeper.present_ms,
             catch_up=catch_up,
             take_snapshot=self.take,
+            check_files=self._check_files,
         )
         self._loaded: tuple[SnapshotMeta, KvStore] | None = None
         sender = partial(
@@ -86,7 +87,8 @@ class SnapshotManager:
             chunk_bytes=config.limits.snapshot_chunk_bytes,
             match_index=context.core.match_index,
             rounds=context.core.rounds,
-            fail=fail,
+            fail=context.repair_or_fail,
+            refused=self._check_files,
         )
         self.sender = sender(snapshots=recovered.snapshots)
         self._keyless = KeylessSnapshots(context.core)
@@ -121,6 +123,8 @@ class SnapshotManager:
             corruption_check=corruption_check,
             space=log.space,
             deliver=self._on_taken,
+            synced_sequence=lambda: context.wal.synced_sequence,
+            repair=context.repair_or_fail,
             wake=context.wake,
             fail=fail,
         )
@@ -137,7 +141,7 @@ class SnapshotManager:
             background=background,
             observer=observer,
             ready=self._on_loaded,
-            fail=fail,
+            fail=context.repair_or_fail,
         )
 
     def take(self, completion: Completion) -> None:
@@ -164,7 +168,8 @@ class SnapshotManager:
         self._was_sending = bool(peers)
         core = self._core
         witnesses = tuple(filter(core.is_witness_peer, peers))
-        self.sender.turn(tuple(node for node in peers if node not in witnesses), core.term, now_ms)
+        others = tuple(node for node in peers if node not in witnesses)
+        self.sender.turn(() if self.schedule.is_lost else others, core.term, now_ms)
         self._witness_sender.turn(self._keyless.prepare(witnesses, store), core.term, now_ms)
 
     def at_shutdown(self) -> shutdown.Jobs | None:
@@ -211,6 +216,9 @@ class SnapshotManager:
         self.checkpoints.forget()
         self.schedule.note_installed(meta)
         self.compactor.note_installed()
+
+    def _check_files(self) -> None:
+        self._context.on_suspicion()
 
     def _pinned_index(self) -> Index | None:
         indexes = (self.sender.pinned_index(), self.backups.pinned_index())

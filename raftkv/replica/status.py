@@ -12,7 +12,7 @@ from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.settings import settings_warning
-from raftkv.types import Index, Status
+from raftkv.types import FileStats, Index, Status
 
 
 def build_status(
@@ -20,6 +20,7 @@ def build_status(
     cluster: ClusterManager,
     snapshots: SnapshotManager,
     space: DiskSpaceGuard,
+    files: FileStats,
     warnings: Warnings,
     caches: CacheManager,
 ) -> Status:
@@ -63,6 +64,7 @@ def build_status(
         disk_full=space.full,
         disk_missing_bytes=space.missing_bytes,
         data_dir=space.path,
+        files=files,
         saving=snapshots.snapshotter.saving(store.revision),
         ttl_ms_average=store.average_ttl_ms,
         keyspace_hits=store.counts.hits,

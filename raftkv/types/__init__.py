@@ -27,6 +27,7 @@ from raftkv.types.status import (
     CLOCK_ERROR_MS_MAX,
     NEAR_LIMIT_SHARE,
     CacheStatus,
+    FileStats,
     PeerStatus,
     SnapshotStats,
     Status,
@@ -39,5 +40,5 @@ __all__ = [
     "MemberRole", "OBSERVER_AND_WITNESS", "ROLE_CODES", "HardState", "Member", "Configuration",
     "ChangeKind", "MembershipChange", "SnapshotMeta", "Pairs", "PairList", "Members", "Decimals",
     "Table", "NullArray", "PeerStatus", "CLOCK_ERROR_MS_MAX", "NEAR_LIMIT_SHARE", "size_text",
-    "duration_text", "SnapshotStats", "Status", "CacheStatus", "LeaderTime",
+    "duration_text", "SnapshotStats", "Status", "CacheStatus", "LeaderTime", "FileStats",
 ]  # fmt: skip

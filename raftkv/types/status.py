@@ -66,6 +66,33 @@ class SnapshotStats:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FileStats:
+    """The checks and repairs of a node's files since it started.
+
+    Attributes:
+        checked_ms: Wall clock time at which the last complete check began, or the node started.
+        passes: Number of complete checks.
+        read_bytes: Bytes that checks have read.
+        repairs: Number of damaged or missing files that were replaced.
+        repaired_ms: Wall clock time of the last repair; 0 if there was none.
+        repairing: A file that is being repaired, or empty.
+        needs_space: Whether that repair waits for disk space.
+        set_aside: Number of files in `damaged/`.
+        check_error: Why the files cannot be checked, or empty.
+    """
+
+    checked_ms: int = 0
+    passes: int = 0
+    read_bytes: int = 0
+    repairs: int = 0
+    repaired_ms: int = 0
+    repairing: str = ""
+    needs_space: bool = False
+    set_aside: int = 0
+    check_error: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CacheStatus:
     """A cache rule with its figures, which are 0 for a keep rule.
 
@@ -186,6 +213,7 @@ class Status:
     disk_missing_bytes: int = 0
     data_dir: str = ""
     saving: SnapshotStats = field(default_factory=SnapshotStats)
+    files: FileStats = field(default_factory=FileStats)
     ttl_ms_average: int = 0
     keyspace_hits: int = 0
     keyspace_misses: int = 0
@@ -229,6 +257,25 @@ class Status:
         state = "disk full: no writes are taken" if self.disk_full else "disk nearly full"
         missing_mib = -(-self.disk_missing_bytes // (1 << 20))
         return f"{state}; free {missing_mib} MiB more in {self.data_dir}"
+
+    @property
+    def damage_warning(self) -> str:
+        """A warning with advice during and after the repair of a file; otherwise empty."""
+        files = self.files
+        if files.repairing:
+            advice = f"free space in {self.data_dir}, and " if files.needs_space else ""
+            return (
+                f"repairing: {files.repairing} is damaged or missing, and this node acknowledges "
+                f"nothing until it is replaced; {advice}stop no node"
+            )
+        if files.check_error:
+            return f"the files cannot be checked: {files.check_error}"
+        if files.set_aside:
+            return (
+                "damaged files were replaced, and the disk may be failing: check it, then delete "
+                f"{self.data_dir.rstrip('/')}/damaged"
+            )
+        return ""
 
     @property
     def clock_warning(self) -> str:
@@ -291,6 +338,7 @@ class Status:
         return {
             "majority": self.majority_warning,
             "disk": self.disk_warning,
+            "damage": self.damage_warning,
             "maxmemory": self.maxmemory_warning,
             "memory": self.memory_warning,
             "peer": self.peer_warning,

@@ -30,6 +30,7 @@ class Durability:
 
     Attributes:
         draining: The node is stopping, so sync immediately in every mode.
+        is_held: Files are damaged, so nothing is reported as durable.
     """
 
     def __init__(
@@ -56,7 +57,7 @@ class Durability:
         self._sync_due_ms = 0
         self._written_ms = 0
         self._mark_due = False
-        self.draining = False
+        self.draining = self.is_held = False
 
     @property
     def is_idle(self) -> bool:
@@ -68,12 +69,29 @@ class Durability:
         self._wal.append(ready.sequence, ready.records, ready.commit_hint, reserve=reserve)
         self._mark_due = True
         self._written_ms = self._clock.now_ms()
-        if not self._always:
+        if not self._always and not self.is_held:
             self._report(ready.sequence)
+
+    def hold(self) -> None:
+        """Go on writing and syncing, but report nothing until `release`."""
+        self.is_held = True
+
+    def release(self) -> None:
+        """Report what has become durable since `hold`."""
+        self.is_held = False
+        self._report(self._wal.synced_sequence if self._always else self._wal.last_sequence)
+
+    def rewrite(self) -> None:
+        """Write the log from memory to a new segment; see `Wal.rewrite`."""
+        log = self._core.log
+        self._wal.rewrite(WriteSequence(log.last_sequence + 1), log.as_records())
+        # Only now: the engine would wait for the sync of a write that found the disk full.
+        log.allocate_sequence()
+        self._mark_due = True
 
     def start_sync(self) -> None:
         """Submit a sync of all unsynced writes, unless one is already running."""
-        if not self._always and not self.draining and not self._interval_over():
+        if not (self._always or self.draining or self.is_held or self._interval_over()):
             return
         if self._wal.last_sequence != self._wal.synced_sequence and (job := self._wal.sync_job()):
             self._syncer.submit(job.run, partial(self._synced, job))
@@ -97,7 +115,7 @@ class Durability:
             self._fail(outcome)
             return
         self._wal.finished(job)
-        if self._always:
+        if self._always and not self.is_held:
             self._report(job.sequence)
         self.start_sync()
 

@@ -5,8 +5,8 @@ main thread plans a read and the background worker performs it. The result goes 
 where the engine checks whether it is still needed.
 
 The same worker deletes segments, and runs its jobs in order, so a segment is never deleted under a
-read that was planned earlier. Damage found by a read stops the node: durable data was lost, and
-nothing else may be sent in its place.
+read that was planned earlier. A read that finds damage reports it, and ends without entries once
+the files are repaired.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ class LogReader:
         self._background = background
         self._deliver = deliver
         self._fail = fail
+        self._failed: list[Index] = []
 
     def start(self, wanted: Iterable[WantedEntries]) -> None:
         """Start the reads. The engine limits how many are in progress."""
@@ -49,11 +50,18 @@ class LogReader:
             job = self._wal.read_job(first, last, bytes_max)
             self._background.submit(job.run, partial(self._read, first, job))
 
+    def retry(self) -> None:
+        """End the failed reads, so that the engine asks again for what it still needs."""
+        while self._failed:
+            self._deliver(EntriesRead(self._failed.pop(), []))
+
     def _read(self, first: Index, job: ReadJob, outcome: list[LogEntry] | BaseException) -> None:
         if isinstance(outcome, BaseException):
+            self._failed.append(first)
             self._fail(outcome)
         elif not outcome and first >= self._wal.retained_from():
             # Compaction did not remove it, so something outside the node did.
+            self._failed.append(first)
             self._fail(damaged(self._disk, job.missing, 0, f"entry {first} is not in the WAL"))
         else:
             self._deliver(EntriesRead(first, outcome))

@@ -5,7 +5,7 @@ and a part of the log that the snapshotter bounds. Both are released when it fal
 
 Invariants: a backup or a read of the log starts only once this node has applied everything that
 was committed when it was requested; no entry or snapshot is served before it is applied; a failed
-read fails its request, never the node.
+read fails its request, never the node, and has the files checked.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.writes.delivery import deliver
 from raftkv.seams import NO_LEADER, NOT_LEADER, Completion, Failure, Observer, Worker
 from raftkv.storage.apply_marker import APPLYING
+from raftkv.storage.damage import FILE_DAMAGE
 from raftkv.storage.identity import Identity
-from raftkv.storage.snapshots import DIRECTORY, RawSnapshot, SnapshotStore
+from raftkv.storage.snapshots import RawSnapshot, SnapshotStore, index_of
 from raftkv.storage.wal import Wal
 from raftkv.types import Index, Pairs
 
@@ -63,7 +64,7 @@ class _OpenFiles:
         self._files: dict[int, RawSnapshot] = {}
 
     def open_newest(self) -> RawSnapshot:
-        return self._open(int(self._snapshots.names()[-1].removeprefix(f"{DIRECTORY}/")[:20]))
+        return self._open(index_of(self._snapshots.names()[-1]))
 
     def read(self, index: int, offset: int, size: int) -> tuple[bytes, bool]:
         """Return a block, and whether it is the last."""
@@ -77,8 +78,7 @@ class _OpenFiles:
     def _open(self, index: int) -> RawSnapshot:
         file = self._files.pop(index, None)
         if file is None:
-            prefix = f"{DIRECTORY}/{index:020d}-"
-            names = [name for name in self._snapshots.names() if name.startswith(prefix)]
+            names = [name for name in self._snapshots.names() if index_of(name) == index]
             if not names:
                 raise RaftKvError(f"this node no longer has a snapshot at index {index}")
             file = self._snapshots.open_raw(names[0])
@@ -120,6 +120,7 @@ class Backups:
         present_ms: Callable[[], int],
         catch_up: Callable[[Completion], None],
         take_snapshot: Callable[[Completion], None],
+        check_files: Callable[[], None],
     ) -> None:
         """Connect to the replica; `catch_up` completes once a linearizable read is allowed."""
         self._core = core
@@ -135,6 +136,7 @@ class Backups:
         self._present_ms = present_ms
         self._catch_up = catch_up
         self._take_snapshot = take_snapshot
+        self._check_files = check_files
         self._readers: dict[str, _Reader] = {}
         self._now_ms = 0
 
@@ -203,6 +205,11 @@ class Backups:
         if len(self._end_hashes) > END_HASHES_MAX:
             del self._end_hashes[next(iter(self._end_hashes))]
 
+    def _read_failed(self, completion: Completion, error: BaseException) -> None:
+        if isinstance(error, FILE_DAMAGE):
+            self._check_files()
+        _refuse(completion, error)
+
     def _close_unused(self) -> None:
         wanted = {one.snapshot_index for one in self._readers.values()}
         self._background.submit(partial(self._files.keep_only, wanted), lambda _outcome: None)
@@ -216,7 +223,7 @@ class Backups:
         outcome: RawSnapshot | BaseException,
     ) -> None:
         if isinstance(outcome, BaseException):
-            _refuse(completion, outcome)
+            self._read_failed(completion, outcome)
             return
         reader, meta = self._heard(name), outcome.meta
         reader.snapshot_index = meta.index
@@ -242,7 +249,7 @@ class Backups:
         if is_last:
             self._close_unused()
         if isinstance(outcome, BaseException):
-            _refuse(completion, outcome)
+            self._read_failed(completion, outcome)
         else:
             deliver(completion, [outcome[0]])
 
@@ -277,7 +284,7 @@ class Backups:
         self, completion: Completion, outcome: list[LogEntry] | BaseException, **fields: object
     ) -> None:
         if isinstance(outcome, BaseException):
-            _refuse(completion, outcome)
+            self._read_failed(completion, outcome)
             return
         skipped = self._identity().skipped
         _reply(

@@ -78,9 +78,23 @@ class Checkpoints(LeaderProposal):
             and self._state_snapshot is None
             and not is_late
         ):
-            self._state_snapshot = store.start_snapshot()
-            self._pieces = self._state_snapshot.slices()
-            self._slice_ms = now_ms
+            self._start(store, now_ms)
+
+    def compare_without_leader(self, store: KvStore, now_ms: int) -> None:
+        """Hash the store if a peer has done so at the same index.
+
+        No checkpoint can be logged while the quorum needs a node that is repairing its files. But
+        then the stores stand still too.
+        """
+        index = store.applied_index
+        if self._state_snapshot is None and self._corruption_check.lacks_snapshot_hash(index):
+            if not self._snapshotter.is_urgent:
+                self._start(store, now_ms)
+
+    def _start(self, store: KvStore, now_ms: int) -> None:
+        self._state_snapshot = store.start_snapshot()
+        self._pieces = self._state_snapshot.slices()
+        self._slice_ms = now_ms
 
     def forget(self) -> None:
         """Stop hashing, because a snapshot is replacing the store."""

@@ -237,6 +237,10 @@ class CorruptionCheck:
         """Whether a peer has requested a checkpoint."""
         return bool(self._asking)
 
+    def lacks_snapshot_hash(self, index: int) -> bool:
+        """Whether a peer has reported a snapshot hash at an index at which this node has none."""
+        return index in self._snapshot_hashes.reports and index not in self._own_snapshots
+
     def checkpoint_reached(self) -> None:
         """Clear all pending checkpoint requests, because a checkpoint was applied."""
         self._asking.clear()

@@ -25,6 +25,7 @@ class SnapshotSchedule:
     Attributes:
         limits: Decide when a snapshot is due; CONFIG SET replaces them.
         snapshot_index: Index of the newest snapshot; 0 if there is none.
+        is_lost: That snapshot is damaged or missing.
         uncovered_bytes: Size of the applied log after that snapshot.
         replay_ms: Time that this log took to apply.
         interval_bytes: Bytes of log after which a snapshot is due.
@@ -50,9 +51,14 @@ class SnapshotSchedule:
         self._interval_ms = limits.snapshot_replay_ms
         self._measure_ms = 0
         self.snapshot_index = snapshot_index
+        self.is_lost = False
         self._wall_ms = wall_ms
         self._saved = SnapshotStats(saved_ms=wall_ms())
         self._saved_revision = snapshot_revision
+
+    def covers(self, index: int) -> bool:
+        """Whether a snapshot at `index` would add nothing."""
+        return index < self.snapshot_index or (index == self.snapshot_index and not self.is_lost)
 
     def note_applied(self, size: int) -> None:
         """Count bytes of applied entries since the last snapshot."""
@@ -96,16 +102,16 @@ class SnapshotSchedule:
     def note_taken(self, meta: SnapshotMeta, duration_ms: int) -> bool:
         """Record a finished snapshot; return whether it is the newest."""
         self._note_saved(meta, duration_ms)
-        if meta.index <= self.snapshot_index:
+        if self.covers(meta.index):
             return False
-        self.snapshot_index = meta.index
+        self.snapshot_index, self.is_lost = meta.index, False
         self.uncovered_bytes, self.replay_ms = self._log_bytes, self._log_ms
         return True
 
     def note_installed(self, meta: SnapshotMeta) -> None:
         """Restart the counters after a snapshot from the leader was installed."""
         self._note_saved(meta, self._saved.duration_ms)
-        self.snapshot_index = meta.index
+        self.snapshot_index, self.is_lost = meta.index, False
         self._log_bytes = self.uncovered_bytes = self._log_ms = self.replay_ms = 0
 
     def _note_saved(self, meta: SnapshotMeta, duration_ms: int) -> None:

@@ -30,7 +30,16 @@ from raftkv.replica.log.disk_space import DiskSpaceGuard
 from raftkv.replica.snapshots.compactor import Compactor
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck, Verdict
 from raftkv.replica.snapshots.schedule import SnapshotSchedule
-from raftkv.seams import DISK_FULL, STATES_DIFFER, Completion, Failure, Observer, Worker
+from raftkv.seams import (
+    DISK_FULL,
+    SNAPSHOT_DAMAGED,
+    STATES_DIFFER,
+    Completion,
+    Failure,
+    Observer,
+    Worker,
+)
+from raftkv.storage.damage import FILE_DAMAGE
 from raftkv.storage.snapshots import SnapshotStore, SnapshotWriter
 from raftkv.types import Configuration, Index, SnapshotMeta, SnapshotStats, Term
 
@@ -58,6 +67,10 @@ PATIENCE_FULL_MS: Final = 5000
 # While the nodes differ and no quorum agrees, snapshots are discarded until the log reaches this
 # multiple of the interval.
 DIFFERENCE_SHARE: Final = 8
+# The other nodes hash at their usual pace, which is up to this many times slower than a repair's.
+URGENT_SHARE: Final = 8
+# Limit: files in a row that may be damaged while they are written. After that the node stops.
+DAMAGED_MAX: Final = 2
 
 
 class _Attempt:
@@ -126,6 +139,7 @@ class Snapshotter:
     Attributes:
         took_pieces: Whether the last call to `turn` encoded snapshot data.
         wants_checkpoint: Whether a snapshot needs a checkpoint, to start at or to be confirmed by.
+        is_urgent: A repair waits for the snapshot, and the node acknowledges nothing until then.
     """
 
     def __init__(
@@ -141,6 +155,8 @@ class Snapshotter:
         space: DiskSpaceGuard,
         deliver: Callable[[SnapshotTaken], None],
         wake: Callable[[], None],
+        synced_sequence: Callable[[], int],
+        repair: Callable[[BaseException], None],
         fail: Callable[[BaseException], None],
     ) -> None:
         self._core = core
@@ -154,12 +170,14 @@ class Snapshotter:
         self._deliver = deliver
         self._wake = wake
         self._fail = fail
-        self._now_ms = 0
+        self._synced_sequence = synced_sequence
+        self._repair = repair
+        self._now_ms = self._damaged_count = 0
         self._attempt: _Attempt | None = None
         self._requests: list[Completion] = []
         self._waiting: list[Completion] = []
         self._due_ms: int | None = None
-        self.took_pieces = self.wants_checkpoint = False
+        self.took_pieces = self.wants_checkpoint = self.is_urgent = False
 
     def saving(self, revision: int) -> SnapshotStats:
         """Return the snapshot status, given the store's current revision."""
@@ -194,16 +212,22 @@ class Snapshotter:
             self._due_ms = None
             self._compactor.keep_reserve(store, now_ms)
             return
-        if store.applied_index <= self._schedule.snapshot_index:
+        if self._schedule.covers(store.applied_index):
             self._waiting, self._requests = self._requests, []
             self._answer(self._schedule.snapshot_index)
             return
         if self._due_ms is None:
             self._due_ms = now_ms
-        if now_ms - self._due_ms < CHECKPOINT_WAIT_MS and not self._core.is_witness:
+        if now_ms - self._due_ms < CHECKPOINT_WAIT_MS and self._awaits_checkpoint():
             self.wants_checkpoint = True
         else:
             self._start(store, now_ms, at_checkpoint=False)
+
+    def _awaits_checkpoint(self) -> bool:
+        core = self._core
+        if self.is_urgent and (core.leader_id is None or core.configuration.quorum == 1):
+            return False
+        return not core.is_witness
 
     def join(self, store: KvStore, now_ms: int) -> bool:
         """Take the snapshot at this checkpoint if it is due, or soon would be.
@@ -249,7 +273,7 @@ class Snapshotter:
         """Write more snapshot data if that is due, or check whether a quorum has confirmed it."""
         if attempt.next_ms is None and not attempt.is_written:
             return
-        if attempt.index <= self._schedule.snapshot_index:
+        if self._schedule.covers(attempt.index):
             # A snapshot received from the leader in the meantime covers more.
             self._attempt = None
             attempt.state_snapshot.close()
@@ -265,7 +289,7 @@ class Snapshotter:
 
     def _is_pressed(self, attempt: _Attempt) -> bool:
         is_overdue = self._schedule.intervals >= OVERDUE_SHARE
-        return is_overdue or attempt.state_snapshot.retains_too_much
+        return is_overdue or self.is_urgent or attempt.state_snapshot.retains_too_much
 
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
         """Pass more snapshot data to the worker, or record that all of it has been written."""
@@ -278,7 +302,7 @@ class Snapshotter:
             return
         attempt.next_ms = None
         attempt.is_written = True
-        if attempt.at_checkpoint:
+        if attempt.at_checkpoint or (self.is_urgent and not self._core.is_witness):
             image_format = attempt.state_snapshot.meta.format
             self._corruption_check.note_snapshot_hash(
                 attempt.index, attempt.meta().image_hash, image_format
@@ -314,7 +338,12 @@ class Snapshotter:
         """Finish the snapshot once a quorum is known to have the same data."""
         if self._core.is_witness:
             # After a crash, a snapshot beyond the log would replace entries that it must keep.
-            if self._core.log.durable_index() >= attempt.index:
+            # During a repair, the engine is not told what is synced.
+            log = self._core.log
+            if log.durable_index() >= attempt.index or (
+                self.is_urgent
+                and self._synced_sequence() >= log.acknowledgement_depends(attempt.index)
+            ):
                 self._finish(attempt, now_ms)
             return
         if attempt.written_ms is None:
@@ -323,14 +352,20 @@ class Snapshotter:
         verdict = self._corruption_check.verdict(attempt.index, self._core.configuration)
         if verdict is not Verdict.AGREED:
             patience_ms = PATIENCE_FULL_MS if self._space.full else PATIENCE_MS
-            patience_ms += 2 * (attempt.written_ms - attempt.started_ms)
+            if self.is_urgent and self._core.leader_id is None:
+                # The election may be waiting for this node's vote.
+                patience_ms = RECHECK_MS
+            share = URGENT_SHARE if self.is_urgent else 2
+            patience_ms += share * (attempt.written_ms - attempt.started_ms)
             if verdict is Verdict.OPEN and self._cannot_be_confirmed():
                 patience_ms = RECHECK_MS
             if waited_ms < patience_ms:
                 self.wants_checkpoint = waited_ms >= RECHECK_MS
                 return
             bound = DIFFERENCE_SHARE * self._schedule.interval_bytes
-            if verdict is Verdict.DIFFERS and self._schedule.uncovered_bytes < bound:
+            if verdict is Verdict.DIFFERS and (
+                self.is_urgent or self._schedule.uncovered_bytes < bound
+            ):
                 self._abandon(attempt, STATES_DIFFER)
                 return
             self._observer.event("snapshot_unverified", index=attempt.index)
@@ -355,6 +390,11 @@ class Snapshotter:
         if isinstance(error, DiskFullError):
             self._abandon(attempt, DISK_FULL)
             return
+        if isinstance(error, FILE_DAMAGE) and self._damaged_count < DAMAGED_MAX:
+            self._damaged_count += 1
+            self._abandon(attempt, SNAPSHOT_DAMAGED)
+            self._repair(error)
+            return
         self._attempt = None
         attempt.state_snapshot.close()
         self._fail(error)
@@ -375,6 +415,7 @@ class Snapshotter:
 
     def _finished(self, taken: SnapshotMeta, duration_ms: int) -> None:
         self._attempt = None
+        self._damaged_count = 0
         # Delivering runs a replica iteration, which may start the next attempt for other requests.
         waiting, self._waiting = self._waiting, []
         if self._schedule.note_taken(taken, duration_ms):

@@ -21,6 +21,7 @@ from raftkv.errors import DiskFailedError, DiskFullError, ProtocolError, Storage
 from raftkv.kv.snapshot.loader import SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.seams import PEER_SNAPSHOT, Network, Observer, Worker
+from raftkv.storage.damage import FILE_DAMAGE
 from raftkv.storage.snapshots import (
     SnapshotReader,
     SnapshotReceiver,
@@ -36,6 +37,11 @@ RETRY_MS = 1000
 # The same for an unanswered offset request. A follower ignores the request until it knows the
 # leader, and the first one often arrives before the first heartbeat.
 ASK_AGAIN_MS = 100
+# Limit: time without progress. The transfer then starts again with the newest snapshot, and so lets
+# go of its file and of the log after it.
+STALL_MS = 60_000
+# A follower that has the whole file gets further time to load it, at this pace.
+LOAD_BYTES_PER_MS = 100
 
 
 class SnapshotChunk(msgspec.Struct, tag=1, array_like=True, frozen=True, gc=False):
@@ -99,13 +105,12 @@ class SnapshotSource(Protocol):
 class _Sending:
     """The transfer of one file to one follower."""
 
-    __slots__ = ("acknowledged", "heard_ms", "next_offset", "raw", "reading", "round")
-
     def __init__(self, raw: OpenSnapshot, now_ms: int) -> None:
         self.raw = raw
         self.next_offset = 0
         self.acknowledged = -1
-        self.heard_ms = now_ms
+        self.furthest = 0
+        self.heard_ms = self.advanced_ms = now_ms
         self.reading = False
         # The leader's round when the latest chunk was sent.
         self.round = 0
@@ -113,6 +118,10 @@ class _Sending:
     @property
     def patience_ms(self) -> int:
         return ASK_AGAIN_MS if self.acknowledged < 0 else RETRY_MS
+
+    def is_stalled(self, now_ms: int) -> bool:
+        load_ms = self.raw.size // LOAD_BYTES_PER_MS if self.furthest == self.raw.size else 0
+        return now_ms - self.advanced_ms > STALL_MS + load_ms
 
 
 class SnapshotSender:
@@ -129,7 +138,9 @@ class SnapshotSender:
         match_index: Callable[[NodeId], int],
         rounds: Callable[[NodeId], tuple[int, int]],
         fail: Callable[[BaseException], None],
+        refused: Callable[[], None] = lambda: None,
     ) -> None:
+        self._refused = refused
         self._match_index = match_index
         self._rounds = rounds
         self._network = network
@@ -150,14 +161,15 @@ class SnapshotSender:
             sending = self._sending.get(node)
             # The follower already has this snapshot, and the log after it is gone by now. Resending
             # it would loop forever, so switch to the newest one.
-            if sending is not None and self._match_index(node) >= sending.raw.meta.index:
+            if sending is not None and (
+                self._match_index(node) >= sending.raw.meta.index or sending.is_stalled(now_ms)
+            ):
                 self._sending.pop(node).raw.close()
                 sending = None
             if sending is None:
-                newest = self._snapshots.newest()
-                if newest is None:
+                raw = self._open_newest()
+                if raw is None:
                     continue
-                raw = self._snapshots.open_raw(newest)
                 sending = _Sending(raw, now_ms)
                 self._sending[node] = sending
                 self._observer.event("snapshot_sending", peer=node, size=raw.size)
@@ -169,6 +181,16 @@ class SnapshotSender:
             elif now_ms - sending.heard_ms > sending.patience_ms:
                 sending.heard_ms = now_ms
                 self._ask(node, sending)
+
+    def _open_newest(self) -> OpenSnapshot | None:
+        try:
+            newest = self._snapshots.newest()
+            return None if newest is None else self._snapshots.open_raw(newest)
+        except FileNotFoundError:
+            return None
+        except FILE_DAMAGE as error:
+            self._fail(error)
+            return None
 
     def pinned_index(self) -> Index | None:
         """Return the index of the oldest snapshot being sent; the log after it is still needed."""
@@ -188,6 +210,13 @@ class SnapshotSender:
             return
         if message.offset > sending.raw.size:
             return
+        if sending.furthest == sending.raw.size and not message.offset:
+            # The follower had every byte, and discarded them. The damage may be on this disk.
+            self._sending.pop(node).raw.close()
+            self._refused()
+            return
+        if message.offset > sending.furthest:
+            sending.furthest, sending.advanced_ms = message.offset, now_ms
         sending.heard_ms = now_ms
         if message.offset < sending.acknowledged or sending.acknowledged < 0:
             sending.next_offset = message.offset
@@ -217,6 +246,7 @@ class SnapshotSender:
         if self._sending.get(node) is not sending:
             return
         if isinstance(outcome, BaseException):
+            self._sending.pop(node).raw.close()
             self._fail(outcome)
             return
         if offset == sending.next_offset and sending.acknowledged >= 0:
@@ -360,9 +390,10 @@ class SnapshotInbox:
         self._receiver = None
         if isinstance(outcome, BaseException):
             self._busy = False
+            receiver.close()
             if isinstance(outcome, DiskFullError):
                 self._observer.event("snapshot_postponed", reason="disk full")
-            # Damaged in transit; the existing files were not touched.
+            # Damaged in transit or on either disk; the existing files were not touched.
             elif isinstance(outcome, ProtocolError):
                 self._observer.event("snapshot_refused", peer=node, reason=str(outcome))
             else:
@@ -376,6 +407,7 @@ class SnapshotInbox:
             self.forget_loaded()
             return
         except StorageError as error:
+            self.forget_loaded()
             self._fail(error)
             return
         self._feed(node, outcome, SnapshotLoader(), reader, iter(reader), None)
@@ -391,6 +423,8 @@ class SnapshotInbox:
     ) -> None:
         """Load one piece of the received snapshot into the new store, then request the next."""
         if isinstance(outcome, BaseException):
+            reader.close()
+            self.forget_loaded()
             self._fail(outcome)
             return
         try:

@@ -232,6 +232,8 @@ def check_faults_of_single_nodes(site):
         leader = jobs.wait_for_leader()
         leader.call("RAFT", "TRANSFER", "n1" if leader.id == "n2" else "n2")
 
+    (odd.data_dir / "identity").write_text("damaged")
+    site.fires("FileDamaged", "shop", odd)
     site.fires("FrequentElections", "jobs", meanwhile=elect)
     site.fires("SlowSync", "shop", slow, meanwhile=site.work)
     site.fires("CertificateExpires", "shop", slow)

@@ -40,6 +40,7 @@ class SimDisk(CrashingDisk):
         directory_failures: Number of failed directory syncs.
         failed: A write or sync has failed, so the node must stop.
         rotten: A durable bit was flipped, which the node must detect.
+        is_ill: It became `rotten` under a running node, so a start may not meet the damage.
         effect: Called before each effect; may crash the process.
         happened: Counts of `TORN_WRITE` and `TORN_BY_SECTORS`.
         wal_durable_to: All writes to WAL segments up to this number are durable, as are the
@@ -55,7 +56,7 @@ class SimDisk(CrashingDisk):
         self.directory_failures = 0
         self._mounts_again = False
         self.failed = False
-        self.rotten = False
+        self.rotten = self.is_ill = False
         self.wal_durable_to = 0
         # A running sync covers the writes before its submission, and those of its own job.
         self._sync_limit: tuple[int, int] | None = None
@@ -231,4 +232,4 @@ class SimDisk(CrashingDisk):
     def wipe(self) -> None:
         """Delete all files."""
         self.seen, self.durable, self.changes = {}, {}, []
-        self.rotten = self._mounts_again = False
+        self.rotten = self.is_ill = self._mounts_again = False

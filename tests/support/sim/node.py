@@ -33,7 +33,7 @@ from tests.support.sim.faults.encryption_keys import KeyKeeper
 from tests.support.sim.faults.guard import watch_reads
 from tests.support.sim.faults.timeouts import with_other_timeouts
 from tests.support.sim.network import NodeNetwork
-from tests.support.sim.workers import Crash, SimSyncer, SimWorker
+from tests.support.sim.workers import Crash, SimChecker, SimSyncer, SimWorker
 from tests.support.sim.world import SimClock
 
 if TYPE_CHECKING:
@@ -186,7 +186,7 @@ class SimNode:
         """
         if self.is_destroyed:
             return
-        rotten = self.disk.rotten
+        rotten = self.disk.rotten and not self.disk.is_blank
         try:
             self._start()
         except (DiskFullError, DiskFailedError):
@@ -210,7 +210,7 @@ class SimNode:
         else:
             if self.keeper is not None:
                 self.keeper.started()
-            if rotten:
+            if rotten and not self.disk.is_ill:
                 raise Violation(
                     f"{self.name} runs on a disk that has rotted", invariant="rot_is_noticed"
                 )
@@ -230,6 +230,8 @@ class SimNode:
         self._timer_at = 0.0
         self.retired = False
         if self.disk.is_blank:
+            if self.disk.is_ill:
+                self.wipe()
             # The operator configures a fresh node with the current members.
             self.config = replace(self.config, members=self.cluster.members_with(self.name))
         self.config = with_other_timeouts(self.config, self.world.seed, self.life)
@@ -256,6 +258,7 @@ class SimNode:
             network=_WatchedNetwork(self.cluster.network, self),
             syncer=self.syncer,
             background=background,
+            checker=SimChecker(self),
             observer=observer,
             random=source,
             wake=self.wake,

@@ -8,6 +8,7 @@ and the process can crash before, during or right after that.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from raftkv.replica.event_loop import SYNC_SLOW_S
@@ -71,6 +72,27 @@ class SimWorker:
 
     def _carry_out(self, job: Callable[[], Any], done: Callable[[Any], None], _limit: int) -> None:
         done(_outcome(job))
+
+
+class SimChecker:
+    """Runs the checks of files. Its delays are fixed, so that they change nothing else in a run."""
+
+    def __init__(self, node: SimNode) -> None:
+        self._node = node
+        self._life = node.life
+
+    def submit(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
+        """Run `job` later, and call `done` later still: the files change in between."""
+        self._later(lambda: self._later(partial(done, _outcome(job))))
+
+    def _later(self, action: Callable[[], None]) -> None:
+        node = self._node
+
+        def run() -> None:
+            if self._life == node.life and node.alive:
+                self._later(action) if node.is_frozen else node.guarded(action)
+
+        node.world.after(3.0 + node.frozen_for_ms, run)
 
 
 class SimSyncer(SimWorker):

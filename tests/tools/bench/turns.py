@@ -119,6 +119,7 @@ class Group:
                 network=Wires(self, node),
                 syncer=InstantWorker(syncs=True),
                 background=InstantWorker(syncs=False),
+                checker=InstantWorker(syncs=False),
                 observer=Quiet(),
                 random=source,
                 wake=lambda node=node: self._awake.update({node: None}),

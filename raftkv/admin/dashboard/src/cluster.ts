@@ -76,6 +76,8 @@ export interface Node {
   /** The node's own warnings by kind; missing in older versions. */
   warnings?: Record<string, string>;
   /** Seconds since the newest backup, and since the end of the archive: -1 for none, null in older versions. */
+  files_checked_ms?: number | null;
+  file_repairs?: number;
   backup_age_s?: number | null;
   archive_lag_s?: number | null;
   election_timeout_ms: number;

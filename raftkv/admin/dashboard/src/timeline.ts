@@ -211,6 +211,10 @@ function describe(group: ClusterEvent[], event: ClusterEvent): Description {
       return ["snapshot", `${node} installed the leader's snapshot at entry ${content(fields)}`];
     case "snapshot_postponed":
       return ["fault", `${node} postponed a snapshot: ${fields.reason}`];
+    case "file_damaged":
+      return ["fault", `${node} found damage in ${fields.file}: ${fields.reason}`];
+    case "file_repaired":
+      return ["node", `${node} replaced ${fields.file}`];
     case "snapshot_refused":
       return ["fault", `${node} rejected a corrupt snapshot from ${peer}`];
     case "snapshot_unverified":

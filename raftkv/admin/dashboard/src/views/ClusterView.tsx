@@ -50,7 +50,21 @@ function Facts({ cluster }: { cluster: Cluster }) {
       </Fact>
       <Match cluster={cluster} />
       <Backups cluster={cluster} />
+      <FileChecks cluster={cluster} />
     </dl>
+  );
+}
+
+/** The oldest check among the responding nodes, and their repairs since they started. */
+function FileChecks({ cluster }: { cluster: Cluster }) {
+  const nodes = cluster.nodes.filter(isAlive);
+  const times = nodes.flatMap((node) => node.files_checked_ms ?? []);
+  if (times.length === 0) return null;
+  const repairs = nodes.flatMap(({ id, file_repairs }) => (file_repairs ? `${plural(file_repairs, "repair")} on ${id}` : []));
+  return (
+    <Fact name="Files checked" value={`${duration(Math.max(0, cluster.at_ms - Math.min(...times)))} ago`}>
+      {repairs.length > 0 ? list(repairs) : "no repairs"}
+    </Fact>
   );
 }
 

@@ -1,0 +1,1 @@
+"""Checks the files of a running node, and repairs them from its memory (ADR 83)."""
