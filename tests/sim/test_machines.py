@@ -14,7 +14,7 @@ from raftkv.seams import PEER_RAFT
 from raftkv.types import NodeId
 from tests.support.sim.cluster import SimNode, SimSlot, Violation
 from tests.support.sim.disk import SECTOR_BYTES, TORN_BY_SECTORS, TORN_WRITE, SimDisk
-from tests.support.sim.faults.hardware import _choose_place
+from tests.support.sim.faults.hardware import choose_place
 from tests.support.sim.healthy_cluster import follower_of, healthy, leader_of, write
 from tests.support.sim.world import SimClock, World
 
@@ -152,7 +152,7 @@ def test_rot_is_refused_and_the_advice_followed(seed: int) -> None:
         write(cluster, b"%d" % number)
     victim = leader_of(cluster)
     victim.crash(power_cut=False)
-    place = _choose_place(victim.disk, cluster.world.random.random)
+    place = choose_place(victim.disk, cluster.world.random.random)
     assert place is not None
     victim.disk.flip_bit(*place, 3)
     victim.disk.rotten = True

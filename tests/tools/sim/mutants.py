@@ -28,12 +28,13 @@ from tests.support.sim.disasters.life import Run
 from tests.support.sim.planted.caches import CACHE_BUGS
 from tests.support.sim.planted.consensus import HINTS, MUTANTS, patched
 from tests.support.sim.planted.disasters import BUGS
+from tests.support.sim.planted.repair import REPAIR_BUGS
 from tests.support.sim.processes import spread
 from tests.support.sim.run import DURATION_MS, run_seed
 
 CAUGHT_BY = Path(__file__).with_suffix(".json")
 SEEDS = 1000
-STORY_BUGS = BUGS | CACHE_BUGS
+STORY_BUGS = BUGS | CACHE_BUGS | REPAIR_BUGS
 # A node that stops with one of these was broken by the planted code, not caught by an invariant.
 _ARTEFACT = re.compile(
     r"^(Assertion|Attribute|Index|Key|Name|Protocol|Recursion|Type|Value|ZeroDivision)Error"

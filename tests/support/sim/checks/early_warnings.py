@@ -336,6 +336,7 @@ class Foresight:
                 and name in self._cluster.nodes
                 and now_ms > max(self._slow_until.get(name, 0.0), node.slow_until_ms)
                 and node.crash_probability == 0.0
+                and not node.replica.files.is_active
                 and now_ms >= self._ailing_until.get(name, 0.0)
                 and node.disk.capacity_bytes >= PLENTY_BYTES
                 and self._lives.get(name) == node.life

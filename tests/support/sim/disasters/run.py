@@ -1,8 +1,8 @@
-"""Simulates roles, restores, recoveries, caches and messages.
+"""Simulates roles, restores, recoveries, caches, messages and damaged files.
 
     python -m tests.support.sim.disasters.run --seeds 500 --jobs 2
 
-The seed selects one of `stories.STORIES`; `--caches` and `--messages` tell their own instead.
+The seed selects one of `stories.STORIES`; `--caches`, `--messages` and `--damage` tell their own.
 Exits with 1 if an invariant was violated, or if the seeds did too little to prove anything.
 """
 
@@ -20,6 +20,7 @@ from typing import NamedTuple
 from raftkv.engine.core import RaftCore
 from tests.support.sim.caches.stories import CACHE_GOALS, with_caches
 from tests.support.sim.cluster import Violation
+from tests.support.sim.disasters.damage import DAMAGE_GOALS, with_damage
 from tests.support.sim.disasters.life import Run
 from tests.support.sim.disasters.messages import MESSAGE_GOALS, with_messages
 from tests.support.sim.disasters.stories import STORIES
@@ -34,7 +35,11 @@ GOALS = (
 )  # fmt: skip
 SEEDS_PER_GOAL = 40
 # The story and the goals of each option.
-FAMILIES = {"caches": (with_caches, CACHE_GOALS), "messages": (with_messages, MESSAGE_GOALS)}
+FAMILIES = {
+    "caches": (with_caches, CACHE_GOALS),
+    "messages": (with_messages, MESSAGE_GOALS),
+    "damage": (with_damage, DAMAGE_GOALS),
+}
 
 
 class Outcome(NamedTuple):

@@ -120,11 +120,12 @@ class HardwareNemesis:
     def _rot(self, node: SimNode) -> bool:
         """Flip a synced bit while the node is down."""
         if not all(
-            one.alive and one.replica.status().admitted for one in self._cluster.nodes.values()
+            one.alive and one.replica.status().admitted and not one.disk.rotten
+            for one in self._cluster.nodes.values()
         ):
             return False
         node.crash(power_cut=self._world.chance(0.5))
-        place = _choose_place(node.disk, self._world.random.random)
+        place = choose_place(node.disk, self._world.random.random)
         if place is not None:
             node.disk.flip_bit(*place, self._world.random.randrange(8))
             node.disk.rotten = True
@@ -172,7 +173,7 @@ class HardwareNemesis:
         return node.alive
 
 
-def _choose_place(disk: SimDisk, random: Callable[[], float]) -> tuple[str, int] | None:
+def choose_place(disk: SimDisk, random: Callable[[], float]) -> tuple[str, int] | None:
     """Return a file and a position at which corruption must be detected."""
     choice = random()
     if choice < 0.1 and disk.exists("identity"):
