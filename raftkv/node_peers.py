@@ -105,6 +105,7 @@ class PeerRouter:
             misplaced=hello.misplaced,
             skipped=hello.skipped,
             witness=hello.witness,
+            address_token=self._replica.cluster.address_token,
             version=__version__,
             client_tls=self.client_tls,
             is_tls_only=not self._config.listen.client,

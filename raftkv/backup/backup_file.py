@@ -7,6 +7,7 @@ so a file is complete only if it is intact. Neither side keeps more than a chunk
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -14,9 +15,10 @@ from typing import BinaryIO, cast
 
 import msgspec
 
+from raftkv import __version__
 from raftkv.backup.records import BackupError, FileKind, NodeFailedError, RecordReader, RecordWriter
 from raftkv.errors import ProtocolError
-from raftkv.kv.snapshot.loader import SnapshotLoader
+from raftkv.kv.snapshot.loader import LaterVersionError, SnapshotLoader
 from raftkv.kv.store import KvStore
 from raftkv.seams import DataKeys, DiskFile
 from raftkv.storage.damage import UnknownVersionError
@@ -45,6 +47,19 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True):
     version: str
     taken_ms: int
     snapshot_bytes: int
+
+    @property
+    def is_later(self) -> bool:
+        """Whether the node's release may have formats that this one does not know."""
+        theirs, ours = (re.findall("[0-9]{1,9}", one)[:2] for one in (self.version, __version__))
+        return list(map(int, theirs)) > list(map(int, ours))
+
+    @property
+    def upgrade_advice(self) -> str:
+        return (
+            f"it comes from raftkv {self.version}, and this is {__version__}: upgrade raftkv on "
+            "this machine"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +149,9 @@ def write_backup(
     except SnapshotFormatError as error:
         raise NodeFailedError(f"the snapshot of {origin.node} is damaged at {error}") from error
     except UnknownVersionError as error:
-        raise BackupError(f"the snapshot of {origin.node} has the later {error}") from error
+        raise BackupError(
+            f"the snapshot of {origin.node} has the later {error}; {origin.upgrade_advice}"
+        ) from error
     writer.write(held)
     return BackupHeader(origin, snapshot.meta, keys.newest_id)
 
@@ -149,7 +166,7 @@ class BackupReader:
 
     def __init__(self, stream: BinaryIO, name: str, keys: DataKeys) -> None:
         self._records = RecordReader(stream, name, FileKind.BACKUP, keys)
-        origin = self._records.read_as(Origin)
+        self._origin = origin = self._records.read_as(Origin)
         with self._reporting():
             self._snapshot = _Snapshot(self._records.read, origin.snapshot_bytes)
         self.header = BackupHeader(origin, self._snapshot.meta, self._records.key_id)
@@ -180,7 +197,12 @@ class BackupReader:
         except SnapshotFormatError as error:
             raise self._records.damaged(f"invalid snapshot: {error.detail}") from error
         except ProtocolError as error:
+            # Its checksums were right, so another copy would be the same.
+            if isinstance(error, LaterVersionError) or self._origin.is_later:
+                raise self._too_new(f"cannot be loaded ({error})") from error
             raise self._records.damaged(f"invalid snapshot data: {error}") from error
         except UnknownVersionError as error:
-            name = self._records.name
-            raise BackupError(f"{name} holds a snapshot of the later {error}") from error
+            raise self._too_new(f"holds a snapshot of the later {error}") from error
+
+    def _too_new(self, problem: str) -> BackupError:
+        return BackupError(f"{self._records.name} {problem}; {self._origin.upgrade_advice}")

@@ -78,13 +78,26 @@ def create_in(nodes: Nodes, file: BinaryIO, keys: DataKeys) -> BackupHeader:
     return _on_any_node(nodes, attempt, 0)
 
 
+def record_stored(nodes: Nodes, header: BackupHeader, *, deadline_s: float) -> None:
+    """Have the cluster count a backup, as of the time at which it was taken.
+
+    Raises:
+        BackupError: No node has confirmed that.
+    """
+    _on_any_node(
+        nodes, lambda: nodes.record_backup(header.time_ms), deadline_s, "record the backup"
+    )
+
+
 def _write(nodes: Nodes, path: Path, keys: DataKeys, *, replace: bool) -> BackupHeader:
     with new_file(path, replace=replace) as file:
         offer = nodes.begin()
         return write_backup(file, offer.origin, nodes.blocks_of(offer), keys)
 
 
-def _on_any_node(nodes: Nodes, attempt: Callable[[], T], deadline_s: float) -> T:
+def _on_any_node(
+    nodes: Nodes, attempt: Callable[[], T], deadline_s: float, task: str = "serve a backup"
+) -> T:
     """Try the nodes in turn: each at least once, and again until the deadline."""
     end_s = time.monotonic() + deadline_s
     failures: dict[str, str] = {}
@@ -95,6 +108,6 @@ def _on_any_node(nodes: Nodes, attempt: Callable[[], T], deadline_s: float) -> T
             failures[nodes.addresses[0]] = str(error)
         if failures.keys() >= set(nodes.addresses):
             if time.monotonic() + RETRY_S > end_s:
-                raise BackupError(f"no node can serve a backup: {'; '.join(failures.values())}")
+                raise BackupError(f"no node can {task}: {'; '.join(failures.values())}")
             time.sleep(RETRY_S)
         nodes.rotate()

@@ -210,6 +210,10 @@ class Nodes:
             twin._reply_s = max(self._log_reply_s, CONNECT_S_MAX)
             twin._ask("DONE", kind, time_ms)
 
+    def record_backup(self, time_ms: int) -> None:
+        """Like `report`, but raise unless the cluster has recorded it."""
+        self._ask("DONE", "BACKUP", time_ms)
+
     def blocks_of(self, offer: Offer) -> Callable[[], bytes]:
         """Return a function that fetches the next block of the snapshot."""
         offset = 0

@@ -104,6 +104,13 @@ class NodeConfig:
             "data directory, the node then joins that cluster and never founds one."
         ),
     ] = ""
+    address_token: Annotated[
+        str,
+        ClusterId(
+            "Which copy of the pinned cluster this node belongs to; `raftkv member readdress` "
+            "writes it. Ignored unless it was made for `node.cluster_id`."
+        ),
+    ] = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,8 +12,8 @@ import os
 import re
 import stat
 import tomllib
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +23,7 @@ from raftkv.file_writing import replace_file
 
 _WIDE = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 _LINE_END = re.compile(r"\r\n|\r|\n")
-_VALUE = re.compile(r"""cluster_id["']?[ \t]*=[ \t]*(["']+[^"'\r\n]*["']+|\w+)""")
+_VALUE = r"""["']?[ \t]*=[ \t]*(["']+[^"'\r\n]*["']+|\w+)"""
 _BOM = "\ufeff"
 
 
@@ -78,10 +78,17 @@ def write_pin(path: str | Path, cluster_id: str) -> None:
     Raises:
         ConfigError: The file cannot be read or written; it is unchanged.
     """
-    file, cluster_id = read_pin_file(path), parse_cluster_id(cluster_id)
-    if file.pin == cluster_id:
+    write_settings(path, {"cluster_id": parse_cluster_id(cluster_id)})
+
+
+def write_settings(path: str | Path, settings: Mapping[str, str]) -> None:
+    """Set keys of a profile, or of a config's [node], in one step. Raises like `write_pin`."""
+    file = before = read_pin_file(path)
+    for key, value in settings.items():
+        file = _with_setting(file, key, value)
+    if file.document == before.document:
         return
-    data = _pinned(file, cluster_id).encode(file.encoding)
+    data = file.text.encode(file.encoding)
     try:
         replace_file(path, data, mode=stat.S_IMODE(os.stat(path).st_mode))
     except OSError as error:
@@ -92,21 +99,21 @@ def _parse(text: str) -> dict[str, Any]:
     return tomllib.loads(_LINE_END.sub("\n", text.removeprefix(_BOM)))
 
 
-def _pinned(file: PinFile, cluster_id: str) -> str:
-    pin, document = {"cluster_id": cluster_id}, file.document
+def _with_setting(file: PinFile, key: str, value: str) -> PinFile:
+    pin, document = {key: value}, file.document
     wanted = document | (pin if file.is_profile else {"node": document.get("node", {}) | pin})
-    for text in _edits(file, f'"{cluster_id}"'):
+    for text in (file.text, *_edits(file, key, f'"{value}"')):
         with contextlib.suppress(tomllib.TOMLDecodeError):
             if _parse(text) == wanted:
-                return text
-    raise ConfigError([f'{file.path}: cannot be edited; set cluster_id = "{cluster_id}" by hand'])
+                return replace(file, text=text, document=wanted)
+    raise ConfigError([f'{file.path}: cannot be edited; set {key} = "{value}" by hand'])
 
 
-def _edits(file: PinFile, value: str) -> Iterator[str]:
-    """Yield the text with the pin in each place where TOML might want it."""
-    text, entry = file.text, f"cluster_id = {value}"
+def _edits(file: PinFile, key: str, value: str) -> Iterator[str]:
+    """Yield the text with the setting in each place where TOML might want it."""
+    text, entry = file.text, f"{key} = {value}"
     end = found[0] if (found := _LINE_END.search(text)) else "\n"
-    for found in _VALUE.finditer(text):
+    for found in re.finditer(key + _VALUE, text):
         yield text[: found.start(1)] + value + text[found.end(1) :]
     for found in re.finditer(r"""\[[ \t"']*node[ \t"']*\][^\r\n]*""", text):
         yield text[: found.end()] + end + entry + text[found.end() :]

@@ -11,7 +11,8 @@ from __future__ import annotations
 import msgspec
 
 from raftkv.errors import ProtocolError
-from raftkv.types import ROLE_CODES, Configuration, Index, Member, NodeId
+from raftkv.types import ROLE_CODES, Configuration, Index, Member, NodeId, SnapshotMeta
+from raftkv.types.addresses import NOT_READDRESSED, Readdressing
 
 FORMAT_VERSION = 2
 # Written unless there is an observer or a witness. It has a voter flag in place of the role code.
@@ -72,7 +73,8 @@ class ConfigurationHistory:
         last_index: Its log index; 0 if it comes from the config file.
     """
 
-    def __init__(self, base: Configuration) -> None:
+    def __init__(self, base: Configuration, readdressing: Readdressing = NOT_READDRESSED) -> None:
+        self._readdressing = readdressing
         self.reset(Index(0), base)
 
     def at(self, index: Index) -> Configuration:
@@ -90,6 +92,15 @@ class ConfigurationHistory:
         """Record a configuration entry that was appended to the log."""
         self._stack.append((index, configuration))
         self.last_index, self.in_force = self._stack[-1]
+
+    def append_entry(self, command: bytes, index: int, term: int) -> None:
+        """Like `append`, for an entry in its WAL form, whose addresses may be outdated."""
+        configuration = decode_configuration(memoryview(command)[1:])
+        self.append(Index(index), self._readdressing.applied_to(configuration, term))
+
+    def reset_to(self, meta: SnapshotMeta) -> None:
+        """Like `reset`, for a snapshot, whose addresses may be outdated."""
+        self.reset(meta.index, self._readdressing.applied_to(meta.configuration, meta.term))
 
     def truncate(self, first: Index) -> bool:
         """Drop the configurations from `first` on; return whether the current one changed."""

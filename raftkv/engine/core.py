@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
-from raftkv.engine.configuration import ConfigurationHistory, decode_configuration
+from raftkv.engine.configuration import ConfigurationHistory
 from raftkv.engine.engine import Engine
 from raftkv.engine.library import CANDIDATE, LEADER, STEP_ENV, Raft, RandomSource
 from raftkv.engine.local_node import (
@@ -46,6 +46,7 @@ from raftkv.types import (
     Term,
     WriteSequence,
 )
+from raftkv.types.addresses import NOT_READDRESSED, Readdressing
 
 __all__ = ["ContradictionError", "EngineSettings", "RaftCore", "SafetyViolationError"]
 
@@ -73,6 +74,7 @@ class RaftCore:
         new_cluster_id: str,
         now_ms: int,
         is_witness: bool = False,
+        readdressing: Readdressing = NOT_READDRESSED,
     ) -> None:
         """Start from the state recovered from disk.
 
@@ -92,6 +94,7 @@ class RaftCore:
                 if the node may only join a cluster.
             now_ms: Monotonic time of the start.
             is_witness: Whether the data directory is a witness's.
+            readdressing: Replaces the addresses in older configurations.
         """
         self.is_leader = self.serves = False
         self.is_witness = is_witness
@@ -102,7 +105,7 @@ class RaftCore:
             base_index=recovered.base_index,
             base_term=recovered.base_term,
             entries=recovered.entries,
-            hard_state=_hard_state(recovered),
+            hard_state=_hard_state(recovered, readdressing.first_term),
             sequence=recovered.sequence,
             evicted=recovered.evicted,
         )
@@ -112,13 +115,13 @@ class RaftCore:
         # Clamp the hint: a commit index beyond the log would apply the next entries appended at
         # those indexes, committed or not.
         commit = Index(max(applied, min(recovered.commit_hint, log.last_index)))
-        history = ConfigurationHistory(configuration)
+        history = ConfigurationHistory(configuration, readdressing)
         if snapshot is not None:
-            history.reset(snapshot.index, snapshot.configuration)
+            history.reset_to(snapshot)
         # Finding K: a configuration takes effect as soon as it is in the log.
-        for command, index, _ in (*recovered.configurations, *recovered.entries):
+        for command, index, term in (*recovered.configurations, *recovered.entries):
             if command[0] == KIND_CONFIGURATION and index > history.last_index:
-                history.append(Index(index), decode_configuration(memoryview(command)[1:]))
+                history.append_entry(command, index, term)
         STEP_ENV.now_s, STEP_ENV.source = now_ms / 1000, random
         local = LocalNode(
             node_id=node_id,
@@ -607,13 +610,14 @@ class RaftCore:
         return None if node_id == self.node_id and self.is_witness else node_id
 
 
-def _hard_state(recovered: RecoveredLog) -> HardState:
-    """Return the recovered hard state, with its term raised to the log's last term if lower."""
+def _hard_state(recovered: RecoveredLog, first_term: int) -> HardState:
+    """Return the recovered hard state, in at least `first_term` and the log's last term."""
     last_term = recovered.base_term
     if recovered.entries:
         last_term = Term(recovered.entries[-1][2])
     elif recovered.evicted is not None:
         last_term = Term(recovered.evicted.last_term)
+    last_term = Term(max(last_term, first_term))
     if recovered.hard_state.term >= last_term:
         return recovered.hard_state
     return HardState(Term(last_term), None)

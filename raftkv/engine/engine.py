@@ -200,7 +200,7 @@ class Engine:
         if meta.index > self.raft.commit_index:
             if self.log.term_at(meta.index) != meta.term:
                 self.log.restart(meta.index, meta.term)
-                self.members.configurations.reset(meta.index, meta.configuration)
+                self.members.configurations.reset_to(meta)
             else:
                 self.witnesses.compact_log(meta.index)
             self.raft.commit_index = self.raft.applied_index = meta.index

@@ -19,7 +19,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from raftkv.engine.configuration import ConfigurationHistory, decode_configuration
+from raftkv.engine.configuration import ConfigurationHistory
 from raftkv.engine.library import Raft
 from raftkv.engine.local_node import LocalNode
 from raftkv.engine.ready import PeerHello
@@ -243,7 +243,7 @@ class Membership:
 
     def on_appended(self, command: bytes, index: int) -> None:
         """Put a configuration entry that was just appended into effect."""
-        self.configurations.append(Index(index), decode_configuration(memoryview(command)[1:]))
+        self.configurations.append_entry(command, index, self._log.term_at(index) or 0)
         self.refresh()
 
     def on_truncated(self, first: int) -> None:

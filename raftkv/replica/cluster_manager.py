@@ -27,6 +27,7 @@ class ClusterManager:
 
     Attributes:
         last_leader: The latest leader known to have served clients.
+        file_pin: The pin that the config file has received since the start, or empty.
     """
 
     def __init__(
@@ -42,12 +43,14 @@ class ClusterManager:
         self._admission = admission
         self._on_configuration = on_configuration
         self.last_leader: NodeId | None = None
+        self.file_pin = ""
         self.leader_transfer = LeaderTransfer(core, config.timing.request_timeout_ms)
         self.catch_up = CatchUp(core, config.timing.heartbeat_ms)
         self.membership = Membership(core, observer, config.timing.request_timeout_ms)
         own = next((member for member in config.members if member.id == config.node.id), None)
         self.address_check = AddressCheck(own, observer)
         self.address_check.compare(core.committed_configuration)
+        self.address_check.compare_all(config.members, core.configuration)
         # No peer is linked yet, and every hello will carry the result.
         self.address_check.take_unannounced()
         self.fitness = Fitness(context)
@@ -98,6 +101,11 @@ class ClusterManager:
         )
 
     @property
+    def address_token(self) -> str:
+        """The token of the latest `raftkv member readdress`, or empty."""
+        return self._admission.identity.readdressing.token
+
+    @property
     def required_cluster_version(self) -> int:
         """Cluster version that a peer must support to be linked."""
         required = self.version_upgrade.required(self._context.store.cluster_version)
@@ -124,6 +132,8 @@ class ClusterManager:
     def leader_changed(self) -> None:
         """Record and log a new role, term or leader."""
         core = self._core
+        if core.leader_id:
+            self.address_check.advice = ""
         self.last_leader = core.serving_leader_id or self.last_leader
         self._context.observer.event(
             "leader_changed",

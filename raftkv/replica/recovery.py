@@ -151,6 +151,8 @@ def recover(
     begun_ms = clock.now_ms()
     log, applied_bytes = _apply_evicted(disk, wal, log, store, identity)
     replay_ms = clock.now_ms() - begun_ms if loaded == newest else UNKNOWN_REPLAY_MS
+    is_new = loaded is None and not _has_configuration(log)
+    identity = belonging.with_token(disk, config, identity, is_new=is_new)
     settings = engine_settings(config)
     if identity.witness:
         inflight_bytes_max = min(settings.inflight_bytes_max, WITNESS_INFLIGHT_BYTES_MAX)
@@ -164,12 +166,13 @@ def recover(
         recovered=log,
         snapshot=loaded,
         # A founding that was interrupted before the pin was set must not go on.
-        admitted=identity.admitted and (not pin or loaded is not None or _has_configuration(log)),
+        admitted=identity.admitted and not (pin and is_new),
         settings=settings,
         random=random,
         new_cluster_id="" if pin else f"{random.getrandbits(128):032x}",
         now_ms=clock.now_ms(),
         is_witness=identity.witness,
+        readdressing=identity.readdressing,
     )
     belonging.check_directory(
         disk, pin, identity.cluster_id or core.configuration.cluster_id, store.revision

@@ -347,7 +347,7 @@ class Replica:
         self.reads.store_replaced()
         self.writes.store_replaced()
         self.snapshots.note_installed(meta)
-        self.cluster.note_committed(meta.configuration)
+        self.cluster.note_committed(self._core.configuration_at(meta.index))
         self.context.observer.event("snapshot_installed", index=meta.index, keys=meta.keys)
 
     def _answer(self, ready: Ready, now_ms: int) -> bool:

@@ -14,6 +14,11 @@ from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.settings import settings_warning
 from raftkv.types import FileStats, Index, Status
 
+_TWO_VOTERS = (
+    "only two members vote, so the loss of either stops the cluster: add a third voter or a "
+    "witness with `raftkv member add`, or promote a learner"
+)
+
 
 def build_status(
     context: ReplicaContext,
@@ -90,11 +95,12 @@ def build_status(
         clock_error_ms=context.time_keeper.error_ms(clock.now_ms()),
         fitness_warning=cluster.fitness.warning,
         lua_warning=cluster.fitness.lua_warning,
-        address_warning=cluster.address_check.warning,
+        address_warning=cluster.address_check.advice or cluster.address_check.warning,
         certificate_warning=warnings.text("certificate"),
         password_warning=warnings.text("password"),
         memory_warning=warnings.text("memory"),
         peer_warning=warnings.text("peer"),
-        pin_warning=belonging.pin_warning(config, core.configuration),
+        pin_warning=belonging.pin_warning(config, core.configuration, cluster.file_pin),
+        voters_warning=_TWO_VOTERS if len(core.configuration.voters) == 2 else "",
         waits_to_be_added=waits_to_be_added,
     )

@@ -251,6 +251,11 @@ class ClusterControl(Protocol):
     """Changes members and leaders; see `replica.cluster_manager`."""
 
     @property
+    def address_token(self) -> str:
+        """The token of the latest `raftkv member readdress`, or empty."""
+        ...
+
+    @property
     def is_raising_cluster_version(self) -> bool:
         """Whether the cluster version is about to rise, as it does in a new cluster."""
         ...

@@ -11,6 +11,7 @@ Layout: docs/reference/formats.md.
 
 from __future__ import annotations
 
+import re
 import struct
 from dataclasses import dataclass
 
@@ -20,11 +21,14 @@ from raftkv.seams import Disk
 from raftkv.storage.damage import damaged, too_new
 from raftkv.storage.incremental_sync import sync_disposable
 from raftkv.types import SKIPPED_ENTRIES_MAX, EntryId
+from raftkv.types.addresses import NOT_READDRESSED, Readdressing
 
 IDENTITY_NAME = "identity"
 KIND_IDENTITY = 64
+# Written after `member readdress`: an older release would dial the old addresses.
+VERSION = 4
 # Written for a witness, whose directory an older release would take for an empty store.
-VERSION = 3
+_VERSION_OF_WITNESS = 3
 _VERSION_WITH_SKIPS = 2
 # Written unless entries are skipped. Older releases reject version 2, so they cannot ignore skips.
 _VERSION_WITHOUT_SKIPS = 1
@@ -35,7 +39,9 @@ _SKIPPED = struct.Struct("<QQ")  # index, term
 _FLAG_ADMITTED = 1
 _FLAG_WAL_CREATED = 2
 _FLAG_WITNESS = 4
-# Ids are at most 255 bytes, so the whole file is about 1 KiB.
+# Far more than the addresses of all members that a config file may list.
+_ADDRESS_BYTES_MAX = 1 << 16
+# Ids are at most 255 bytes, so without addresses the whole file is about 1 KiB.
 _SIZE_MAX = HEADER_SIZE + _FIXED.size + 3 * 255 + SKIPPED_ENTRIES_MAX * _SKIPPED.size
 
 
@@ -51,6 +57,7 @@ class Identity:
         wal_created: Whether the WAL was created. If so, a missing WAL means data loss.
         skipped: Sorted entries that must not be applied (`raftkv wal skip`).
         witness: Whether this is a witness's directory, whose snapshots hold no keys. Never changes.
+        readdressing: The latest `raftkv member readdress`.
     """
 
     cluster_id: str
@@ -60,6 +67,7 @@ class Identity:
     wal_created: bool = False
     skipped: tuple[EntryId, ...] = ()
     witness: bool = False
+    readdressing: Readdressing = NOT_READDRESSED
 
 
 def load_identity(disk: Disk, *, node_id: str) -> Identity | None:
@@ -91,7 +99,7 @@ def read_identity(disk: Disk) -> Identity | None:
     except FileNotFoundError:
         return None
     try:
-        data = file.read(0, _SIZE_MAX + 1)
+        data = file.read(0, _SIZE_MAX + _ADDRESS_BYTES_MAX + 1)
     finally:
         file.close()
     return _decode(disk, data)
@@ -123,11 +131,15 @@ def _encode(identity: Identity) -> bytes:
     flags = _FLAG_ADMITTED * identity.admitted | _FLAG_WAL_CREATED * identity.wal_created
     version = _VERSION_WITH_SKIPS if identity.skipped else _VERSION_WITHOUT_SKIPS
     if identity.witness:
-        version, flags = VERSION, flags | _FLAG_WITNESS
+        version, flags = _VERSION_OF_WITNESS, flags | _FLAG_WITNESS
+    change, addresses = identity.readdressing, b""
+    if change.token:
+        version = VERSION
+        addresses = "\n".join((change.token, *map(" ".join, change.addresses))).encode()
     lengths = (len(cluster_id), len(node_id), len(disk_id), len(identity.skipped))
     skipped = b"".join(_SKIPPED.pack(*entry) for entry in identity.skipped)
     fixed = _FIXED.pack(version, flags, *lengths)
-    return encode_frame(KIND_IDENTITY, fixed + cluster_id + node_id + disk_id + skipped)
+    return encode_frame(KIND_IDENTITY, fixed + cluster_id + node_id + disk_id + skipped + addresses)
 
 
 def _decode(disk: Disk, data: bytes) -> Identity:
@@ -149,7 +161,8 @@ def _decode_body(body: bytes) -> Identity:
     """Decode a verified frame body; raise `struct.error` or `ValueError` if it is malformed."""
     version, flags, *lengths, count = _FIXED.unpack_from(body)
     skipped_bytes = count * _SKIPPED.size if version > _VERSION_WITHOUT_SKIPS else 0
-    if len(body) != _FIXED.size + sum(lengths) + skipped_bytes:
+    end = _FIXED.size + sum(lengths) + skipped_bytes
+    if len(body) < end or (len(body) > end) != (version == VERSION):
         raise ValueError("field lengths do not match the frame size")
     texts = []
     position = _FIXED.size
@@ -162,6 +175,15 @@ def _decode_body(body: bytes) -> Identity:
         disk_id=texts[2],
         admitted=bool(flags & _FLAG_ADMITTED),
         wal_created=bool(flags & _FLAG_WAL_CREATED),
-        skipped=tuple(_SKIPPED.iter_unpack(body[position:])),
+        skipped=tuple(_SKIPPED.iter_unpack(body[position:end])),
         witness=bool(flags & _FLAG_WITNESS),
+        readdressing=_decode_addresses(body[end:]) if version == VERSION else NOT_READDRESSED,
     )
+
+
+def _decode_addresses(data: bytes) -> Readdressing:
+    token, *lines = data.decode().split("\n")
+    if not re.fullmatch("[0-9a-f]{32}", token):
+        raise ValueError("the address token is not 32 hex digits")
+    rows = (line.split(" ") for line in lines)
+    return Readdressing(token, tuple((name, client, peer) for name, client, peer in rows))

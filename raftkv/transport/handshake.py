@@ -51,7 +51,7 @@ _VERSION_WITH_SKIPS = 5
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
 PROOF_SIZE = 32
-# The longest hello has 1866 bytes: 36 fixed, four length-prefixed names of 256, the additions of
+# The longest hello has 1899 bytes: 36 fixed, four length-prefixed names of 256, the additions of
 # versions 2 to 5, and the proof. The rest is headroom for later versions.
 HANDSHAKE_BODY_BYTES_MAX = 2048
 
@@ -72,6 +72,8 @@ _FLAG_TLS_ONLY = 8
 _FLAG_SIDE_LINK = 16
 _FLAG_SKIPS = 32
 _FLAG_WITNESS = 64
+# Sent in every version, so that a release that does not know it finds the hello malformed.
+_FLAG_ADDRESS_TOKEN = 128
 _NO_PROOF = bytes(PROOF_SIZE)
 
 
@@ -98,6 +100,7 @@ class RefusalReason(enum.Enum):
     WRONG_CERTIFICATE = (11, "its certificate is for another node or cluster")
     OTHER_SKIPS = (12, "the nodes skip different entries: run `raftkv wal skip` for each")
     OTHER_PIN = (13, "node.cluster_id of the empty node is not the cluster of the other")
+    OTHER_TOKEN = (14, "the nodes have different address tokens: see `raftkv member readdress`")
 
     def __init__(self, code: int, text: str) -> None:
         self.code = code
@@ -135,6 +138,7 @@ class LocalHello:
         required_cluster_version: Minimum cluster version that a peer must support, or 0. Not sent.
         client_tls: Address for TLS clients, or empty.
         is_tls_only: Whether clients can connect only with TLS.
+        address_token: That of the latest `raftkv member readdress`, or empty.
     """
 
     cluster_id: str
@@ -152,6 +156,7 @@ class LocalHello:
     witness: bool = False
     client_tls: str = ""
     is_tls_only: bool = False
+    address_token: str = ""
 
 
 class PeerIdentity(NamedTuple):
@@ -356,6 +361,9 @@ class Handshake:
             return RefusalReason.TOO_OLD
         if mismatch := _cluster_mismatch(own, hello.identity):
             return mismatch
+        # Before membership, because a refusal for that can stop a node of the other copy.
+        if hello.address_token != own.address_token:
+            return RefusalReason.OTHER_TOKEN
         if not _same_skips(own, hello):
             return RefusalReason.OTHER_SKIPS
         if not self._local.is_member(node_id):
@@ -422,6 +430,7 @@ class _Hello(NamedTuple):
     target: NodeId
     identity: PeerIdentity
     is_side_link: bool
+    address_token: str
 
 
 def _digest(data: bytes) -> bytes:
@@ -459,6 +468,7 @@ def _encode_hello(
         flags |= _FLAG_TLS_ONLY * local.is_tls_only
     skipped = local.skipped if version >= _VERSION_WITH_SKIPS else ()
     flags |= _FLAG_SKIPS * bool(skipped) | _FLAG_WITNESS * local.witness
+    flags |= _FLAG_ADDRESS_TOKEN * bool(local.address_token)
     parts = [_HELLO.pack(version, flags, local.term, local.last_index, sender.incarnation)]
     for name in (sender.node_id, target, local.cluster_id, local.disk_id):
         encoded = name.encode()
@@ -471,6 +481,8 @@ def _encode_hello(
     if version >= _VERSION_WITH_TLS:
         address = local.client_tls.encode()
         parts += (bytes((len(address),)), address)
+    if token := local.address_token.encode():
+        parts += (bytes((len(token),)), token)
     parts += (_SKIPPED.pack(*entry) for entry in skipped)
     return b"".join(parts)
 
@@ -493,7 +505,7 @@ def _decode_hello(payload: bytes) -> _Hello | None:
             name, position = _text_at(payload, position)
             names.append(name)
         refusal_ms = cluster_version = 0
-        program = client_tls = ""
+        program = client_tls = address_token = ""
         if version >= 2:
             (refusal_ms,) = _HELLO_2.unpack_from(payload, position)
             position += _HELLO_2.size
@@ -502,6 +514,8 @@ def _decode_hello(payload: bytes) -> _Hello | None:
             program, position = _text_at(payload, position + _HELLO_3.size)
         if version >= _VERSION_WITH_TLS:
             client_tls, position = _text_at(payload, position)
+        if flags & _FLAG_ADDRESS_TOKEN:
+            address_token, position = _text_at(payload, position)
         skipped: tuple[EntryId, ...] = ()
         if version >= _VERSION_WITH_SKIPS and flags & _FLAG_SKIPS:
             skipped, position = tuple(_SKIPPED.iter_unpack(payload[position:])), len(payload)
@@ -532,7 +546,7 @@ def _decode_hello(payload: bytes) -> _Hello | None:
         is_tls_only=version >= _VERSION_WITH_TLS and bool(flags & _FLAG_TLS_ONLY),
     )
     is_side_link = version >= _VERSION_WITH_SIDE_LINKS and bool(flags & _FLAG_SIDE_LINK)
-    return _Hello(version, NodeId(target), identity, is_side_link)
+    return _Hello(version, NodeId(target), identity, is_side_link, address_token)
 
 
 def _text_at(payload: bytes, position: int) -> tuple[str, int]:

@@ -20,6 +20,11 @@ _OLD_NODE = (
     "after `raftkv recover` or `restore`, a node of the old cluster must be stopped; it can join "
     "the new one only with an empty data directory"
 )
+_OTHER_COPY = (
+    "unless they belong to different copies of the cluster, run that command on both with one "
+    "token; a node with an empty directory needs a config from `raftkv member config`"
+)
+_ADVICE = {RefusalReason.OTHER_CLUSTER: _OLD_NODE, RefusalReason.OTHER_TOKEN: _OTHER_COPY}
 
 
 class RefusalReporter:
@@ -43,7 +48,7 @@ class RefusalReporter:
                 reason=link.close_reason,
                 by_peer=refusal.by_peer,
                 proven=refusal.proven,
-                **({"advice": _OLD_NODE} if refusal.reason is RefusalReason.OTHER_CLUSTER else {}),
+                **({"advice": _ADVICE[refusal.reason]} if refusal.reason in _ADVICE else {}),
             )
         if link.node_id:
             self._on_refused(link.node_id, refusal)

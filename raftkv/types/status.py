@@ -149,6 +149,7 @@ class Status:
         memory_warning: Set if the process is near its memory limit.
         peer_warning: Set if members have been unreachable for some seconds; names the causes.
         pin_warning: Set if the node waits for its pinned cluster, or needs a pin.
+        voters_warning: Set if exactly two members vote, witnesses included.
         waits_to_be_added: Whether this node is new and found a cluster that has not added it.
         upgrade_waits_for: Members that delay a cluster version upgrade because they are down or
             older than this node.
@@ -208,6 +209,7 @@ class Status:
     memory_warning: str = ""
     peer_warning: str = ""
     pin_warning: str = ""
+    voters_warning: str = ""
     waits_to_be_added: bool = False
     upgrade_waits_for: tuple[NodeId, ...] = ()
     disk_missing_bytes: int = 0
@@ -349,6 +351,7 @@ class Status:
             "archive": self.archive_warning,
             "settings": self.settings_warning,
             "pin": self.pin_warning,
+            "voters": self.voters_warning,
             "lag": self.lag_warning,
             "fitness": self.fitness_warning,
             "lua": self.lua_warning,

@@ -1,4 +1,4 @@
-"""`raftkv backup create` and `follow`, which talk to a cluster; `backup_reading` has the others."""
+"""The `raftkv backup` commands that talk to a cluster; `backup_reading` has the others."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import re
 import signal
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -127,8 +128,9 @@ def _interrupt_on_sigterm() -> None:
 @click.argument("file", type=LocalPath(dir_okay=False, allow_dash=True, readable=False))
 @key_file_option("Encrypt with the first key of this file; see `raftkv data-key add`.")
 @click.option("--force", is_flag=True, help="Replace FILE once the new backup is complete.")
+@click.option("--no-record", is_flag=True, help="Count it as fresh only after `backup record`.")
 @target_options
-def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
+def create(file: str, keys: DataKeys, target: Target, *, force: bool, no_record: bool) -> None:
     """Write a backup to FILE, or to standard output if FILE is -.
 
     It has every write that was acknowledged before the command started. The first node that can
@@ -150,7 +152,8 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
                 header = create_file(nodes, file, keys, replace=force, deadline_s=target.deadline_s)
             with contextlib.suppress(KeyboardInterrupt):
                 # A node with a new disk does not know the cluster's time until the next write.
-                nodes.report("BACKUP", header.origin.taken_ms or started_ms)
+                if not no_record:
+                    nodes.report("BACKUP", header.origin.taken_ms or started_ms)
     except KeyboardInterrupt:
         raise RaftKvError("interrupted; no complete backup was written") from None
     with contextlib.redirect_stdout(sys.stderr if is_piped else sys.stdout):
@@ -158,6 +161,37 @@ def create(file: str, keys: DataKeys, target: Target, *, force: bool) -> None:
             terminal.echo_json({"file": file, **header_fields(header)})
         else:
             terminal.echo_value(f"{'standard output' if is_piped else file}: {summary(header)}")
+    if header.origin.is_later:
+        advice = header.origin.upgrade_advice
+        terminal.echo_warning(f"this version may be unable to restore the backup; {advice}")
+
+
+@backup.command()
+@click.argument("file", type=LocalPath(dir_okay=False, allow_dash=True, readable=False))
+@key_file_option("Key file, if the backup is encrypted.")
+@target_options
+def record(file: str, keys: DataKeys, target: Target) -> None:
+    """Check a stored backup in FILE, or - for a pipe, and report it to its cluster.
+
+    It follows `backup create --no-record` and an upload. The backup's age counts from when it was
+    taken. Exits with 1 if it is incomplete, damaged or of another cluster.
+    """
+    from raftkv.backup.create import record_stored
+    from raftkv.backup.source import BackupFile
+
+    stored = BackupFile(file, keys)
+    stored.verify()
+    header = stored.header
+    if target.cluster_id not in (None, header.cluster_id):
+        raise RaftKvError(
+            f"{stored.name} is a backup of cluster {header.cluster_id}, not of {target.cluster_id}"
+        )
+    with _nodes(replace(target, cluster_id=header.cluster_id)) as nodes:
+        record_stored(nodes, header, deadline_s=target.deadline_s)
+    if target.json:
+        terminal.echo_json({"file": file, **header_fields(header)})
+    else:
+        terminal.echo_value(f"{stored.name}: intact and recorded; {summary(header)}")
 
 
 @backup.command()

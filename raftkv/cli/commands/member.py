@@ -8,6 +8,8 @@ a config that is invalid or cannot be written adds no member.
 from __future__ import annotations
 
 import contextlib
+import os
+import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -17,6 +19,7 @@ import click
 
 from raftkv import Client
 from raftkv.cli import terminal
+from raftkv.cli.commands.member_readdress import readdress_members
 from raftkv.cli.commands.node import refuse
 from raftkv.cli.diagnosis.causes import Cause
 from raftkv.cli.diagnosis.probe import ANSWER_S_MAX, reach
@@ -49,7 +52,7 @@ _OVERRIDES = click.option(
 )  # fmt: skip
 
 
-@click.group()
+@click.group(commands=[readdress_members])
 def member() -> None:
     """List and change the members of the cluster."""
 
@@ -150,13 +153,23 @@ def _warn_if_unreachable(node: str, *addresses: str) -> None:
 @click.argument("node")
 @click.option("--write-config", "path", metavar="FILE", default=_STANDARD_OUTPUT,
               help="Write it to a new FILE instead.")  # fmt: skip
+@click.option("--force", is_flag=True, help="Replace FILE, and keep its owner and mode.")
 @_OVERRIDES
 @target_options
-def member_config(node: str, path: str, overrides: tuple[str, ...], target: Target) -> None:
+def member_config(
+    node: str, path: str, force: bool, overrides: tuple[str, ...], target: Target
+) -> None:
     """Print a config file for the member NODE, with the leader's settings."""
+    if force and path == _STANDARD_OUTPUT:
+        raise click.UsageError("--force needs --write-config FILE")
+    exists = path != _STANDARD_OUTPUT and os.path.exists(path)
+    if exists and not force:
+        refuse(ConfigError([f"{path}: cannot be created: File exists; --force replaces it"]))
     with target.open() as cluster:
         text, steps = _checked(cluster.member_config(node), [*_pin(cluster), *overrides])
-    with _new_file(path, text):
+    if exists:
+        _replace_config(path, node, text)
+    with _new_file(None if exists else path, text):
         shown = _show_config(
             node, text, steps, path, target, lambda line: click.echo(line, err=True)
         )
@@ -203,6 +216,33 @@ def _new_file(path: str | None, text: str) -> Iterator[None]:
     except DefiniteError:
         Path(path).unlink()
         raise
+
+
+def _replace_config(path: str, node: str, text: str) -> None:
+    """Replace the config of this node, but no other file, and name the settings that change."""
+    import tomllib
+
+    from raftkv.config.loader import SECTIONS, SETTINGS
+    from raftkv.deploy.pins import read_pin_file
+    from raftkv.file_writing import replace_file
+
+    try:
+        file = read_pin_file(path)
+        if file.is_profile or file.document.get("node", {}).get("id", node) != node:
+            raise ConfigError([f"{path}: is not the config of {node}"])
+        replace_file(path, text.encode(), mode=stat.S_IMODE(os.stat(path).st_mode))
+    except ConfigError as error:
+        refuse(ConfigError([*error.problems, "to replace it all the same, move it away"]))
+    except OSError as error:
+        refuse(ConfigError([f"{path}: cannot be written: {error.strerror or error}"]))
+    new = tomllib.loads(text)
+    for section in SECTIONS:
+        table = file.document.get(section)
+        for name, value in table.items() if isinstance(table, dict) else ():
+            setting = SETTINGS.get(f"{section}.{name}")
+            now = new.get(section, {}).get(name, setting and setting.default)
+            if now != value and now != (tuple(value) if isinstance(value, list) else value):
+                click.echo(f"{section}.{name} was {value!r}, and is {now!r} now", err=True)
 
 
 def _show_config(

@@ -185,7 +185,7 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
         _check_working_directory(path, loaded.config.node.data_dir)
     from raftkv.node import run
 
-    raise SystemExit(run(loaded.config))
+    raise SystemExit(run(loaded.config, path))
 
 
 @click.command()
@@ -330,11 +330,13 @@ def config() -> None:
 @config.command(short_help="List every problem in config FILES.")
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
 @OVERRIDES
-@click.option("--strict", is_flag=True, help="Also fail if a secret or certificate is unavailable.")
+@click.option("--strict", is_flag=True,
+              help="Also fail for a missing secret or certificate, or new addresses.")  # fmt: skip
 def check(files: tuple[str, ...], overrides: tuple[str, ...], strict: bool) -> None:
     """Check config FILES and list every problem; the exit code is 2 if there is one."""
     from raftkv.cli.secret_checks import check_secret_files
     from raftkv.config.loader import load_config
+    from raftkv.replica.offline.readdress import address_problem
 
     problems = []
     for path in files:
@@ -348,6 +350,8 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...], strict: bool) -> N
             ]
             continue
         warnings, unavailable, broken = check_secret_files(loaded.config)
+        if moved := address_problem(loaded.config):
+            (broken if strict else warnings).append(moved)
         if strict:
             broken += unavailable
         else:
@@ -356,6 +360,8 @@ def check(files: tuple[str, ...], overrides: tuple[str, ...], strict: bool) -> N
             click.echo(f"{click.style('warning:', fg='yellow')} {path}: {warning}", err=True)
         if broken:
             problems += [f"{path}: {problem}" for problem in broken]
+        elif moved:
+            click.echo(f"{path}: the settings are valid, but do not match the data directory")
         elif unavailable:
             click.echo(f"{path}: the settings are valid, but files that they name are unavailable")
         else:

@@ -316,8 +316,10 @@ def notes(survey: Survey, target: Target) -> list[Note]:
     if leader and "maxmemory_warning" not in leader.status.fields:
         found += filter(None, [maxmemory_reached(leader)])
     statuses = [_without_repetition(node, survey) for node in survey.nodes]
+    if unpromoted := _unpromoted(survey):
+        statuses = [replace(one, fields=one.fields | {"voters_warning": ""}) for one in statuses]
     found += map(Note, warnings(statuses))
-    return [*found, *_unpromoted(survey), *_unfinished_upgrade(survey), *strays(survey, target)]
+    return [*found, *unpromoted, *_unfinished_upgrade(survey), *strays(survey, target)]
 
 
 def _without_repetition(node: Report, survey: Survey) -> NodeStatus:

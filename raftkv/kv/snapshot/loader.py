@@ -84,6 +84,10 @@ _PART: Final = msgspec.msgpack.Decoder(tuple[int, tuple[int | bytes | None, ...]
 _END: Final = msgspec.msgpack.Decoder(tuple[int])
 
 
+class LaterVersionError(ProtocolError):
+    """The snapshot has a format or a cluster version that only later releases know."""
+
+
 class SnapshotLoader:
     """Builds one store from one snapshot.
 
@@ -224,8 +228,10 @@ class SnapshotLoader:
             raise ProtocolError(unknown)
 
     def _take_meta(self, meta: StateHeader) -> None:
+        is_later = meta.format > FORMAT_VERSION or meta.level > cluster_version.NEWEST
+        unknown = LaterVersionError if is_later else ProtocolError
         if not FORMAT_WITHOUT_HISTORY <= meta.format <= FORMAT_VERSION:
-            raise ProtocolError(f"snapshot format {meta.format} is not known to this version")
+            raise unknown(f"snapshot format {meta.format} is not known to this version")
         if (meta.dataset_bytes is None) != (meta.format == FORMAT_WITHOUT_HISTORY):
             raise ProtocolError(
                 f"dataset size is missing or unexpected in snapshot format {meta.format}"
@@ -242,7 +248,7 @@ class SnapshotLoader:
         if (meta.level > cluster_version.NEWEST) or (meta.level != 0) != (
             meta.format >= FORMAT_WITH_CLUSTER_VERSION
         ):
-            raise ProtocolError(f"unsupported cluster version {meta.level} in snapshot")
+            raise unknown(f"unsupported cluster version {meta.level} in snapshot")
         self.meta = meta
 
     def _take_keys(self, body: memoryview) -> None:

@@ -40,6 +40,7 @@ class AddressCheck:
 
     Attributes:
         warning: The mismatch and its remedy; empty if the addresses match.
+        advice: The `readdress_advice` at the start, until this node finds a leader after all.
     """
 
     def __init__(self, own: Member | None, observer: Observer) -> None:
@@ -55,7 +56,7 @@ class AddressCheck:
         self._due_ms = 0
         self._pause_ms = RETRY_MS
         self._is_unannounced = False
-        self.warning = ""
+        self.warning = self.advice = ""
 
     def linked(self, node: NodeId, hello: PeerHello) -> None:
         """Record whether a member's addresses match, from its handshake."""
@@ -79,6 +80,12 @@ class AddressCheck:
                 self._observer.event("address_agrees")
         if bool(self.warning) is not bool(before):
             self._is_unannounced = not self._is_unannounced
+
+    def compare_all(self, listed: Sequence[Member], stored: Configuration) -> None:
+        """Compare all members in the config file with those in the data directory, at the start."""
+        self.advice = readdress_advice(self._own.id, listed, stored) if self._own else ""
+        if self.advice:
+            self._observer.event("address_differs", reason=self.advice)
 
     def take_unannounced(self) -> bool:
         """Return whether peers must be told of a changed address mismatch, and reset that flag."""
@@ -153,6 +160,30 @@ class AddressCheck:
             f"clients to {member.client} and peers to {member.peer}: correct the file and "
             f"restart, or run `raftkv member move {own.id} {own.client} {own.peer}`"
         )
+
+
+def readdress_advice(node: NodeId, listed: Sequence[Member], stored: Configuration) -> str:
+    """Name the remedy if a config moves its node, and so many others that no quorum stays.
+
+    Fewer differences are normal, because `member move` updates no files.
+    """
+    moved = {
+        new.id: f"{new.id} at {new.peer} instead of {old.peer}"
+        for new in listed
+        if (old := stored.member(new.id)) and _spelling(old.peer) != _spelling(new.peer)
+    }
+    staying = sum(voter.id not in moved for voter in stored.voters)
+    if node not in moved or len(moved) == 1 or staying >= stored.quorum:
+        return ""
+    return (
+        f"the config file has {', '.join(moved.values())}, but nodes dial the addresses in their "
+        "data directories. If the machines have moved or are copies, stop all nodes and run "
+        "`raftkv member readdress --config CONFIG_FILE`; otherwise correct the file"
+    )
+
+
+def _spelling(address: str) -> str:
+    return address.lower().replace(".:", ":").replace("localhost:", "127.0.0.1:")
 
 
 def _addresses_differ(one: str, other: str) -> bool:

@@ -2,18 +2,23 @@
 
 A pinned node never founds a cluster. An unpinned one may, so it warns beforehand, and stops when
 members of the real cluster claim it. The claim is saved, or a restart would serve again.
+
+Copies of a cluster share its id, and are told apart by their address tokens (ADR 87).
 """
 
 from __future__ import annotations
 
 import contextlib
+from dataclasses import replace
 from typing import Final
 
 from raftkv.cluster_ids import RESTORED_REVISION_MIN
 from raftkv.config.schema import Config
 from raftkv.errors import IdentityRefusedError, StorageError
 from raftkv.seams import Disk
+from raftkv.storage.identity import Identity, save_identity
 from raftkv.types import Configuration, NodeId
+from raftkv.types.addresses import NOT_READDRESSED, Readdressing
 
 # An empty file, whose name ends with the id of the claiming cluster.
 _CLAIM: Final = "claimed-by-"
@@ -35,6 +40,40 @@ def check_directory(disk: Disk, pin: str, cluster_id: str, revision: int) -> Non
         for name in disk.names(""):
             if name.startswith(_CLAIM) and name != _CLAIM + cluster_id:
                 raise _claimed(disk, cluster_id, name.removeprefix(_CLAIM))
+
+
+def _configured(config: Config) -> Readdressing:
+    """Return a config's address token, unless it is left over from before a restore."""
+    found = Readdressing.of(config.node.address_token, config.members)
+    return found if found.is_for(config.node.cluster_id) else NOT_READDRESSED
+
+
+def token_conflict(config: Config, identity: Identity) -> str:
+    """Describe a directory of the pinned cluster that lacks the config's token; else return ""."""
+    wanted, saved = _configured(config).token, identity.readdressing.token
+    if wanted in ("", saved) or identity.cluster_id not in ("", config.node.cluster_id):
+        return ""
+    return (
+        f"node.address_token is {wanted}, but {config.node.data_dir} has {saved or 'none'}: the "
+        "directory is from another copy of the cluster, or `raftkv member readdress` has not "
+        "finished on this node"
+    )
+
+
+def with_token(disk: Disk, config: Config, identity: Identity, *, is_new: bool) -> Identity:
+    """Give a new directory the config's address token, and check that of any other.
+
+    A new node must not learn the token from a peer: two copies of a cluster may both dial it.
+
+    Raises:
+        IdentityRefusedError: The directory has data, and another token than the config.
+    """
+    if is_new and not identity.cluster_id and identity.readdressing != _configured(config):
+        identity = replace(identity, readdressing=_configured(config))
+        save_identity(disk, identity)
+    if conflict := token_conflict(config, identity):
+        raise IdentityRefusedError(conflict)
+    return identity
 
 
 def yields_to(
@@ -74,8 +113,12 @@ def _claimed(disk: Disk, own: str, other: str) -> IdentityRefusedError:
     return IdentityRefusedError(text)
 
 
-def pin_warning(config: Config, configuration: Configuration) -> str:
-    """Say why a pinned node waits, or why an unpinned one needs a pin; otherwise return ""."""
+def pin_warning(config: Config, configuration: Configuration, file_pin: str = "") -> str:
+    """Say why a pinned node waits, or why an unpinned one needs a pin; otherwise return "".
+
+    `file_pin` was written to the config file since the start. That is enough, because a node
+    can only found a cluster after another start.
+    """
     pin, cluster_id = config.node.cluster_id, configuration.cluster_id
     if pin and not cluster_id:
         return (
@@ -83,13 +126,12 @@ def pin_warning(config: Config, configuration: Configuration) -> str:
             "the members that have its data; if none is left, restore a backup, or remove the "
             "setting to begin an empty cluster"
         )
-    if pin or not cluster_id:
+    if pin or cluster_id in ("", file_pin):
         return ""
     founders = {member.id for member in config.members}
     if sum(voter.id in founders for voter in configuration.voters) >= configuration.quorum:
         return ""
     return (
         "with an empty disk, this node could found a second cluster, because its config file lists "
-        f"no majority of the voters: run `raftkv pin --cluster-id {cluster_id} CONFIG_FILE`, and "
-        "restart it"
+        f"no majority of the voters: run `raftkv pin --cluster-id {cluster_id} CONFIG_FILE`"
     )

@@ -100,10 +100,10 @@ def record_skip(directory: str, entry: EntryId) -> None:
         skipped = tuple(sorted({*identity.skipped, entry}))
         if len(skipped) > SKIPPED_ENTRIES_MAX:
             raise RaftKvError(f"a cluster can skip at most {SKIPPED_ENTRIES_MAX} entries")
-        save_identity(_OwnersDisk(directory), replace(identity, skipped=skipped))
+        save_identity(OwnersDisk(directory), replace(identity, skipped=skipped))
 
 
-class _OwnersDisk(RealDisk):
+class OwnersDisk(RealDisk):
     """Gives new files to the owner of the identity, because a node cannot read those of root."""
 
     def open(self, name: str, *, create: bool = False) -> RealFile:

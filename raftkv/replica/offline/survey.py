@@ -133,10 +133,11 @@ def survey_from(
     if wal.base_index > snapshot_index:
         detail = f"the log starts after index {wal.base_index}, and no snapshot covers it"
         damage.append(DamagedDataError(disk.path(WAL), 0, detail))
-    configurations = [snapshot.configuration] if snapshot else []
+    current = identity.readdressing.applied_to
+    configurations = [current(snapshot.configuration, snapshot.term)] if snapshot else []
     configurations += (
-        decode_configuration(memoryview(record)[1:])
-        for record, _, _ in wal.entries(snapshot_index)
+        current(decode_configuration(memoryview(record)[1:]), term)
+        for record, _, term in wal.entries(snapshot_index)
         if record[0] == KIND_CONFIGURATION
     )
     anchor = load_anchor(disk)

@@ -158,6 +158,7 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_build": BUILD,
         "raft_fitness_warning": status.fitness_warning,
         "raft_lua_warning": status.lua_warning,
+        "raft_voters_warning": status.voters_warning,
     }
 
 

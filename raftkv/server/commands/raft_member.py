@@ -6,6 +6,8 @@ these commands are for operators.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from raftkv.config.schema import is_node_id, split_address
 from raftkv.config.value_types import can_be_dialed
 from raftkv.config.writer import render_config
@@ -109,8 +111,11 @@ def _config_file(context: CommandContext, wanted: Member) -> bytes:
         members = (*members, wanted)
     elif wanted.client:
         raise CommandError(f"ERR {wanted.id} is already a member")
-    text = render_config(joining_config(context.node.config, members, wanted.id))
-    return text.encode("utf-8", "surrogateescape")
+    config = joining_config(context.node.config, members, wanted.id)
+    # A token needs its pin. The leader's own file may lack the token, or have an outdated one.
+    token = context.node.replica.cluster.address_token
+    node = replace(config.node, address_token=token, cluster_id=token and configuration.cluster_id)
+    return render_config(replace(config, node=node)).encode("utf-8", "surrogateescape")
 
 
 def _require_leadership(context: CommandContext) -> None:

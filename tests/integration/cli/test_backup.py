@@ -22,6 +22,7 @@ from raftkv.replica.offline.replay import Moment
 from raftkv.replica.offline.skip_entry import record_skip
 from raftkv.storage.encryption_keys import NO_KEYS, add_data_key, load_data_keys
 from raftkv.testing import LocalCluster
+from tests.support.backups import sample
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
 from tests.support.cluster.processes import WAIT_S, Cluster, node_environment
@@ -397,3 +398,26 @@ def test_the_first_upgraded_node_serves_backups_before_the_cluster_version_rises
                 assert result.exit_code == 0, result.stderr
     store = state_at(open_backups(str(archive), NO_KEYS)).store
     assert (store.cluster_version, store.find(b"k")[0]) == (3, b"in the log")
+
+
+def test_a_backup_can_count_only_once_it_is_stored(cluster, client):
+    def recorded_ms():
+        return cluster.wait_for_leader().status(WAIT_S)["backup_time_ms"]
+
+    def record(data):
+        words = ["backup", "record", "-", "--json", "--nodes", nodes, "--deadline", str(WAIT_S)]
+        return run_command(words, input=data)
+
+    client.set("key", "value")
+    nodes, before_ms = ",".join(cluster.addresses), recorded_ms()
+    created = backup("create", "-", "--no-record", nodes=nodes)
+    assert created.exit_code == 0
+    for wrong in (b"", created.stdout_bytes[:-1], sample().backup(NO_KEYS)):
+        result = record(wrong)
+        assert (result.exit_code, type(result.exception)) == (1, SystemExit)
+    assert recorded_ms() == before_ms
+    assert record(created.stdout_bytes).exit_code == 0
+    taken_ms = recorded_ms()
+    assert taken_ms > before_ms
+    assert record(created.stdout_bytes).exit_code == 0
+    assert recorded_ms() == taken_ms

@@ -100,7 +100,9 @@ def add_node(machines, name):
 
 
 def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
-    find, fetch, keys, first, others, stop, restore, new_archive = blocks("Restore to a moment")
+    find, fetch, keys, first, others, rewrite, stop, restore, new_archive = blocks(
+        "Restore to a moment"
+    )
     vault = machines["vault"]
     back_up(machines)
     with connect(machines, *FOUNDERS) as client, connect(machines, *FOUNDERS, database=3) as third:
@@ -118,6 +120,8 @@ def test_back_up_and_restore_to_the_moment_before_a_flush(machines):
         assert "Would copy 1 key" in machines["r2"].type(keys, moment)
         machines["r2"].type(keys, moment | {" --dry-run": ""})
 
+        for name in FOUNDERS:
+            machines[name].type(rewrite, {"n2": f"n{name[1]}"})
         tried = machines["r1"].type(first, moment)
         moment["TOKEN"] = printed("--token", tried)
         pin = {"CLUSTER_ID": printed("new cluster", tried)}
@@ -179,3 +183,47 @@ def test_move_to_other_machines(machines):
         machines[name].type(disable)
     assert voters(machines, *new) == ["n4", "n5", "n6"]
     wait_until_held(machines, DATA, *new)
+
+
+def carry(machines, old, new):
+    """Take the disks of one machine to another."""
+    machines[old].power_off()
+    shutil.copytree(machines[old].etc, machines[new].etc, dirs_exist_ok=True)
+    machines[old].data.rename(machines[new].data)
+
+
+@pytest.mark.long
+def test_change_the_address_of_one_node(machines):
+    certify, move, send, start = blocks("Change the address of one node")
+    machines["r1"].type(certify)
+    machines["r2"].type(move)
+    carry(machines, "r2", "r5")
+    machines["r1"].type(send)
+    machines["r5"].type(start)
+    wait_until_held(machines, DATA, "r5")
+
+
+@pytest.mark.long
+def test_change_the_addresses_of_all_nodes(machines):
+    certify, correct, first, others, start = blocks("Change the addresses of all nodes")
+    new, vault = ("r4", "r5", "r6"), machines["vault"]
+    back_up(machines)
+    vault.type("systemctl stop raftkv-archive\n")
+    for old, name in zip(FOUNDERS, new, strict=True):
+        carry(machines, old, name)
+    machines["r1"].type(certify)
+    for name in new:
+        machines[name].type(correct)
+    token = printed("--token", machines["r4"].type(first))
+    for name in new[1:]:
+        machines[name].type(others, {"TOKEN": token})
+    for name in new:
+        machines[name].type(start)
+    wait_until_held(machines, DATA, *new)
+
+    # The pinned backup user continues the archive, without a new backup.
+    machines["r5"].type("raftkv set moved yes")
+    vault.type(correct, {"{node,profile}": "profile"})
+    archive = "/var/backups/raftkv/archive --key-file /etc/raftkv/backup.keys"
+    vault.type(f"raftkv backup follow {archive} --once")
+    assert vault.type(f"raftkv backup verify {archive} --replay --strict").count(": intact") == 1

@@ -139,6 +139,7 @@ def test_a_follower_acts_on_the_other_nodes(cluster):
         return {row[1] for row in follower.call("RAFT", "MEMBERS")}
 
     cluster.wait_until(lambda: isinstance(on(other.id, "RAFT", "SNAPSHOT"), int), "a snapshot")
+    other.cluster.wait_until(lambda: "RAFT SNAPSHOT" in other.log_text(), "the audit line")
     (line, *_) = (one for one in other.log_text().splitlines() if "RAFT SNAPSHOT" in one)
     assert f"via {follower.id}" in line
     # The two ports after those of n3 are reserved for this cluster.

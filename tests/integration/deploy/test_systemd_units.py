@@ -171,7 +171,7 @@ def test_the_backup_service_keeps_the_newest_good_backups_of_each_cluster(tmp_pa
 def test_the_runbooks_work_for_root_with_unprivileged_services_and_a_mount_point():
     install, _, start, *_ = blocks("", page="deploy.md")
     make_user, prepare, services = blocks("Back up")
-    find, fetch, _, first, _, stop, restore, new_archive = blocks("Restore to a moment")
+    find, fetch, _, first, _, _, stop, restore, new_archive = blocks("Restore to a moment")
     (skip,) = blocks("Skip an entry that stops every node")
     with Hosts(nodes=1) as hosts:
         vault, (node,) = hosts.admin, hosts.nodes

@@ -31,6 +31,7 @@ from raftkv.storage.key_report import keys_in_use
 from raftkv.storage.snapshot_format import FOOTER_SIZE, KIND_FOOTER
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal_format import segment_tag
+from raftkv.types.addresses import Readdressing
 from tests.support.cli.etcd_consul import DUMPS
 from tests.support.cli.rdb import EVERYTHING, database, entry, file_of, log_of, string
 from tests.support.fuzz.target import Script, Target, frame_ends, sign, signed, some
@@ -258,7 +259,9 @@ def identity_seeds() -> list[bytes]:
         Identity(cluster_id="c" * 32, node_id="n1", disk_id="d" * 32, admitted=True)
     )
     other = _identity_bytes(Identity(cluster_id="", node_id="n2", disk_id=""))
-    return [bytes((flags,)) + data for flags in (0, 1) for data in (mine, other)]
+    change = Readdressing("a" * 32, (("n1", "a:1", "a:2"),))
+    moved = _identity_bytes(Identity(cluster_id="", node_id="n1", disk_id="", readdressing=change))
+    return [bytes((flags,)) + data for flags in (0, 1) for data in (mine, other, moved)]
 
 
 # ---------------------------------------------------------------------- config

@@ -295,6 +295,8 @@ class FakeReplica:
     def transfer_leadership(self, target: NodeId | None, slot: Completion) -> None:
         self.transfers.append((target, slot))
 
+    address_token = ""
+
     def change_membership(self, change: MembershipChange, slot: Completion) -> None:
         self.changes.append((change, slot))
 

@@ -7,7 +7,7 @@ from io import BytesIO
 
 import pytest
 
-from raftkv.backup.backup_file import BackupReader, write_backup
+from raftkv.backup.backup_file import BackupReader, Origin, write_backup
 from raftkv.backup.records import BackupError
 from raftkv.errors import DamagedDataError
 from raftkv.storage.encryption_keys import NO_KEYS, KeyRing, make_key
@@ -96,3 +96,17 @@ def test_writing_and_verifying_take_less_memory_than_the_data(tmp_path):
         assert tracemalloc.get_traced_memory()[1] < 6_000_000
     finally:
         tracemalloc.stop()
+
+
+def test_a_later_format_asks_for_an_upgrade_and_not_for_another_copy(monkeypatch):
+    data = sample().backup(NO_KEYS)
+    monkeypatch.setattr("raftkv.kv.snapshot.loader.FORMAT_VERSION", 1)
+    with pytest.raises(BackupError, match=r"^b cannot be loaded .*upgrade raftkv on this machine"):
+        BackupReader(BytesIO(data), "b", NO_KEYS).load()
+
+
+@pytest.mark.parametrize(
+    ("version", "is_later"), [("0.4.9", False), ("0.100.0", True), ("", False)]
+)
+def test_releases_are_compared_by_number(version, is_later):
+    assert Origin(node="n1", version=version, taken_ms=0, snapshot_bytes=0).is_later is is_later

@@ -9,7 +9,11 @@ import pytest
 
 from raftkv.encoding.framing import encode_frame
 from raftkv.errors import DamagedDataError, DiskFullError, IdentityRefusedError
+from raftkv.storage.disk import RealDisk
 from raftkv.storage.identity import KIND_IDENTITY, Identity, load_identity, save_identity
+from raftkv.types import Member
+from raftkv.types.addresses import Readdressing
+from tests.support.repo import GOLDEN
 from tests.support.storage.crashing_disk import CrashingDisk, PowerCutError
 
 IDENTITY = Identity(
@@ -102,9 +106,9 @@ def test_another_nodes_directory_is_refused() -> None:
 
 def test_a_later_version_is_named() -> None:
     disk = CrashingDisk()
-    body = (4).to_bytes(2, "little") + b"whatever a later version writes"
+    body = (5).to_bytes(2, "little") + b"whatever a later version writes"
     disk.open("identity", create=True).write(encode_frame(KIND_IDENTITY, body), 0)
-    with pytest.raises(DamagedDataError, match="format version 4; this raftkv reads up to 3"):
+    with pytest.raises(DamagedDataError, match="format version 5; this raftkv reads up to 4"):
         load_identity(disk, node_id="n1")
 
 
@@ -124,3 +128,20 @@ def test_a_file_system_that_is_full_at_the_sync_keeps_the_old_identity() -> None
     with pytest.raises(DiskFullError):
         save_identity(disk, replace(IDENTITY, admitted=not IDENTITY.admitted))
     assert load_identity(disk.crash(), node_id=IDENTITY.node_id) == IDENTITY
+
+
+READDRESSED = replace(
+    IDENTITY,
+    witness=True,
+    skipped=((7, 2),),
+    readdressing=Readdressing.new(
+        IDENTITY.cluster_id, [Member(id="n1", client="a.example:1", peer="[::1]:2")], 7, 0xABC
+    ),
+)
+
+
+def test_the_bytes_with_new_addresses_never_change(tmp_path) -> None:
+    disk = RealDisk(str(tmp_path))
+    save_identity(disk, READDRESSED)
+    assert (tmp_path / "identity").read_bytes() == (GOLDEN / "identity-v4.bin").read_bytes()
+    assert load_identity(disk, node_id="n1") == READDRESSED

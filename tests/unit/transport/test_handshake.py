@@ -128,7 +128,14 @@ def test_two_members_establish_a_link() -> None:
         assert peer.hello._asdict() == {
             name: value
             for name, value in dataclasses.asdict(HELLO).items()
-            if name not in ("cluster_id", "required_cluster_version", "client_tls", "is_tls_only")
+            if name
+            not in (
+                "cluster_id",
+                "required_cluster_version",
+                "client_tls",
+                "is_tls_only",
+                "address_token",
+            )
         }
     assert dialing.peer.incarnation == identity("n1").incarnation
 
@@ -230,6 +237,7 @@ def test_codes_of_reasons_never_change() -> None:
         "WRONG_CERTIFICATE": 11,
         "OTHER_SKIPS": 12,
         "OTHER_PIN": 13,
+        "OTHER_TOKEN": 14,
     }
 
 
@@ -672,3 +680,33 @@ def test_an_acceptor_goes_on_with_the_secret_of_the_dialer() -> None:
     Conversation(dialing, accepting)
     assert dialing.state is accepting.state is HandshakeState.ESTABLISHED
     assert accepting.secret == SECRET
+
+
+@pytest.mark.parametrize("version", [PROTOCOL_VERSION_MIN, PROTOCOL_VERSION_MAX])
+@pytest.mark.parametrize("founding", [False, True])
+@pytest.mark.parametrize("tokens", [("a", ""), ("", "a"), ("a", "b")])
+def test_another_copy_is_refused_but_not_as_a_removed_member(tokens, founding, version) -> None:
+    dials, accepts = (
+        dataclasses.replace(HELLO, address_token=one * 32, founding=founding) for one in tokens
+    )
+    dialing = dialer(identity("n2", hello=dials), version=version)
+    accepting = acceptor(identity("n1", hello=accepts, members="n1"))
+    Conversation(dialing, accepting)
+    assert dialing.refusal.reason is accepting.refusal.reason is RefusalReason.OTHER_TOKEN
+
+
+def said_with_tokens() -> list[str]:
+    hello = dataclasses.replace(HELLO_3, address_token="a" * 32, skipped=((7, 2),))
+    return [
+        f"{side.value} {encode_frame(kind, body).hex()}"
+        for other in (hello, HELLO_3)
+        for side, kind, body in Conversation(
+            dialer(identity("n2", hello=hello), version=5),
+            acceptor(identity("n1", hello=other), version=5),
+        ).frames
+    ]
+
+
+def test_the_bytes_with_an_address_token_never_change() -> None:
+    golden = (ROOT / "tests/golden/peer-address-token-v6.txt").read_text(encoding="ascii")
+    assert said_with_tokens() == golden.splitlines()[1:]
