@@ -16,6 +16,7 @@ from raftkv.observe.health_watch import MEMORY_METRICS, HealthWatch
 from raftkv.observe.latencies import Timings
 from raftkv.observe.logs import LogObserver
 from raftkv.replica.replica import Replica
+from raftkv.resp.busy_probe import Busy
 from raftkv.server.admin_auth import AdminLogins
 from raftkv.server.listener import ClientListener
 from raftkv.server.net.accept_backlog import waiting_connections
@@ -110,6 +111,7 @@ class AdminPort:
             log_tail=self._replica.log.tail,
             links=self._links,
             matches=lambda: self._replica.cluster.corruption_check.matches,
+            busy_peers=self._busy_peers,
             numbers=self._clients.counters,
             is_draining=self._is_draining,
             failure=self._failure,
@@ -170,6 +172,15 @@ class AdminPort:
         """Answer the probes that wait in the backlog while the event loop is blocked."""
         probes = waiting_connections(self.listener.descriptors)
         answer_waiting(probes, self._credentials.context_for("admin"))
+
+    def show_busy(self, busy: Busy) -> None:
+        """Tell the open pages of this node's long command, while it blocks the event loop."""
+        if self._live is not None:
+            self._live.show_busy(busy)
+
+    def _busy_peers(self) -> Mapping[str, Busy]:
+        reports = self._clients.service.peers.long_commands.current()
+        return {node: report.busy for node, report in reports.items()}
 
     def stop_page(self) -> None:
         """Stop updating the live page, which needs the peer links."""

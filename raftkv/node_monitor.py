@@ -51,7 +51,12 @@ class NodeMonitor:
             observer,
         )
         self.meter = CommandMeter(
-            config, context.clock, observer, process_memory.sizes, self.memory_limits.bounds()
+            config,
+            context.clock,
+            observer,
+            process_memory.sizes,
+            self.memory_limits.bounds(),
+            lambda: replica.store.settings,
         )
 
     def start(self) -> None:

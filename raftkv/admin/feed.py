@@ -20,6 +20,7 @@ from raftkv.admin.peer_reports import Peer, ReportExchange
 from raftkv.admin.reports import NodeReport
 from raftkv.admin.sample_exchange import SampleExchange
 from raftkv.observe.event_log import RecordedEvent
+from raftkv.resp.busy_probe import Busy
 from raftkv.types import NodeId
 
 # Version of the message format; a page that expects another version asks to be reloaded.
@@ -64,6 +65,7 @@ class Feed:
         *,
         wall_ms: Callable[[], int],
         monotonic_s: Callable[[], float],
+        busy_peers: Callable[[], Mapping[str, Busy]] = dict,
     ) -> None:
         """Create an empty view.
 
@@ -72,10 +74,12 @@ class Feed:
             samples: Has the recent samples of all nodes.
             wall_ms: Returns Unix time in milliseconds.
             monotonic_s: The clock that `exchange` uses.
+            busy_peers: Returns the long command of each busy peer.
         """
         self.beat = 0
         self.change = b""
         self._exchange = exchange
+        self._busy_peers = busy_peers
         self._samples = samples
         self._backfills = samples.backfills
         # Snapshots up to this view have samples, for pages that missed the change with a backfill.
@@ -112,7 +116,7 @@ class Feed:
         if own is None:
             return
         links = {peer.id: peer.link for peer in own.peers}
-        nodes = {own.id: self._entry(own, {"reach": "self"})}
+        nodes = {own.id: self._entry(own, {"reach": "self", "busy": None})}
         for member in own.members:
             if member.id != own.id:
                 peer = self._exchange.peers.get(NodeId(member.id)) or Peer()
@@ -128,6 +132,14 @@ class Feed:
         if is_backfilled:
             self._resend_beat = self.beat + MISSED_BEATS_MAX
         self.change = self._message("change", changes, events, with_samples=is_backfilled)
+
+    def while_busy(self, busy: Busy) -> bytes:
+        """Return a change that belongs to no view: this node is busy, and hears from no other."""
+        nodes = {
+            name: {"busy": busy._asdict() if entry["reach"] == "self" else None}
+            for name, entry in self._nodes.items()
+        }
+        return self._message("change", nodes, [])
 
     def opening(self) -> bytes:
         """Return the latest cluster view in full, with the samples of the last minutes."""
@@ -180,9 +192,10 @@ class Feed:
         """Return a peer's last report, with its reachability and age."""
         now_s = self._monotonic_s()
         reach, heard_ms = "answers", 0
+        busy = self._busy_peers().get(name)
         if link != "up":
             reach = "down"
-        elif peer.asked_s is not None and now_s - peer.asked_s > SILENT_S:
+        elif busy is None and peer.asked_s is not None and now_s - peer.asked_s > SILENT_S:
             reach = "silent"
         elif peer.report is None:
             reach = "asked"
@@ -194,10 +207,16 @@ class Feed:
             self._heard_ms[name] = heard_ms
         else:
             self._heard_ms.pop(name, None)
-        trip = peer.round_trip_ms if reach == "answers" else None
+        trip = peer.round_trip_ms if reach == "answers" and busy is None else None
         return self._entry(
             peer.report,
-            {"id": name, "reach": reach, "heard_ms": heard_ms, "round_trip_ms": trip},
+            {
+                "id": name,
+                "reach": reach,
+                "heard_ms": heard_ms,
+                "round_trip_ms": trip,
+                "busy": busy and busy._asdict(),
+            },
         )
 
     def _take_events(self, report: NodeReport, events: Sequence[RecordedEvent]) -> None:

@@ -24,6 +24,7 @@ from raftkv.config.schema import Config, is_loopback, is_wildcard, split_address
 from raftkv.observe.event_log import EventLog
 from raftkv.observe.latencies import Timings
 from raftkv.replica.log.tail import LogTail
+from raftkv.resp.busy_probe import Busy
 from raftkv.seams import Observer
 from raftkv.types import NodeId, Role, Status
 
@@ -45,6 +46,7 @@ class NodeViews(NamedTuple):
         is_draining: Returns whether the node is shutting down.
         failure: Returns the node's fatal error; empty while it is healthy.
         timings: The latency histograms.
+        busy_peers: Returns the long command of each busy peer.
     """
 
     status: Callable[[], Status]
@@ -55,6 +57,7 @@ class NodeViews(NamedTuple):
     is_draining: Callable[[], bool]
     failure: Callable[[], str]
     timings: Timings
+    busy_peers: Callable[[], Mapping[str, Busy]] = dict
 
 
 class Live:
@@ -100,9 +103,15 @@ class Live:
             monotonic_s=time.monotonic,
         )
         self._timer: asyncio.TimerHandle | None = None
-        feed = Feed(self.exchange, self.samples, wall_ms=wall_ms, monotonic_s=time.monotonic)
+        self._feed = Feed(
+            self.exchange,
+            self.samples,
+            wall_ms=wall_ms,
+            monotonic_s=time.monotonic,
+            busy_peers=views.busy_peers,
+        )
         self.pages = LivePages(
-            feed,
+            self._feed,
             names=self.names,
             origins=lambda: self.exchange.origins,
             authenticator=authenticator,
@@ -117,6 +126,10 @@ class Live:
         """Stop taking samples."""
         if self._timer is not None:
             self._timer.cancel()
+
+    def show_busy(self, busy: Busy) -> None:
+        """Tell the open pages of this node's long command, without the event loop."""
+        self.pages.interject(self._feed.while_busy(busy))
 
     def _sample(self) -> None:
         self.samples.sample(map(NodeId, self._views.links()))

@@ -21,6 +21,7 @@ import asyncio
 import contextlib
 import gzip
 import hashlib
+import struct
 from collections.abc import Callable, Iterable, Sequence
 from importlib import resources
 from typing import Final, NamedTuple, Protocol
@@ -319,6 +320,20 @@ class LivePages:
                 async with asyncio.timeout(SEND_S_MAX):
                     await page.socket.send_str(message.decode())
         await self._close_socket(page.socket, WSCloseCode.TRY_AGAIN_LATER)
+
+    def interject(self, message: bytes) -> None:
+        """Send a short message while the event loop is blocked; the next view comes in full."""
+        size = len(message)
+        # The header of a text frame (RFC 6455), because aiohttp sends only from a coroutine.
+        head = bytes((0x81, size)) if size < 126 else struct.pack("!BBH", 0x81, 126, size)
+        for page in self._pages:
+            below = self._sockets[page.socket]
+            is_ready = not (
+                page.socket.closed or below.is_closing() or below.get_write_buffer_size()
+            )
+            if is_ready and page.beat >= 0 and (page.visit is None or page.visit.may_see):
+                page.beat = min(page.beat, self._feed.beat - 1)
+                below.write(head + message)
 
     async def _close_socket(
         self, socket: web.WebSocketResponse, code: int, reason: str = ""

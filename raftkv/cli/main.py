@@ -46,6 +46,7 @@ _COMMANDS: dict[str, tuple[str, str, str]] = {
         "Show the role, term, log and lag of each node.",
     ),
     "health": ("commands.health:health", "Cluster", "Check that the cluster takes writes."),
+    "busy": ("commands.busy:busy", "Cluster", "Show or stop a command that blocks a node."),
     "top": ("top.command:top", "Cluster", "Show the busiest clients and the hottest keys."),
     "member": ("commands.member:member", "Cluster", "List and change the members."),
     "cache": ("commands.cache:cache", "Cluster", "Choose the keys that may be evicted."),

@@ -12,11 +12,16 @@ from typing import Final, NamedTuple, get_type_hints
 
 from raftkv.config.limit_relations import check_limits
 from raftkv.config.limits import Limits, QuotaLimits
+from raftkv.config.schema import TimingConfig
 from raftkv.config.units import parse_quantity
 
 # Python refuses to convert integers with thousands of digits.
 _DIGITS_MAX: Final = 100
-_LIMIT_TYPES: Final = get_type_hints(Limits, include_extras=True)
+_LIMIT_TYPES: Final = {
+    f"{section}.{name}": kind
+    for section, fields in (("limits", Limits), ("timing", TimingConfig))
+    for name, kind in get_type_hints(fields, include_extras=True).items()
+}
 
 
 class Scope(enum.Enum):
@@ -44,6 +49,8 @@ CHANGEABLE: Final[dict[str, Changeable]] = {
     "history-bytes-max": Changeable("limits.history_bytes_max", Scope.CLUSTER),
     "notify-keyspace-events": Changeable("notifications.keyspace_events", Scope.CLUSTER),
     "durable-pubsub": Changeable("notifications.durable_pubsub", Scope.CLUSTER),
+    "command-timeout-ms": Changeable("timing.command_timeout_ms", Scope.CLUSTER),
+    "script-timeout-ms": Changeable("timing.script_timeout_ms", Scope.CLUSTER),
     "loglevel": Changeable("log.level"),
     "maxclients": Changeable("limits.clients_max"),
     "maxmemory-clients": Changeable("limits.maxmemory_clients"),
@@ -93,7 +100,7 @@ def parse_switch(text: str) -> str:
 
 
 def parse_limit(name: str, text: str, limits: Limits) -> int:
-    """Parse a new value of a numeric parameter in `[limits]`, and check it as the loader would.
+    """Parse a new value of a limit in `[limits]` or `[timing]`, and check it as the loader would.
 
     Args:
         name: A key of `CHANGEABLE`.
@@ -104,7 +111,7 @@ def parse_limit(name: str, text: str, limits: Limits) -> int:
         ValueError: The value is malformed, out of range, or conflicts with another limit.
     """
     key = CHANGEABLE[name].key
-    (kind,) = _LIMIT_TYPES[key.removeprefix("limits.")].__metadata__
+    (kind,) = _LIMIT_TYPES[key].__metadata__
     number = parse_number(text, kind.low, kind.high, kind.unit)
     values = {f"limits.{field}": value for field, value in asdict(limits).items()}
     for outer, problem in check_limits(values | {key: number}):

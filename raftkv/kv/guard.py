@@ -24,6 +24,7 @@ NO_MEMORY: Final = (
     "ERR not executed: the command needs more memory than limits.command_memory_bytes_max allows, "
     "or than this node has free"
 )
+STOPPED: Final = "ERR not executed: the command was stopped by an administrator (RAFT KILL)"
 
 Params = ParamSpec("Params")
 First = TypeVar("First")
@@ -87,6 +88,8 @@ class Guard:
         command_count: Commands begun so far.
         baseline: That of the command's pipeline; None until it is first measured.
         must_yield: Commands have kept the event loop from other clients for long enough.
+        origin: Whose command runs: the completion of its run, or a client and its request.
+        remaining: The commands of that run that have not ended, including this one.
     """
 
     def __init__(self) -> None:
@@ -95,6 +98,8 @@ class Guard:
         self.verdict: str | None = None
         self.ticks = self.command_count = 0
         self.baseline: Baseline | None = None
+        self.origin: object = None
+        self.remaining = 1
 
     def begin(self) -> None:
         """Start measuring a command or a transaction."""

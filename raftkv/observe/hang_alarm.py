@@ -41,7 +41,7 @@ class HangAlarm:
     """
 
     def __init__(self, delay_s: float, grace_s: int) -> None:
-        self._delay_s = delay_s
+        self.delay_s = delay_s
         self._grace_s = grace_s
         self._exits: bool | None = None
         self._libc = ctypes.CDLL(None)
@@ -65,9 +65,9 @@ class HangAlarm:
         """Start the delay again; unless `exits`, the alarm only prints the stacks."""
         repeat_s = self._grace_s + 1 if exits else 0
         if self._librt is None:
-            signal.setitimer(signal.ITIMER_REAL, self._delay_s + self._grace_s, repeat_s)
+            signal.setitimer(signal.ITIMER_REAL, self.delay_s + self._grace_s, repeat_s)
         else:
-            times = (ctypes.c_long * 4)(repeat_s, 0, *divmod(int(self._delay_s * 1e9), 10**9))
+            times = (ctypes.c_long * 4)(repeat_s, 0, *divmod(int(self.delay_s * 1e9), 10**9))
             self._librt.timer_settime(self._timer, 0, times, None)
             signal.alarm(0)
         if exits != self._exits:

@@ -20,12 +20,14 @@ from typing import Final
 
 from raftkv.config.schema import Config
 from raftkv.kv.guard import GUARD
+from raftkv.kv.state.settings import COMMAND_TIMEOUT, Settings, limit_in_force
 from raftkv.observe.hang_alarm import STANDARD_ERROR, HangAlarm
 from raftkv.seams import Observer
 from raftkv.storage.apply_marker import APPLYING
 
 EXIT_HUNG: Final = 1
 _GRACE_S_MIN: Final = 2
+_ALARM_FACTOR: Final = 1.05
 _LOOK_S: Final = 1.0
 # The limit is divided into at least this many looks.
 _LOOKS_MIN: Final = 25
@@ -35,10 +37,11 @@ _VOUCH_LOOKS: Final = 10
 _PROBE_LOOKS: Final = 30
 
 
-def hang_limit_s(config: Config, watchdog_s: float) -> float:
+def hang_limit_s(config: Config, watchdog_s: float, settings: Settings) -> float:
     """Return how long a node may make no progress: longer than any command, even on a slow node."""
     timing = config.timing
-    return max(timing.hang_timeout_ms, 2.5 * timing.command_timeout_ms, 800 * watchdog_s) / 1000
+    command_ms = limit_in_force(settings, COMMAND_TIMEOUT, timing.command_timeout_ms)
+    return max(timing.hang_timeout_ms, 2.5 * command_ms, 800 * watchdog_s) / 1000
 
 
 class LastResort:
@@ -46,22 +49,22 @@ class LastResort:
 
     def __init__(
         self,
-        limit_s: float,
+        limit_s: Callable[[], float],
         observer: Observer,
         *,
         is_excused: Callable[[], bool],
         vouch: Callable[[], None],
     ) -> None:
-        """Create the watcher, which calls both functions on its own thread.
+        """Create the watcher, which calls the functions on its own thread.
 
         Args:
-            limit_s: Time without progress after which the process ends.
+            limit_s: Returns the time without progress after which the process ends.
             observer: Receives `hung`.
             is_excused: Whether the entry in which the previous process ended is still to finish.
             vouch: Tells the supervisor that the node is alive, in place of the loop.
         """
         self._limit_s = limit_s
-        self._look_s = min(_LOOK_S, limit_s / _LOOKS_MIN)
+        self._look_s = min(_LOOK_S, limit_s() / _LOOKS_MIN)
         self._observer = observer
         self._is_excused = is_excused
         self._vouch = vouch
@@ -75,7 +78,8 @@ class LastResort:
             yield
             return
         self._count_pass(loop)
-        alarm = HangAlarm(1.05 * self._limit_s, max(_GRACE_S_MIN, int(self._limit_s / 8)))
+        limit_s = self._limit_s()
+        alarm = HangAlarm(_ALARM_FACTOR * limit_s, max(_GRACE_S_MIN, int(limit_s / 8)))
         alarm.postpone(exits=not self._is_excused())
         thread = threading.Thread(
             target=self._watch, args=(alarm,), name="raftkv-last-resort", daemon=True
@@ -93,12 +97,13 @@ class LastResort:
         loop.call_later(self._look_s, self._count_pass, loop)
 
     def _watch(self, alarm: HangAlarm) -> None:
-        looks_max = round(self._limit_s / self._look_s)
         still_looks = blocked_looks = 0
         seen = (0, 0, 0)
         while not self._is_stopped.wait(self._look_s):
             # If this thread ended, the alarm would end a healthy node.
             with contextlib.suppress(Exception):
+                limit_s = self._limit_s()
+                looks_max, alarm.delay_s = round(limit_s / self._look_s), _ALARM_FACTOR * limit_s
                 before, seen = seen, (self._passes, APPLYING.entry[0], GUARD.command_count)
                 still_looks = still_looks + 1 if seen == before else 0
                 blocked_looks = blocked_looks + 1 if seen[0] == before[0] else 0
@@ -114,7 +119,7 @@ class LastResort:
     def _report(self, index: int, *, exits: bool) -> None:
         try:
             faulthandler.dump_traceback(STANDARD_ERROR)
-            limit_ms = round(self._limit_s * 1000)
+            limit_ms = round(self._limit_s() * 1000)
             self._observer.event("hung", hang_timeout_ms=limit_ms, log_index=index, exits=exits)
         finally:
             if exits:

@@ -87,6 +87,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "http_on_client_port": logging.WARNING,
     "identity_refused": logging.CRITICAL,
     "listener_failed": logging.ERROR,
+    "long_command": logging.WARNING,
     "majority_lost": logging.WARNING,
     "maxmemory_near": logging.WARNING,
     "maxmemory_reached": logging.WARNING,

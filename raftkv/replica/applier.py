@@ -48,6 +48,8 @@ class Applier:
         self._clock = context.clock
         self._observer = context.observer
         self._time_keeper = context.time_keeper
+        self._stalls = context.stalls
+        self._waited_ms = 0
         self._in_flight = in_flight
         self._snapshot_schedule = snapshots.schedule
         self._checkpoints = snapshots.checkpoints
@@ -110,9 +112,17 @@ class Applier:
             self._snapshot_schedule.note_apply_time(now_ms - begun_ms)
         self._core.pace_applying(slowly=store.is_expiring)
         if stamped:
-            self._time_keeper.note(stamped, store.log_time_ms, now_ms)
+            self._note_time(stamped, store.log_time_ms, now_ms)
         while self._in_flight.errors:
             self._observer.event("answer_failed", detail=self._in_flight.errors.pop(0))
+
+    def _note_time(self, index: int, stamp_ms: int, now_ms: int) -> None:
+        waited_ms = self._stalls.waited_ms
+        if waited_ms == self._waited_ms:
+            self._time_keeper.note(index, stamp_ms, now_ms)
+        else:
+            self._waited_ms = waited_ms
+            self._time_keeper.note_delayed(self._core.log.last_index, stamp_ms, now_ms)
 
     def _apply_commands(
         self, entry: CommittedEntry, store: KvStore, listener: ReplicaListener | None

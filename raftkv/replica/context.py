@@ -78,7 +78,13 @@ class ReplicaContext:
         self.store.measure_idle_times_with(self.time_keeper.present_ms)
         timing = config.timing
         self.stalls = Stalls(
-            core, clock, network, observer, timing.election_timeout_ms[0], timing.command_timeout_ms
+            core,
+            clock,
+            network,
+            observer,
+            timing.election_timeout_ms[0],
+            timing.command_timeout_ms,
+            lambda: self.store.settings,
         )
 
     def replace_store(self, store: KvStore) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Generator
 
+from raftkv.kv.guard import GUARD
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.delivery import deliver
 from raftkv.seams import Completion, Failure
@@ -41,12 +42,14 @@ class IncrementalWork:
         """Do a bounded amount of work on the next read, and on freeing a replaced store."""
         if self._reads:
             generator, completion = self._reads.popleft()
+            GUARD.origin, GUARD.remaining = completion, 1
             try:
                 next(generator)
             except StopIteration as stop:
                 deliver(completion, [stop.value])
             else:
                 self._reads.append((generator, completion))
+            GUARD.origin = None
         if self._retired:
             store = self._retired[0]
             if not store.free_slice() and not store.is_viewed:

@@ -160,7 +160,10 @@ class ReadTurns:
 
     def _execute(self, store: KvStore, read: Read, progress: ReadProgress) -> list[object]:
         # A separate method, so that the simulator can observe it in the compiled build.
-        return store.execute_all(read.commands, progress)
+        GUARD.origin = read.completion
+        results = store.execute_all(read.commands, progress)
+        GUARD.origin = None
+        return results
 
     # ------------------------------------------------------ waiting for an entry
 

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Final
 
@@ -46,9 +46,15 @@ _PROTECTED: Final = (
 
 @contextlib.contextmanager
 def ticking(
-    loop: asyncio.AbstractEventLoop, announcer: stalls.Stalls, meter: CommandMeter
+    loop: asyncio.AbstractEventLoop,
+    announcer: stalls.Stalls,
+    meter: CommandMeter,
+    watch: Callable[[], None] = lambda: None,
 ) -> Iterator[None]:
-    """Run the timer. Does nothing off the main thread, because only that thread gets signals."""
+    """Run the timer. Does nothing off the main thread, because only that thread gets signals.
+
+    `watch` is called only inside a guarded command or a log entry, where it may send and log.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
@@ -82,6 +88,8 @@ def ticking(
             if is_safe:
                 announce()
             meter.tick()
+            if is_safe and _is_in_store(frame) and not _is_logging(frame):
+                watch()
             if IS_COMPILED and not is_safe:
                 safe_point.DEFERRED.add(announce_late)
         except Exception:
@@ -126,3 +134,12 @@ def _is_in_store(frame: FrameType | None) -> bool:
     while frame is not None and frame.f_globals is not globals():
         frame = frame.f_back
     return frame is None
+
+
+def _is_logging(frame: FrameType | None) -> bool:
+    """Whether the interrupted code, such as a script's `redis.log`, may hold a lock of the log."""
+    while frame is not None:
+        if frame.f_globals.get("__name__", "").startswith(("raftkv.observe.", "logging")):
+            return True
+        frame = frame.f_back
+    return False

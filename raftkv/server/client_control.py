@@ -368,6 +368,12 @@ class ClientHandle:
         services.logins.begin(login)
 
     @property
+    def has_valid_login(self) -> bool:
+        """Whether the login, if it is provisional, would pass again with this node's users."""
+        login, logins = self.session.unconfirmed, self._services.logins
+        return login is None or logins.is_valid(self.session.user, login.password)
+
+    @property
     def _receives_pushes(self) -> bool:
         """Whether the client gets data without asking, which a provisional connection must not."""
         session = self.session

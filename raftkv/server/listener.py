@@ -24,6 +24,7 @@ from raftkv.seams import (
     PEER_FORWARD_REPLIES,
     PEER_FORWARD_REPLY,
     PEER_FORWARDS,
+    PEER_LONG_COMMAND,
     PEER_PUBLISH,
     PEER_SUBSCRIPTIONS,
     Clock,
@@ -31,10 +32,12 @@ from raftkv.seams import (
 )
 from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
+from raftkv.server.diagnostics.long_commands import STOP_WAIT_MS
 from raftkv.server.net.accept_backlog import BacklogAcceptor
 from raftkv.server.net.connection import ClientConnection, ClientService
 from raftkv.server.net.disk_watchdog import DiskWatchdog
 from raftkv.server.net.tls_connection import TlsConnection
+from raftkv.server.net.urgent_requests import UrgentRequests, UrgentSender
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
 from raftkv.server.statistics import Statistics
@@ -149,6 +152,7 @@ class ClientListener:
         service = self.service
         service.flush_queue.call_soon = loop.call_soon
         service.flush_queue.call_later = loop.call_later
+        service.peers.long_commands.send_urgent = UrgentSender(STOP_WAIT_MS / 1000).send
         if service.config.listen.client:
             host, _, port = service.config.listen.client.rpartition(":")
             self._server = await loop.create_server(
@@ -178,6 +182,15 @@ class ClientListener:
         self._backlog.accept(self._plain_descriptors())
         if self._certificate_recheck is not None and self.service.clients.seconds != seconds:
             self._certificate_recheck.second_passed(self.service.clients.seconds)
+
+    def urgent_requests(self) -> list[UrgentRequests]:
+        """Return what serves each client port during a long command."""
+        ports = [UrgentRequests(Port.CLIENT, self._plain_descriptors, self._backlog.adopt)]
+        if (encrypted := self.encrypted) is not None:
+            ports.append(
+                UrgentRequests(Port.CLIENT, lambda: encrypted.descriptors, encrypted.adopt)
+            )
+        return ports
 
     def _plain_descriptors(self) -> list[int]:
         server = self._server
@@ -247,6 +260,8 @@ class ClientListener:
             peers.remote_clients.received(node, body)
         elif kind == PEER_COMMAND:
             peers.remote_calls.received(node, body)
+        elif kind == PEER_LONG_COMMAND:
+            peers.long_commands.received(node, body)
 
     def peer_up(self, node: NodeId, client_tls: str = "", *, is_tls_only: bool = False) -> None:
         """Record a new peer link and the TLS client address that the peer advertised."""

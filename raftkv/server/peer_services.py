@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from raftkv.server.diagnostics.long_commands import LongCommands
 from raftkv.server.diagnostics.remote_clients import RemoteClients, Row
 from raftkv.server.pipeline.context import PipelineContext
 from raftkv.server.pipeline.forwarding import Forwarder
@@ -27,6 +28,7 @@ class PeerServices:
         remote_calls: Carries the commands of RAFT ON.
         forwarder: Sends requests to the leader.
         relay: Executes the requests that other nodes forward.
+        long_commands: What keeps other nodes busy.
     """
 
     def __init__(
@@ -49,6 +51,7 @@ class PeerServices:
         self.remote_calls = RemoteCalls(context, network, execution)
         self.forwarder = Forwarder(context, network)
         self.relay = Relay(context, network, open_pipeline)
+        self.long_commands = LongCommands(context, self.forwarder)
 
     def peer_up(self, node: NodeId) -> None:
         self._context.leader_tracker.peer_up(node)
@@ -66,9 +69,11 @@ class PeerServices:
         self.remote_subscriptions.peer_down(node)
         self.remote_clients.peer_down(node)
         self.remote_calls.peer_down(node)
+        self.long_commands.peer_down(node)
 
     def tick(self, now_ms: int) -> None:
         """Send changed subscriber counts, and give up on queries that peers have not answered."""
         self.remote_subscriptions.flush()
         self.remote_clients.tick(now_ms)
         self.remote_calls.tick(now_ms)
+        self.long_commands.tick(now_ms)

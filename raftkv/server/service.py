@@ -144,6 +144,7 @@ class Service(Generic[C]):
         )
         self.blocked = BlockedClients(self.leader_tracker, limits, self.peers.forwarder.cancel)
         self.client_services = ClientServices(context, self.clients, self.blocked, self.push)
+        self.client_services.logins.leader_busy_ms = self.peers.long_commands.leader_busy_ms
         self.gateway_sessions = GatewaySessions(replica)
         self._gateway_liveness = GatewayLiveness(self.client_services)
         self._position_timer = PositionTimer(self.clients)
@@ -197,6 +198,7 @@ class Service(Generic[C]):
             resets=PasswordResets(network, self.context.denials, requests),
             remote_clients=self.peers.remote_clients,
             remote_calls=self.peers.remote_calls,
+            long_commands=self.peers.long_commands,
             activity=self.client_services.activity,
             shared_settings=SharedSettings(self.replica, requests),
             internal_requests=requests,

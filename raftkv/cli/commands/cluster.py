@@ -96,6 +96,7 @@ def _node_json(node: Report, found: Survey, target: Target) -> dict[str, Any]:
         "error": status.error or None,
         "cause": node.failure and node.failure.cause.name.lower(),
         "remedy": node.failure and findings.node_remedy(node, found, target),
+        "busy_ms": node.busy and node.busy.duration_ms,
         "fields": status.fields,
     }
 

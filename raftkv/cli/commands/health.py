@@ -47,7 +47,10 @@ def check(target: Target) -> HealthVerdict:
         for node in found.nodes
         if node.failure is None or node.failure.cause is Cause.NO_PERMISSION
     ]
-    if not usable or found.conflict:
+    blocking = findings.blocking_node(found)
+    # A shorter command may end while the test write waits.
+    is_blocked = blocking and blocking.busy and blocking.busy.duration_ms > 1000 * target.deadline_s
+    if not usable or found.conflict or is_blocked:
         return HealthVerdict(found, findings.why_no_writes(found), is_tested=False)
     if found.leader is not None:
         usable = [found.leader.status.address]

@@ -7,6 +7,9 @@ import errno
 import socket
 from typing import NamedTuple
 
+from raftkv.resp.busy_probe import Busy, decode_busy_reply
+from raftkv.types import duration_text
+
 
 class Cause(enum.Enum):
     """Why a node gave no status. The name in lower case is the `cause` of JSON output.
@@ -38,6 +41,12 @@ class Cause(enum.Enum):
         "the port is open, but no reply came in time",
         "The process is paused or overloaded, or its disk hangs. On its machine, see "
         "`journalctl -u raftkv`.",
+    )
+    BUSY = (
+        "busy",
+        "busy with one command",
+        "Its log names the command, which fails at its time limit. To stop it sooner, give "
+        "`raftkv busy --stop` the address of another node; all must run 0.5.0 or later.",
     )
     RECOVERING = (
         "loading",
@@ -168,9 +177,12 @@ class ProbeFailure(NamedTuple):
 
     cause: Cause
     detail: str = ""
+    busy: Busy | None = None
 
     @property
     def text(self) -> str:
+        if self.busy is not None:
+            return f"busy for {duration_text(self.busy.duration_ms // 1000)} with one command"
         return f"{self.cause.text} ({self.detail})" if self.detail else self.cause.text
 
 
@@ -216,6 +228,8 @@ def of_connection_error(error: OSError) -> ProbeFailure | None:
 
 def of_first_bytes(data: bytes) -> ProbeFailure | None:
     """Classify the start of the reply to a PING; None if it is in the Redis protocol."""
+    if busy := decode_busy_reply(data):
+        return ProbeFailure(Cause.BUSY, busy=busy)
     if data.startswith(b"HTTP/"):
         return ProbeFailure(Cause.RECOVERING if b'"recovering:' in data else Cause.HTTP_PORT)
     return None if data[:1] in (b"+", b"-", b"$") else ProbeFailure(Cause.OTHER_PORT)

@@ -59,10 +59,25 @@ def _followed(up: Sequence[NodeStatus]) -> str:
     return "" if any(status.node_id == leader for status in up) else leader
 
 
+def blocking_node(survey: Survey) -> Report | None:
+    """Return the leader if it is busy; if no node says who leads, the one that is busy longest."""
+    up = [status for status in survey.statuses if not status.error]
+    busy = {
+        node.busy.duration_ms: node
+        for node in survey.nodes
+        if node.busy and (not up or node.status.node_id == (_followed(up) or None))
+    }
+    return busy[max(busy)] if busy and survey.leader is None else None
+
+
 def headline(survey: Survey) -> tuple[str, str]:
     """Like `summary`, but does not suggest an outage if the command is at fault."""
     if survey.conflict:
         return ("more than one cluster answers", "red")
+    if (node := blocking_node(survey)) is not None and node.failure is not None:
+        name = node.status.node_id
+        who = f"the leader {name}" if name else node.status.address
+        return (f"{who} has been {node.failure.text}", "red")
     failures = [node.failure for node in survey.nodes]
     if all(failures) and any(one and one.cause.role != "down" for one in failures):
         return ("no node gave its status", "red")
@@ -91,6 +106,10 @@ def node_remedy(node: Report, survey: Survey, target: Target) -> str:
     """Return the remedy for a node's failure, given what the other nodes know."""
     assert node.failure is not None
     cause = node.failure.cause
+    if node.busy and node.busy.is_applying:
+        return "It is in the log, so every node must finish it. Wait; a restart would repeat it."
+    if node.busy and node.busy.stop_id:
+        return f"`raftkv busy` shows it, and `raftkv busy --stop {node.busy.stop_id}` stops it."
     if cause in _NOT_CONNECTED and _is_linked(node.status.node_id, survey):
         return (
             "The node runs, since other nodes reach it. Check its client address in "

@@ -3,6 +3,7 @@
 A PING comes first, so a password goes only to a port that speaks the Redis protocol, and a node
 that is slow to check a login is told from one that hangs. If the PING fails on an open port, it is
 repeated with TLS turned on or off, and without credentials, to learn what the port expects.
+A node that does not reply is asked whether it is busy.
 
 Every request is one that a node without a leader answers.
 """
@@ -20,10 +21,11 @@ from raftkv.cli.diagnosis.causes import Cause, ProbeFailure
 from raftkv.client import retry_policy
 from raftkv.client._sync.connection import Channel, Connection, open_channel
 from raftkv.client.cluster_check import ASK_CLUSTER_ID, ClusterCheck, WrongClusterError, cluster_in
-from raftkv.client.protocol import Login, encode_request
+from raftkv.client.protocol import Login, encode_request, unreachable
 from raftkv.client.status import NodeStatus, members_from_reply, status_from_reply, unqueried
 from raftkv.client.topology import Route
-from raftkv.errors import ProtocolError, RequestError
+from raftkv.errors import ConnectFailedError, ConnectionLostError, ProtocolError, RequestError
+from raftkv.resp.busy_probe import BUSY_PROBE, Busy
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
@@ -32,6 +34,9 @@ if TYPE_CHECKING:
 ANSWER_S_MAX: Final = 2.0
 # A node that has just lost its leader holds a login for `timing.leader_wait_ms`.
 _LOGIN_S_MAX: Final = 5.0
+# A busy node looks for probes ten times a second, so it gets some time even past the deadline.
+_BUSY_S_MIN: Final = 0.3
+_BUSY_S_MAX: Final = 1.0
 # The argument ends an HTTP request's headers, so that an admin port replies too.
 _PING: Final = encode_request((b"PING", b"\r\n"))
 _QUESTIONS: Final = (
@@ -60,6 +65,11 @@ class Report:
     addresses: Sequence[str] = ()
     cluster: str = ""
 
+    @property
+    def busy(self) -> Busy | None:
+        """The long command that keeps the node from giving its status."""
+        return None if self.failure is None else self.failure.busy
+
 
 def failed(address: str, failure: ProbeFailure, said: str = "") -> Report:
     """Return the report of a failure; `said` is the node's error reply, if any."""
@@ -84,7 +94,7 @@ def examine(
         try:
             reply = _ping(channel, end_s)
         except TimeoutError:
-            return failed(address, ProbeFailure(Cause.NO_REPLY))
+            return failed(address, _busy(address, end_s) or ProbeFailure(Cause.NO_REPLY))
         except OSError:
             if tls is None:
                 return failed(address, _with_tls(address, end_s))
@@ -131,14 +141,14 @@ def _left_s(end_s: float, longest_s: float = ANSWER_S_MAX) -> float:
     return max(0.001, min(longest_s, end_s - time.monotonic()))
 
 
-def _ping(channel: Channel, end_s: float) -> bytes:
+def _ping(channel: Channel, end_s: float, request: bytes = _PING) -> bytes:
     """Send a PING and return the reply, or the first bytes of another protocol.
 
     Raises:
         OSError: The connection was closed, or no reply came in time.
     """
     end_s = time.monotonic() + _left_s(end_s)
-    channel.send(_PING, longest_s=_left_s(end_s))
+    channel.send(request, longest_s=_left_s(end_s))
     data = b""
     while not data or not (causes.of_first_bytes(data) or data.endswith(b"\r\n")):
         if time.monotonic() >= end_s or len(data) > 4096:
@@ -147,8 +157,21 @@ def _ping(channel: Channel, end_s: float) -> bytes:
     return data
 
 
+def _busy(address: str, end_s: float) -> ProbeFailure | None:
+    """Ask whether a long command blocks a node, which it says without TLS on either port."""
+    end_s = time.monotonic() + max(_BUSY_S_MIN, _left_s(end_s, _BUSY_S_MAX))
+    try:
+        with contextlib.closing(open_channel(address, connect_s_max=_left_s(end_s))) as channel:
+            failure = causes.of_first_bytes(_ping(channel, end_s, BUSY_PROBE))
+    except OSError:
+        return None
+    return failure if failure and failure.busy else None
+
+
 def _without_tls(address: str, end_s: float) -> ProbeFailure:
     """Find out what a port speaks whose TLS handshake failed."""
+    if busy := _busy(address, end_s):
+        return busy
     try:
         with contextlib.closing(open_channel(address, connect_s_max=_left_s(end_s))) as channel:
             return causes.of_first_bytes(_ping(channel, end_s)) or ProbeFailure(Cause.NO_TLS)
@@ -185,7 +208,8 @@ def _question(connection: Connection, login: Login | None, end_s: float) -> Repo
     if login is not None and replies and isinstance(replies[0], RequestError):
         return _refused(address, replies[0])
     if exchanged.fate is retry_policy.ExchangeStatus.TIMED_OUT:
-        return failed(address, ProbeFailure(Cause.SLOW_LOGIN if login else Cause.NO_REPLY))
+        late = ProbeFailure(Cause.SLOW_LOGIN if login else Cause.NO_REPLY)
+        return failed(address, _busy(address, end_s) or late)
     if exchanged.fate is not retry_policy.ExchangeStatus.COMPLETE:
         return failed(
             address, ProbeFailure(Cause.OTHER, exchanged.detail.removeprefix(f"{address}: "))
@@ -226,3 +250,32 @@ def reach(address: str, *, end_s: float) -> ProbeFailure | None:
     except OSError as error:
         return causes.of_connection_error(error)
     return None
+
+
+def ask_node(
+    address: str,
+    request: Sequence[bytes],
+    *,
+    tls: Tls | None,
+    login: Login | None,
+    longest_s: float,
+) -> object:
+    """Send one request to a node that was just examined; unlike a client, look for no leader.
+
+    Raises:
+        RequestError: The node did not reply, or replied with an error.
+    """
+    requests = [request] if login is None else [(b"AUTH", *login), request]
+    try:
+        channel = open_channel(address, connect_s_max=ANSWER_S_MAX, tls=tls)
+    except OSError as error:
+        raise ConnectFailedError(unreachable(address, error)) from None
+    with contextlib.closing(channel):
+        connection = Connection(address, channel)
+        for one in requests:
+            exchanged = connection.exchange(encode_request(one), 1, reply_s_max=longest_s)
+            if not exchanged.replies:
+                raise ConnectionLostError(exchanged.detail)
+            if isinstance(reply := exchanged.replies[0], RequestError):
+                raise reply
+    return reply

@@ -19,6 +19,7 @@ from raftkv.cli.target import Target
 from raftkv.client.cluster_check import cluster_key, is_digest, several_clusters
 from raftkv.client.status import NodeStatus
 from raftkv.client.topology import ADDRESSES_MAX
+from raftkv.resp.busy_probe import Busy
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +121,7 @@ def arrange(reports: Sequence[Report], given: Sequence[str]) -> Survey:
         for member in best.members:
             node = str(member["id"])
             found = by_id.get(node) or silent.get(str(member["client"]))
-            nodes.append(_named(found or _displaced(member), node))
+            nodes.append(_named(_with_busy(found or _displaced(member), node, answered), node))
         nodes.sort(key=lambda one: (one.failure is not None, one.status.node_id))
     ids = {one.status.node_id for one in nodes}
     shown = {one.status.address for one in nodes}
@@ -140,6 +141,20 @@ def _same_cluster(one: Report, other: Report) -> bool:
         return cluster_key(one.cluster) == cluster_key(other.cluster)
     peers = [{member.get("peer") for member in report.members} for report in (one, other)]
     return not all(peers) or bool(peers[0] & peers[1])
+
+
+def _with_busy(report: Report, node: str, answered: Sequence[Report]) -> Report:
+    """Add what other nodes know about the long command of one that did not reply."""
+    if report.failure is None or report.failure.cause not in (Cause.NO_REPLY, Cause.BUSY):
+        return report
+    for member in (one for other in answered for one in other.members):
+        if member["id"] == node and "busy_ms" in member:
+            stop_id = str(member.get("busy_id", ""))
+            # The node's own answer is the later one.
+            busy = report.busy or Busy(int(member["busy_ms"]), is_applying=not stop_id)
+            busy = busy._replace(stop_id="" if busy.is_applying else stop_id)
+            return failed(report.status.address, ProbeFailure(Cause.BUSY, busy=busy))
+    return report
 
 
 def _named(report: Report, node: str) -> Report:

@@ -20,6 +20,8 @@ EQUIVALENTS: Final = {
     "raft|settings": ("config|get",),
     "raft|snapshot": ("save", "bgsave"),
     "raft|top": ("client|list",),
+    "raft|busy": ("slowlog|get",),
+    "raft|kill": ("client|kill", "script|kill", "function|kill"),
     "raft|backup": ("sync", "psync"),
     "raft|transfer": ("failover", "cluster|failover"),
     "raft|member": ("replicaof", "slaveof", "cluster|meet", "cluster|forget"),

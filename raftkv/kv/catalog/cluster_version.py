@@ -91,6 +91,8 @@ DRYRUN_REDIS_7_4_RULES: Final = VERSION_6  # subcommands of COMMAND; WAIT is in 
 DURABLE_PUBSUB: Final = VERSION_6
 FITNESS_REPORTS: Final = VERSION_6  # members tell each other whether they are fit to lead
 GATEWAY_PUSHES: Final = VERSION_6  # links carry push messages, and the state that resumes them
+LONG_COMMAND_REPORTS: Final = VERSION_6  # also RAFT BUSY and RAFT KILL in ACL DRYRUN
+SHARED_TIME_LIMITS: Final = VERSION_6
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

@@ -1480,6 +1480,12 @@ RAFT|TRANSFER [node]
 RAFT|TOP [count]
     Return this node's busiest clients and hottest keys of the last seconds
     raft 0.3.0 O(N); admin noscript loading stale; own harmless
+RAFT|BUSY
+    List the commands that other nodes have been executing for over a second
+    raft 0.5.0 O(N); admin noscript loading stale; own harmless
+RAFT|KILL id
+    Stop a long command on another node, unless it is in the log
+    raft 0.5.0 O(N); admin noscript loading stale; own audited
 RAFT|GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE [argument ...]
     Serve the clients of a resuming gateway; used by `raftkv gateway --resume`
     raft 0.4.0 O(N); admin noscript loading stale; own ordered

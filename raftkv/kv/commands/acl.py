@@ -28,6 +28,8 @@ from raftkv.types import Members, Pairs
 
 # The commands that release 0.3.0 lacks.
 _NEW_COMMANDS: Final = frozenset((b"KV|TOKENS", b"RAFT|GATEWAY", b"RAFT|CACHE", b"RAFT|CACHES"))
+# Those that release 0.4.0 lacks too.
+_NEWER_COMMANDS: Final = frozenset((b"RAFT|BUSY", b"RAFT|KILL"))
 # The arity of each command, in Redis' notation.
 _ARITIES: Final = {row.name.encode(): shape_of(row).arity for row in ROWS if not row.is_container}
 
@@ -100,6 +102,13 @@ def list_user_names(keyspace: Keyspace, _command: Command) -> object:
     return sorted(keyspace.system.users.by_name)
 
 
+def _unknown_commands(version: int) -> frozenset[bytes]:
+    """Return the commands that a member may lack at this cluster version."""
+    if version < cluster_version.DRYRUN_NEW_COMMANDS:
+        return _NEW_COMMANDS | _NEWER_COMMANDS
+    return _NEWER_COMMANDS if version < cluster_version.LONG_COMMAND_REPORTS else frozenset()
+
+
 def dry_run(keyspace: Keyspace, command: Command) -> object:
     """Execute ACL DRYRUN. Operands: user name, then the request to check.
 
@@ -117,8 +126,8 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     arity = _ARITIES.get(asked)
     if is_legacy:
         arity = LEGACY_ARITIES.get(asked, arity)
-    knows_new = keyspace.cluster_version >= cluster_version.DRYRUN_NEW_COMMANDS
-    if arity is None or (not knows_new and asked in _NEW_COMMANDS):
+    unknown = _unknown_commands(keyspace.cluster_version)
+    if arity is None or asked in unknown:
         raise CommandError(f"ERR Command '{quoted(args[0], keyspace.cluster_version)}' not found")
     if len(args) != arity if arity > 0 else len(args) < -arity:
         known = asked.lower().decode()
@@ -126,8 +135,8 @@ def dry_run(keyspace: Keyspace, command: Command) -> object:
     if keyspace.cluster_version >= cluster_version.DRYRUN_IMPLIED_DENIALS:
         user = with_implied_denials(user)
     checker = LegacyAclChecker(user) if is_legacy else AclChecker(user, command_rules=rules)
-    if not knows_new:
-        checker.deny_commands(_NEW_COMMANDS)
+    if unknown:
+        checker.deny_commands(unknown)
     refusal = checker.refusal(args)
     return "OK" if refusal is None else refusal.explanation
 

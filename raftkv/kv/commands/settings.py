@@ -15,10 +15,12 @@ from raftkv.kv.catalog.opcodes import OK, Command, Opcode
 from raftkv.kv.commands.strings import Handler
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.settings import (
+    COMMAND_TIMEOUT,
     DURABLE_PUBSUB,
     FROM_FILES,
     KEYSPACE_EVENTS,
     MAXMEMORY,
+    SCRIPT_TIMEOUT,
     UNSET,
     SettingValues,
     checked_value,
@@ -26,6 +28,11 @@ from raftkv.kv.state.settings import (
 )
 
 _SHOWN_BYTES_MAX: Final = 128
+_INTRODUCED_IN: Final = {
+    DURABLE_PUBSUB: cluster_version.DURABLE_PUBSUB,
+    COMMAND_TIMEOUT: cluster_version.SHARED_TIME_LIMITS,
+    SCRIPT_TIMEOUT: cluster_version.SHARED_TIME_LIMITS,
+}
 
 
 class SettingOrigin(enum.IntEnum):
@@ -34,6 +41,11 @@ class SettingOrigin(enum.IntEnum):
     FILE = 0
     RUN_TIME = 1
     BASELINE = 2  # from cluster version 5
+
+
+def has_newer_setting(command: Command, version: int) -> bool:
+    """Whether a CONFIGURE names a setting that members of this cluster version may not know."""
+    return any(version < first and name in command[2::2] for name, first in _INTRODUCED_IN.items())
 
 
 def configure(keyspace: Keyspace, command: Command) -> object:
@@ -49,8 +61,8 @@ def configure(keyspace: Keyspace, command: Command) -> object:
         and keyspace.cluster_version < cluster_version.SETTING_BASELINES
     ):
         raise TypeError("a baseline before cluster version 5")
-    if DURABLE_PUBSUB in names and keyspace.cluster_version < cluster_version.DURABLE_PUBSUB:
-        raise TypeError("durable-pubsub before cluster version 6")
+    if has_newer_setting(command, keyspace.cluster_version):
+        raise TypeError("a setting of a later cluster version")
     values = [checked_value(*pair) for pair in zip(names, command[3::2], strict=True)]
     for name, value in zip(names, values, strict=True):
         before = keyspace.system.settings.get(name, UNSET)

@@ -376,6 +376,7 @@ class DryRun:
 
     def close(self) -> None:
         """Roll everything back."""
+        GUARD.origin = None
         if GUARD.is_confined:
             GUARD.meter.release()
         self._keyspace.batch.run_script = self._keyspace.local.events = None

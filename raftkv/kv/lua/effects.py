@@ -28,6 +28,7 @@ from raftkv.kv.state.entry_memory import AbortError
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.savepoints import NestedUndo
 from raftkv.kv.state.sessions import size_of
+from raftkv.kv.state.settings import SCRIPT_TIMEOUT, limit_in_force
 
 if TYPE_CHECKING:
     from raftkv.kv.lua.runner import Runner
@@ -68,7 +69,7 @@ class ScriptClock(NamedTuple):
 
     Attributes:
         now_ms: A monotonic clock.
-        limit_ms: The run time after which a script is stopped.
+        limit_ms: The run time after which a script is stopped, unless CONFIG SET overrides it.
         old_limit_ms: A lower limit before cluster version 4, whose members may depose a busy
             leader.
     """
@@ -135,7 +136,7 @@ class Scripting:
         output.asker, output.messages = self.asker, self.messages
         budget = self._budget(keyspace, self.reply_bytes)
         if self._result_bytes_max:
-            budget = Budget(min(budget.time_ms, self._time_left_ms()), budget.reply_bytes)
+            budget = Budget(min(budget.time_ms, self._time_left_ms(keyspace)), budget.reply_bytes)
         batch, revision, known = keyspace.batch, keyspace.revision, keyspace.system.scripts
         random_state, copied, usage = batch.random_state, batch.copied_bytes, batch.usage.save()
         published, nested_undo = len(output.messages), NestedUndo(keyspace)
@@ -165,22 +166,25 @@ class Scripting:
         if self._result_bytes_max:
             size += size_of(result) + _SCRIPT_BYTES
             self._take_room(size + output.published_bytes)
-            self._time_left_ms()
+            self._time_left_ms(keyspace)
         elif keep_effects:
             self.reply_bytes += runner.reply_bytes
         self.done.append(ScriptOutcome(result, tuple(output.effects), size))
         return result
 
-    def _time_left_ms(self) -> int:
+    def _limit_ms(self, keyspace: Keyspace) -> int:
+        return limit_in_force(keyspace.system.settings, SCRIPT_TIMEOUT, self._clock.limit_ms)
+
+    def _time_left_ms(self, keyspace: Keyspace) -> int:
         """Return the time left for the scripts of a transaction.
 
         Raises:
             AbortError: No time is left.
         """
         now_ms = self._clock.now_ms()
+        total_ms = TRANSACTION_TIME_FACTOR * self._limit_ms(keyspace)
         if self._begun_ms is None:
             self._begun_ms = now_ms
-        total_ms = TRANSACTION_TIME_FACTOR * self._clock.limit_ms
         left_ms = self._begun_ms + total_ms - now_ms
         if left_ms < 0:
             raise AbortError(
@@ -209,7 +213,7 @@ class Scripting:
 
     def _budget(self, keyspace: Keyspace, held_bytes: int) -> Budget:
         """Return a script's time and reply size limits, given its client's unsent reply bytes."""
-        _, limit_ms, old_limit_ms = self._clock
+        limit_ms, old_limit_ms = self._limit_ms(keyspace), self._clock.old_limit_ms
         if old_limit_ms is not None and keyspace.cluster_version < cluster_version.LONG_SCRIPTS:
             limit_ms = min(limit_ms, old_limit_ms)
         room = self._limits.output_buffer_bytes_max - held_bytes

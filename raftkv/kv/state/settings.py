@@ -4,8 +4,8 @@ The leader logs the value in its config file. A value that was set at run time o
 is reset. A setting that has neither is absent, and its value is empty.
 
 The file values of the limits are logged by LIMIT_DATASET and COMPACT, which older versions have
-too. A limit therefore appears here only while it is overridden. What this module accepts is part of
-the log format.
+too, and those of the time limits not at all. A limit therefore appears here only while it is
+overridden. What this module accepts is part of the log format.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ DURABLE_PUBSUB: Final = b"durable-pubsub"
 MAXMEMORY: Final = b"maxmemory"
 HISTORY_REVISIONS: Final = b"history-revisions"
 HISTORY_BYTES: Final = b"history-bytes-max"
-_LIMITS: Final = (MAXMEMORY, HISTORY_REVISIONS, HISTORY_BYTES)
+COMMAND_TIMEOUT: Final = b"command-timeout-ms"
+SCRIPT_TIMEOUT: Final = b"script-timeout-ms"
+_LIMITS: Final = (MAXMEMORY, HISTORY_REVISIONS, HISTORY_BYTES, COMMAND_TIMEOUT, SCRIPT_TIMEOUT)
 # Those whose file value CONFIGURE logs.
 FROM_FILES: Final = (KEYSPACE_EVENTS, DURABLE_PUBSUB)
 _DIGITS_MAX: Final = 18
@@ -30,7 +32,7 @@ class SettingValues(NamedTuple):
     """The values of one setting.
 
     Attributes:
-        configured: The value in the leader's config file; empty for the history's limits.
+        configured: The value in the leader's config file; empty for all limits but `maxmemory`.
         override: The value that was set at run time, if any.
         baseline: The file value that `override` is meant to replace, once the leader has logged it;
             from cluster version 5. A file with a third value is ignored, which earns a warning.

@@ -139,6 +139,8 @@ class BatchClock:
     def pause_leases(self, paused_ms: int, store: KvStore) -> None:
         """Stop the lease clock for a period in which this leader could not receive renewals."""
         if self._core.is_leader and self.term == self._core.term:
+            # The voters' clocks may have been read before an earlier pause.
+            self._wall_offset_ms = None
             self._advance(store).pause_leases(paused_ms, self._stamped_lease_ms)
             self._reading = None
 

@@ -102,12 +102,20 @@ class TimeKeeper:
         self._is_guess = False
         self._at_ms = max(now_ms, self._at_ms)
 
+    def note_delayed(self, last_index: int, stamp_ms: int, now_ms: int) -> None:
+        """Like `note` after a long command, which has delayed all entries up to `last_index`."""
+        self.note_old(last_index)
+        if self._log_time_ms:
+            self._log_time_ms = float(max(stamp_ms, self.log_time_ms(now_ms)))
+            self._at_ms = max(now_ms, self._at_ms)
+
     def turn(self, now_ms: int) -> None:
         """Check the wall clock about once per second, and periodically save the clock readings."""
         if now_ms < self._due_ms:
             return
         self._due_ms = now_ms + WATCH_INTERVAL_MS
-        error_ms = self.error_ms(now_ms)
+        # A long command may have run since the turn began.
+        error_ms = self.error_ms(max(now_ms, self._clock.now_ms()))
         if (abs(error_ms) > CLOCK_ERROR_MS_MAX) is not self._is_wrong:
             self._is_wrong = not self._is_wrong
             name = "clock_error" if self._is_wrong else "clock_corrected"

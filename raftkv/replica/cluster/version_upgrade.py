@@ -18,7 +18,7 @@ from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, ErrorReply, Opcode
-from raftkv.kv.state.settings import DURABLE_PUBSUB
+from raftkv.kv.commands.settings import has_newer_setting
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.chunked_proposals import bytes_of
 from raftkv.replica.writes.leader_proposals import LeaderProposal
@@ -176,8 +176,7 @@ def _first_beyond(command: Command, version: int) -> Opcode | None:
     if command[0] == Opcode.EVAL:
         # The log receives an EXEC in its place.
         return None
-    is_new_setting = command[0] == Opcode.CONFIGURE and DURABLE_PUBSUB in command[2::2]
-    if is_new_setting and version < cluster_version.DURABLE_PUBSUB:
+    if command[0] == Opcode.CONFIGURE and has_newer_setting(command, version):
         return Opcode.CONFIGURE
     commands: Iterable[Command] = (command,)
     if command[0] == Opcode.ONCE:

@@ -17,6 +17,7 @@ from typing import Final
 from raftkv.config.schema import Config
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.guard import GUARD, Baseline, Meter
+from raftkv.kv.state.settings import COMMAND_TIMEOUT, Settings, limit_in_force
 from raftkv.replica.runtime.malloc import trim_heap
 from raftkv.seams import Clock, Observer
 
@@ -46,7 +47,9 @@ class CommandMeter(Meter):
         observer: Observer,
         sizes: Callable[[], Sizes],
         bounds: Sizes,
+        settings: Callable[[], Settings] = dict,
     ) -> None:
+        self._settings = settings
         self.bounds = bounds
         self._timeout_ms = config.timing.command_timeout_ms
         self._bytes_max = config.limits.command_memory_bytes_max
@@ -91,11 +94,12 @@ class CommandMeter(Meter):
         last, self._last = self._last, self._sizes()
         grown = baseline.grown(last, self._last)
         allowed = self._allowed_bytes(grown)
+        timeout_ms = limit_in_force(self._settings(), COMMAND_TIMEOUT, self._timeout_ms)
         if grown > allowed:
             verdict = f"needs more than {allowed} bytes of memory (limits.command_memory_bytes_max"
             verdict += ")" if allowed == self._bytes_max else ", lowered to half of what is free)"
-        elif now_ms - self._begun_ms > self._timeout_ms:
-            verdict = f"takes longer than {self._timeout_ms} ms (timing.command_timeout_ms)"
+        elif now_ms - self._begun_ms > timeout_ms:
+            verdict = f"takes longer than {timeout_ms} ms (timing.command_timeout_ms)"
         else:
             return
         baseline.was_exceeded = True

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -23,6 +23,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.engine.ready import PeerBusy
 from raftkv.errors import ProtocolError
 from raftkv.kv.guard import GUARD
+from raftkv.kv.state.settings import COMMAND_TIMEOUT, Settings, limit_in_force
 from raftkv.seams import PEER_BUSY, PEER_RAFT, Clock, Network, Observer
 from raftkv.types import NodeId
 
@@ -117,6 +118,7 @@ class Stalls:
         observer: Observer,
         timeout_ms: int,
         command_ms: int = 0,
+        settings: Callable[[], Settings] = dict,
     ) -> None:
         """Start without a stall.
 
@@ -127,6 +129,7 @@ class Stalls:
             observer: Notified of long stalls when they end.
             timeout_ms: The shortest election timeout.
             command_ms: The guard's time limit, which the announcements outlast.
+            settings: Returns the cluster's settings, which may override that limit.
         """
         self.is_applying = False
         self._core = core
@@ -135,12 +138,18 @@ class Stalls:
         self._observer = observer
         self._timeout_ms = timeout_ms
         self.long_ms = timeout_ms // _LONG_DIVISOR
-        self._applying_ms_max = max(APPLY_MS_MAX, TIMEOUT_FACTOR * command_ms)
+        self._command_ms = command_ms
+        self._settings = settings
         self.current: _Stall | None = None
         self.covered_ms = 0
         self._is_closed = False
         self._waited_ms = self._waited_until_ms = 0
         self._leader_said_ms: int | None = None
+
+    @property
+    def _applying_ms_max(self) -> int:
+        command_ms = limit_in_force(self._settings(), COMMAND_TIMEOUT, self._command_ms)
+        return max(APPLY_MS_MAX, TIMEOUT_FACTOR * command_ms)
 
     @property
     def length_ms(self) -> int:

@@ -20,6 +20,7 @@ from raftkv.kv.algorithms.persistent_map import IRREGULAR
 from raftkv.kv.apply.small_commands import SMALL, UNKNOWN, are_light, cost_of
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.guard import GUARD
 from raftkv.kv.lua.dry_run import NOTHING_SPENT, DryRun, has_script
 from raftkv.kv.store import KvStore
 from raftkv.replica.ports import Stopwatch
@@ -317,6 +318,7 @@ class Batches:
                     waiting.appendleft((completion, commands[position:]))
                     is_full = True
                     break
+                GUARD.origin, GUARD.remaining = completion, len(commands) - position
                 performed = dry_run.perform(command, logs_reply=is_marked)
                 if performed.answers:
                     answers[len(entry)] = performed.result

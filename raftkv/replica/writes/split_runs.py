@@ -19,18 +19,18 @@ class SplitRun:
     """
 
     __slots__ = (
-        "_completion",
         "_failure",
         "_results",
         "_unsent_bytes",
         "_waiting",
         "asker",
+        "completion",
         "spent",
     )
 
     def __init__(self, completion: Completion, parts: int) -> None:
         self.asker = asker_of(completion)
-        self._completion: Completion | None = completion
+        self.completion: Completion | None = completion
         self._waiting = parts
         self._results: list[object] = []
         self._failure: Failure | None = None
@@ -43,7 +43,7 @@ class SplitRun:
 
     def resolve(self, results: Sequence[object]) -> None:
         """Add the results of the next part; entries are applied in order."""
-        completion = self._completion
+        completion = self.completion
         if self._waiting > 1 and not self._failure and isinstance(completion, PartialCompletion):
             reply_bytes, baseline = self.spent
             if completion.resolve_first(results):
@@ -59,15 +59,15 @@ class SplitRun:
         if failure.definite:
             # Another part may be committed but not yet applied.
             self._part_ended()
-        elif self._completion is not None:
-            completion, self._completion = self._completion, None
+        elif self.completion is not None:
+            completion, self.completion = self.completion, None
             completion.fail(failure)
 
     def _part_ended(self) -> None:
         self._waiting -= 1
-        if self._waiting > 0 or self._completion is None:
+        if self._waiting > 0 or self.completion is None:
             return
-        completion, self._completion = self._completion, None
+        completion, self.completion = self.completion, None
         failure = self._failure
         if failure is None:
             completion.resolve(self._results)

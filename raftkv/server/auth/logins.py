@@ -121,7 +121,11 @@ class _InlineWorker:
 
 
 class Logins:
-    """Processes the login attempts of one node."""
+    """Processes the login attempts of one node.
+
+    Attributes:
+        leader_busy_ms: Returns for how long a command has kept the leader from confirming logins.
+    """
 
     def __init__(
         self,
@@ -132,6 +136,7 @@ class Logins:
         flush_queue: FlushQueue,
         leader_wait_ms: int,
     ) -> None:
+        self.leader_busy_ms: Callable[[], int] = lambda: 0
         self._accounts = accounts
         self._replica = replica
         self._clock = clock
@@ -221,7 +226,7 @@ class Logins:
         every login once the node itself has waited that long, so that status tools get an answer.
         """
         if self._replica.has_leader:
-            self._leader_seen_ms = now_ms
+            self._leader_seen_ms = now_ms - self.leader_busy_ms()
         held, self._held = self._held, []
         for login in held:
             if now_ms < min(login.since_ms, self._leader_seen_ms) + self._leader_wait_ms:
@@ -252,6 +257,13 @@ class Logins:
         user = self._accounts.find(name)
         record = None if user is None else self._verified.get(self._digest(user, password))
         return record if user is not None and record in user.passwords else None
+
+    def is_valid(self, name: bytes, password: bytes | None) -> bool:
+        """Whether this node's users still accept a login that was checked here."""
+        user = self._accounts.find(name)
+        if user is None or not user.is_on:
+            return False
+        return password is None or user.needs_no_password or bool(self.record_of(name, password))
 
     def _digest(self, user: User, password: bytes) -> bytes:
         text = b"%d/%b" % (user.number, password)

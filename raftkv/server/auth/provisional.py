@@ -27,7 +27,9 @@ _HANDSHAKE: Final = (
 # Each queued command is checked. If MULTI itself were refused and the login confirmed just after,
 # the commands behind it would run outside a transaction.
 _TRANSACTION: Final = (b"MULTI", b"EXEC", b"DISCARD")
-ALLOWED: Final = WITHOUT_LOGIN.union(_STATUS, _HANDSHAKE, _TRANSACTION)
+# Their handlers ask for more; see `commands.raft_busy`.
+_WHILE_BUSY: Final = (b"RAFT|BUSY", b"RAFT|KILL")
+ALLOWED: Final = WITHOUT_LOGIN.union(_STATUS, _HANDSHAKE, _TRANSACTION, _WHILE_BUSY)
 
 
 class _Unconfirmed(AclRefusal):
@@ -49,11 +51,11 @@ UNCONFIRMED: Final = _Unconfirmed("unconfirmed", b"")
 class ProvisionalChecker(AclChecker):
     """Allows the commands in `ALLOWED` that the user's own checker allows, and no key."""
 
-    __slots__ = ("_own",)
+    __slots__ = ("own",)
 
     def __init__(self, own: AclChecker) -> None:
         super().__init__(User(0))
-        self._own = own
+        self.own = own
 
     def refusal(self, args: Sequence[bytes]) -> AclRefusal | None:
-        return self._own.refusal(args) if name_of(args) in ALLOWED else UNCONFIRMED
+        return self.own.refusal(args) if name_of(args) in ALLOWED else UNCONFIRMED

@@ -222,6 +222,11 @@ class TimedCompletion:
         self._run: Run | None = run
         self._deadline_ms = float(deadline_ms)
 
+    @property
+    def completion(self) -> Run | None:
+        """The run, until it has finished."""
+        return self._run
+
     def resolve(self, results: Sequence[object]) -> None:
         """Pass on the results, unless the requests have timed out."""
         run, self._run = self._run, None

@@ -166,9 +166,7 @@ def _script_limit() -> ConfigParameter:
 
     In Redis, a script goes on after this time; here it would fail.
     """
-    return _ignored_number(0)._replace(
-        value=lambda owners: str(owners.config.timing.script_timeout_ms)
-    )
+    return _ignored_number(0)._replace(value=_cluster_limit("script-timeout-ms").value)
 
 
 def _ignored_switch(value: str) -> ConfigParameter:
@@ -284,6 +282,8 @@ _LEADERS_VALUES: Final[dict[str, Callable[[ParameterOwners], str]]] = {
         _leaders_history_limit, HISTORY_BYTES, "history_bytes_max", "bytes_kept"
     ),
     "notify-keyspace-events": _leaders_events,
+    "command-timeout-ms": lambda owners: str(owners.config.timing.command_timeout_ms),
+    "script-timeout-ms": lambda owners: str(owners.config.timing.script_timeout_ms),
     "durable-pubsub": lambda owners: (
         owners.replica.store.settings.get(DURABLE_PUBSUB, UNSET).configured.decode() or "no"
     ),
@@ -385,6 +385,7 @@ SETTINGS: Final[dict[str, ConfigParameter]] = {
         lambda owners: str(owners.config.timing.election_timeout_ms[0])
     ),
     "cluster-require-full-coverage": _immutable(lambda _: "yes"),
+    "command-timeout-ms": _cluster_limit("command-timeout-ms"),
     "databases": _immutable(lambda _: str(DATABASES)),
     "dir": _immutable(lambda owners: owners.config.node.data_dir),
     "durable-pubsub": _durable_pubsub(),
@@ -436,6 +437,7 @@ SETTINGS: Final[dict[str, ConfigParameter]] = {
     "rdbcompression": _ignored_switch("yes"),
     "repl-backlog-size": _ignored_number(0),
     "save": _derived(lambda _: "", f"{_LOG_REASON}; limits.snapshot_log_bytes controls snapshots"),
+    "script-timeout-ms": _cluster_limit("script-timeout-ms"),
     "set-max-intset-entries": _ignored_number(512),
     "slowlog-log-slower-than": _number(
         lambda owners: owners.slow_requests, "log_slower_than_us", -1, _LONG_MAX

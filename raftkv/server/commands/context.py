@@ -21,6 +21,7 @@ from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.config_parameters import ConfigParameters
 from raftkv.server.diagnostics.activity import Activity
 from raftkv.server.diagnostics.client_info import without_extra_fields
+from raftkv.server.diagnostics.long_commands import LongCommands
 from raftkv.server.diagnostics.node_info import NodeInfo
 from raftkv.server.diagnostics.remote_clients import RemoteClients
 from raftkv.server.diagnostics.slowlog_sampler import SlowlogSampler
@@ -47,6 +48,7 @@ class NodeContext:
         clients: Lists and pauses this node's clients.
         remote_clients: For CLIENT LIST.
         remote_calls: For RAFT ON.
+        long_commands: For RAFT BUSY and RAFT KILL.
         activity: For RAFT TOP.
         parameters: For CONFIG GET and CONFIG SET.
         info: Counters and gauges for INFO, MEMORY and LATENCY.
@@ -71,6 +73,7 @@ class NodeContext:
     clients: ClientControl
     remote_clients: RemoteClients
     remote_calls: RemoteCalls
+    long_commands: LongCommands
     activity: Activity
     parameters: ConfigParameters
     info: NodeInfo

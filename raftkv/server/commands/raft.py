@@ -67,6 +67,10 @@ SNAPSHOT
     Write a snapshot of this node and return the index that it covers.
 TOP [<count>]
     Return this node's busiest clients and hottest keys. Used by `raftkv top`.
+BUSY
+    Return the commands that other nodes have been executing for over a second.
+KILL <id>
+    Stop one of them, unless it is in the log. Used by `raftkv busy --stop`.
 GATEWAY INFO|CONNECT|OPEN|RENEW|CLOSE [<arg> ...]
     Serve the clients of a resuming gateway. Used by `raftkv gateway --resume`.
 ON <id>|@leader|* <command> [<arg> ...]

@@ -32,6 +32,7 @@ def handle_members(context: CommandContext, arguments: list[bytes]) -> object:
     """RAFT MEMBERS"""
     status = context.node.replica.status()
     peers = {peer.id: peer for peer in status.peers}
+    long_commands = context.node.long_commands.current()
     members: list[object] = []
     for member in status.configuration.members:
         fields: dict[bytes, object] = {
@@ -49,6 +50,9 @@ def handle_members(context: CommandContext, arguments: list[bytes]) -> object:
                 fields[b"match_index"] = peer.match_index
         fields[b"role"] = member.role.value.encode()
         fields[b"admitted"] = int(bool(member.disk_id))
+        if (command := long_commands.get(member.id)) is not None:
+            fields[b"busy_ms"] = command.duration_ms
+            fields[b"busy_id"] = command.busy.stop_id.encode()
         if gateway := context.client.session.gateway:
             fields[b"gateway"] = gateway.encode()
         members.append(fields)

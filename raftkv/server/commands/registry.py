@@ -37,6 +37,7 @@ from raftkv.server.commands import (
     multi,
     pubsub,
     raft,
+    raft_busy,
     raft_gateway,
     raft_member,
     raft_on,
@@ -69,6 +70,7 @@ HANDLERS: dict[str, Handler] = {
     **info.HANDLERS,
     **cluster.HANDLERS,
     **raft.HANDLERS,
+    **raft_busy.HANDLERS,
     **raft_gateway.HANDLERS,
     **raft_member.HANDLERS,
     **raft_on.HANDLERS,
@@ -96,8 +98,11 @@ def _under_guard(handler: Handler) -> Handler:
         if GUARD.is_active:
             # A script has called it.
             return GUARD.run(handler, context, arguments)
-        GUARD.baseline = None
-        return guarded(handler, context, arguments)
+        GUARD.baseline, GUARD.origin = None, (context.client, arguments)
+        try:
+            return guarded(handler, context, arguments)
+        finally:
+            GUARD.origin = None
 
     return handle
 

@@ -15,7 +15,7 @@ EXISTS <sha1> [<sha1> ...]
 FLUSH [ASYNC|SYNC]
     Empty the script cache.
 KILL
-    Always returns NOTBUSY; scripts are stopped by timing.script_timeout_ms instead.
+    Always returns NOTBUSY; send RAFT KILL to another node instead.
 LOAD <script>
     Cache a script on all nodes and return its SHA1 digest.
 HELP
@@ -29,7 +29,7 @@ DUMP
 FLUSH [ASYNC|SYNC]
     Remove all libraries.
 KILL
-    Always returns NOTBUSY; functions are stopped by timing.script_timeout_ms instead.
+    Always returns NOTBUSY; send RAFT KILL to another node instead.
 LIST [LIBRARYNAME <pattern>] [WITHCODE]
     List the libraries and their functions.
 LOAD [REPLACE] <code>

@@ -54,12 +54,16 @@ class BacklogAcceptor:
     def accept(self, listening: Iterable[int]) -> None:
         """Accept what waits at these sockets."""
         for connection in waiting_connections(listening):
-            task = asyncio.get_running_loop().create_task(self._connect(connection))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self.adopt(connection)
             if is_reserved(connection.fileno(), Port.CLIENT):
                 # It will be rejected. The others need no descriptor while they wait.
                 break
+
+    def adopt(self, connection: socket.socket) -> None:
+        """Hand an accepted connection to the event loop."""
+        task = asyncio.get_running_loop().create_task(self._connect(connection))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     async def _connect(self, connection: socket.socket) -> None:
         loop = asyncio.get_running_loop()

@@ -435,10 +435,13 @@ class RequestDispatcher:
                 )
                 pipeline.wait(requests, position + 1)
                 return 0
-        elif is_bound:
-            value = replica.reads.read_local(command, session.bound_ms, session.floor_index)
         else:
-            value = replica.reads.read_stale(command)
+            GUARD.origin = (pipeline, requests[position])
+            if is_bound:
+                value = replica.reads.read_local(command, session.bound_ms, session.floor_index)
+            else:
+                value = replica.reads.read_stale(command)
+            GUARD.origin = None
         if isinstance(value, list) and is_large(value):
             pipeline.begin(Run(pipeline, requests, position, position + 1)).resolve([value])
             pipeline.flush_soon()

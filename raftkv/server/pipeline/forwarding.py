@@ -163,6 +163,11 @@ class Forwarder:
             and self._context.config.limits.request_arguments_max == Limits().request_arguments_max
         )
 
+    def run_of(self, number: int) -> Run | None:
+        """Return the requests of a forward that is in flight."""
+        sent = self._forwards.get(number)
+        return None if sent is None else sent.run
+
     def cancel(self, run: Run) -> None:
         """Cancel a forwarded blocking command on the leader."""
         for number, sent in self._forwards.items():

@@ -10,6 +10,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply
+from raftkv.kv.state.settings import COMMAND_TIMEOUT, limit_in_force
 from raftkv.resp.encoder import encode
 from raftkv.server.auth.acl_log import DeniedError
 from raftkv.server.clients.leader_refusals import NO_LEADER_REPLY
@@ -229,6 +230,9 @@ class MultiExec:
         """Return a function that runs a transaction's local commands, even after a disconnect."""
         context = self._command_context(pipeline.client)
         clock, timeout_ms = pipeline.clock, self._context.config.timing.command_timeout_ms
+        timeout_ms = limit_in_force(
+            self._context.replica.store.settings, COMMAND_TIMEOUT, timeout_ms
+        )
         ends_ms = 0
 
         def execute(args: list[bytes]) -> object:

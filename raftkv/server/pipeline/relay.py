@@ -250,6 +250,11 @@ class RelayedClient:
         # It then reports each time that every request has its reply.
         self._pipeline.ending = True
 
+    @property
+    def forward_number(self) -> int:
+        """The number of the forward that is being executed; 0 while idle."""
+        return 0 if self._forward is None else self._forward.number
+
     def log_in(self, user: int) -> bool:
         """Take a user's current permissions; return False if the client has to log in first."""
         accounts, session = self._relay.context.accounts, self._pipeline.session

@@ -32,7 +32,7 @@ _ALONE: Final = """
     acl|whoami acl|cat acl|genpass memory|stats memory|doctor memory|malloc-stats
     slowlog|get slowlog|len latency|latest latency|history latency|histogram latency|doctor
     raft|status raft|members raft|routing raft|reads raft|staleness raft|token raft|after
-    raft|settings raft|caches
+    raft|settings raft|caches raft|busy
 """
 # These are safe only on a link that saves `push_state`.
 _WITH_PUSHES: Final = frozenset(("client|id", "client|caching"))

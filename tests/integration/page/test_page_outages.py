@@ -100,3 +100,22 @@ def test_the_page_works_beside_nodes_of_0_2_0(tmp_path, page):
 
         cluster.wait_until(names_the_gap, "the charts say what they lack")
         assert "peer_protocol_error" not in "".join(node.log_text() for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("is_own", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_leader_in_a_long_command_is_shown_as_busy(tmp_path, page, is_own):
+    with Cluster(tmp_path, overrides=PATIENT) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        leader = cluster.wait_until_settled()
+        follower = cluster.others(leader)[0]
+        assert leader.call("CONFIG", "SET", "script-timeout-ms", 60_000) == b"OK"
+        page.goto(f"http://{(leader if is_own else follower).admin}/")
+        headline(page, "All is well")
+        with Wire(leader.client) as wire:
+            wire.send(b'EVAL "while true do end" 0\r\n')
+            headline(page, f"The leader {leader.id} is busy: clients wait")
+            page.get_by_role("cell", name=re.compile(r"busy for ([2-9]|\d\d) s")).wait_for()
+            advice = page.get_by_text("raftkv busy --stop").inner_text()
+            assert follower.call("RAFT", "KILL", re.search(r"--stop (\w+)", advice)[1]) == b"OK"
+        headline(page, "All is well")

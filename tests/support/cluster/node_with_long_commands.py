@@ -4,6 +4,7 @@
 
 STRLEN (a read) and GETDEL (a write) of the key `spin:MS` first spin for MS milliseconds. The
 environment variable `BUSY_BOUND_MS` overrides both limits on announcing a stall.
+With the key `while:PATH`, they spin for as long as that file exists.
 
 BITCOUNT (a read) and SETRANGE (a write) of a key in `RUNAWAYS` never return. Nor does GETDEL of the
 key `hang`, which holds the GIL.
@@ -18,7 +19,7 @@ import time
 
 from raftkv.cli.main import main
 from raftkv.kv import store
-from raftkv.kv.apply import exactly_once, registry, transactions
+from raftkv.kv.apply import exactly_once, gateway_sessions, registry, transactions
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.kv.lua import calls
 from raftkv.kv.state.keyspace import Keyspace
@@ -33,6 +34,8 @@ def slowed(handler):
             end_s = time.monotonic() + int(command[1].removeprefix(PREFIX)) / 1000
             while time.monotonic() < end_s:
                 sum(range(1000))
+        while command[1].startswith(b"while:") and os.path.exists(command[1][6:]):
+            sum(range(10_000))
         if command[1] == b"hang":
             sum(range(1 << 62))
         return handler(keyspace, command)
@@ -66,7 +69,7 @@ if __name__ == "__main__":
     for opcode in (int(Opcode.STRLEN), int(Opcode.GETDEL)):
         store._HANDLERS[opcode] = slowed(store._HANDLERS[opcode])
     tables = registry.HANDLERS, store._HANDLERS, transactions._INSIDE, exactly_once._INSIDE
-    for table in (*tables, calls._READERS):
+    for table in (*tables, gateway_sessions._INSIDE, calls._READERS):
         for opcode in table.keys() & {Opcode.BITCOUNT, Opcode.SETRANGE}:
             table[opcode] = runaway(table[opcode])
     if "BUSY_BOUND_MS" in os.environ:

@@ -1,8 +1,8 @@
-"""Fuzz target for the frames of RAFT ON."""
+"""Fuzz targets for the frames of RAFT ON and RAFT BUSY."""
 
 from __future__ import annotations
 
-from raftkv.seams import PEER_COMMAND
+from raftkv.seams import PEER_COMMAND, PEER_LONG_COMMAND
 from raftkv.server.pipeline.forward_frames import ANONYMOUS
 from raftkv.server.pipeline.remote_frames import (
     RemoteCommand,
@@ -12,6 +12,7 @@ from raftkv.server.pipeline.remote_frames import (
 )
 from raftkv.types import NodeId
 from tests.support.fuzz.target import Target
+from tests.support.repo import GOLDEN
 from tests.support.server.harness import Cluster
 
 
@@ -33,4 +34,18 @@ def remote_command_seeds() -> list[bytes]:
     return [*map(encode_remote, commands), encode_remote(RemoteReply(1, b"+OK\r\n"))]
 
 
-TARGETS = {"remote-commands": Target(run_remote_commands, remote_command_seeds)}
+def run_long_commands(data: bytes) -> None:
+    """An arbitrary report must be dropped or listed."""
+    node = Cluster()["n1"]
+    node.listener.received(NodeId("n2"), PEER_LONG_COMMAND, data)
+    assert len(node.client().ask("RAFT BUSY")) <= 1
+
+
+def long_command_seeds() -> list[bytes]:
+    return [bytes.fromhex((GOLDEN / "peer-long-command-v6.txt").read_text().splitlines()[1])]
+
+
+TARGETS = {
+    "long-commands": Target(run_long_commands, long_command_seeds),
+    "remote-commands": Target(run_remote_commands, remote_command_seeds),
+}

@@ -77,6 +77,7 @@ def test_a_linked_node_that_never_answers_is_silent() -> None:
     assert watched.nodes["n2"] == {
         "id": "n2",
         "known": False,
+        "busy": None,
         "reach": "asked",
         "heard_ms": 0,
         "round_trip_ms": None,

@@ -2,9 +2,12 @@
 
 import pytest
 
+from raftkv.config.schema import Limits
 from raftkv.kv.catalog.key_specs import key_positions
 from raftkv.kv.catalog.opcodes import Opcode, is_sliced, is_write
 from raftkv.kv.catalog.table import ROWS
+from raftkv.kv.guard import GUARD, STOPPED
+from raftkv.kv.lua.effects import ScriptClock, Scripting
 from raftkv.kv.store import ReadProgress
 from raftkv.types import LeaderTime
 from tests.support.differential.store_under_test import StoreUnderTest
@@ -111,3 +114,14 @@ def test_time_to_live_is_counted_from_the_leaders_clock(store):
         *([b"ttl_ms", 1000, b"remaining_ms", 400], [b"1", b"700000"]),
     ]
     assert store.execute(reads[0]) == 1000
+
+
+def test_a_read_that_is_stopped_after_an_overdue_key_is_not_repeated(store):
+    def now_ms():
+        if store._keyspace.local.met_overdue:
+            GUARD.verdict = STOPPED
+        return 0
+
+    store.run_scripts_with(Scripting(Limits(), ScriptClock(now_ms, 1000)))
+    read = command("EVAL_RO", "redis.call('get', 'key') for i = 1, 1e8 do end", 0)
+    assert [one.message for one in store.execute_all([read], ReadProgress([], DUE))] == [STOPPED]

@@ -38,12 +38,21 @@ export interface CacheReport {
   evicted_keys: number;
 }
 
+export interface Busy {
+  duration_ms: number;
+  is_applying: boolean;
+  /** Empty if it cannot be stopped. */
+  stop_id: string;
+}
+
 export interface Node {
   id: string;
   /** Whether it has reported since the page was opened; if not, the report fields are missing. */
   known: boolean;
   /** Its reachability from the node that serves this page. */
   reach: Reach;
+  /** Its long command, during which its report stands still. Missing in older versions. */
+  busy?: Busy | null;
   /** Time of its last response, if it has stopped responding. */
   heard_ms: number;
   round_trip_ms: number | null;

@@ -1,6 +1,7 @@
 // Cluster health, with alarms and their remedies. Pure.
 
 import {
+  type Busy,
   type Cluster,
   type Node,
   dataReporterOf,
@@ -14,7 +15,7 @@ import {
   lostAt,
   membersOf,
 } from "./cluster";
-import { bytes, capitalized, clock, count, list, plural } from "./format";
+import { bytes, capitalized, clock, count, duration, list, plural } from "./format";
 import { electionOf, reasonFor } from "./timeline";
 
 export type Level = "good" | "warning" | "bad";
@@ -102,6 +103,15 @@ export function assessHealth(cluster: Cluster): Health {
       spare,
     };
   }
+  if (byId.get(leader)?.busy) {
+    return {
+      level: "bad",
+      headline: `The leader ${leader} is busy: clients wait`,
+      detail: `${answering}. A long command causes no election.`,
+      alarms,
+      spare,
+    };
+  }
   const bad = alarms.some((alarm) => alarm.level === "bad");
   return {
     level: bad ? "bad" : alarms.length > 0 ? "warning" : "good",
@@ -149,6 +159,12 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
       `${lastLinkError(cluster, node)}Unless you stopped it, check its log and restart it; it catches up ` +
         "automatically. If it is running, check the network to its peer port.",
     );
+    return alarms;
+  }
+  if (node.busy) {
+    const title = `${node.id} has been busy for ${duration(node.busy.duration_ms)} with one command`;
+    const frozen = node.id === cluster.via ? " Meanwhile, the rest of this page stands still." : "";
+    add("busy", "warning", title, busyRemedy(node.busy) + frozen);
     return alarms;
   }
   if (node.reach === "silent" && !node.known) {
@@ -220,6 +236,12 @@ function nodeAlarms(cluster: Cluster, node: Node): Alarm[] {
     );
   }
   return alarms;
+}
+
+function busyRemedy(busy: Busy): string {
+  if (busy.is_applying) return "The command is in the log, so every node must finish it. A restart would repeat it.";
+  if (!busy.stop_id) return "Its log names the command, which fails when it reaches its time limit.";
+  return `Run raftkv busy to see the command and its client, and raftkv busy --stop ${busy.stop_id} to stop it.`;
 }
 
 /** Why the last attempt to reach a node failed, according to the node that sends the feed. */

@@ -137,3 +137,21 @@ def test_a_wall_clock_that_is_wrong_is_reported_and_so_is_its_end(disk):
         ("clock_error", {"error_ms": -5000}),
         ("clock_corrected", {"error_ms": 0}),
     ]
+
+
+def test_a_long_read_earlier_in_the_turn_is_no_clock_error(disk):
+    clock, observer = FakeClock(now=0, wall=STAMP), FakeObserver()
+    time = keeper(disk, clock, observer=observer)
+    time.note(1, STAMP, 0)
+    clock.now, clock.wall = 5000, STAMP + 5000
+    time.turn(0)
+    assert not observer.events
+
+
+def test_stamps_that_a_long_command_delayed_do_not_set_the_estimate_back(disk):
+    time = keeper(disk, FakeClock())
+    time.note(1, STAMP, 0)
+    time.note_delayed(3, STAMP + 1, 180_000)
+    time.note(3, STAMP + 90_000, 180_000)
+    time.note(4, STAMP + 90_001, 180_000)
+    assert time.log_time_ms(180_000) == STAMP + 180_000

@@ -97,10 +97,11 @@ def test_a_command_that_not_all_members_know_is_refused_with_what_was_sent_with_
     assert upgrade.refusals([SET, LEASE], OLD) is None
 
 
-def test_durable_pubsub_is_refused_before_version_6(upgrade):
+@pytest.mark.parametrize("name", [b"durable-pubsub", b"command-timeout-ms", b"script-timeout-ms"])
+def test_new_settings_are_refused_before_version_6(upgrade, name):
     limit = (int(Opcode.CONFIGURE), 1, b"maxmemory", b"0")
     assert upgrade.refusals([limit], cluster_version.VERSION_5) is None
-    assert upgrade.refusals([(*limit, b"durable-pubsub", b"yes")], cluster_version.VERSION_5)
+    assert upgrade.refusals([(*limit, name, b"100")], cluster_version.VERSION_5)
 
 
 def test_commands_inside_a_transaction_are_looked_at_too(upgrade):

@@ -198,7 +198,7 @@ def test_a_leaders_file_turns_durable_pubsub_on_from_version_6_and_never_off():
 # A switch has no third value.
 @pytest.mark.parametrize("name", [name for name in CLUSTER_WIDE if name != "durable-pubsub"])
 def test_a_file_that_changes_under_an_override_earns_a_warning(name):
-    store, is_limit = upgraded(5), name.encode() != KEYSPACE_EVENTS
+    store, is_limit = upgraded(6 if "timeout" in name else 5), name.encode() != KEYSPACE_EVENTS
     first, in_force, later = (70_000, 80_000, 90_000) if is_limit else ("", "KEA", "Ex")
     warning = partial(warning_of_leader, store, name)
     config_set = partial(set_limits, store, name.encode(), str(in_force).encode())

@@ -83,7 +83,8 @@ def test_raft_config_names_what_is_wrong():
     client = Node().client()
     assert client.ask("RAFT CONFIG SET timeout 1") == (
         "ERR the settings of the whole cluster are maxmemory, history-revisions, "
-        f"history-bytes-max, {NAME}, durable-pubsub; got 'timeout'"
+        f"history-bytes-max, {NAME}, durable-pubsub, command-timeout-ms, script-timeout-ms; "
+        "got 'timeout'"
     )
     assert client.ask(f"RAFT CONFIG SET {NAME} Q").startswith(
         f"ERR invalid value for '{NAME}': Invalid event class"

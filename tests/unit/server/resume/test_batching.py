@@ -22,6 +22,7 @@ RELAYED = """
     save bgsave memory|purge slowlog|reset latency|reset config|set config|resetstat
     acl|setuser acl|deluser acl|log acl|save acl|load raft|trace raft|snapshot raft|backup
     raft|config raft|resetuser raft|member raft|transfer raft|top raft|on raft|gateway raft|cache
+    raft|kill
 """
 
 

@@ -199,6 +199,7 @@ function State({ cluster, node }: { cluster: Cluster; node: Node }) {
   const lost = lostAt(cluster, node);
   const heard = lost ? `since ${clock(lost, cluster.at_ms)}` : "";
   if (node.reach === "down") return <Badge kind="down" text="unreachable" more={heard} />;
+  if (node.busy) return <Badge kind="busy" text={`busy for ${duration(node.busy.duration_ms)}`} more="" />;
   if (hasNeverReported(node)) {
     const isLeader = leaderNameOf(cluster) === node.id;
     return <Badge kind={isLeader ? "leader" : "idle"} text={isLeader ? "leader" : "connected"} more="" />;
