@@ -42,9 +42,11 @@ def fill_disks(cluster):
     """Let no entry be logged until the returned function is called."""
     for node in cluster.nodes.values():
         node.disk.capacity_bytes = 0
-    propose = leader_of(cluster).replica.writes.propose
-    while leader_of(cluster).replica._core.takes_entries:
-        call(cluster, propose, [set_to(b"x" * 60_000)])
+    # The first leader hands over if its disk fills before the others.
+    while (leader := cluster.leader()) is None or leader.replica._core.takes_entries:
+        if leader is not None:
+            call(cluster, leader.replica.writes.propose, [set_to(b"x" * 60_000)])
+        cluster.run(1)
 
     def free():
         for node in cluster.nodes.values():
