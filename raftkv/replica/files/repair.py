@@ -223,9 +223,11 @@ class FileRepair:
     def _verified(self, outcome: list[DamagedDataError | FileLostError] | BaseException) -> None:
         context = self._context
         self._is_verifying = False
+        if context.stopped is not None:
+            return
         if isinstance(outcome, BaseException):
-            context.fail(outcome)
-        if isinstance(outcome, BaseException) or context.stopped is not None:
+            self._retry_ms = context.clock.now_ms() + RETRY_MS
+            self.scrubber.note_failure(outcome)
             return
         for error in outcome:
             if error.file != context.disk.path(NEXT_NAME):

@@ -122,7 +122,7 @@ class Scrubber:
         if self._has_same_prepared or error.file != self._context.disk.path(NEXT_NAME):
             self._context.repair_or_fail(error)
 
-    def _failed(self, error: BaseException) -> None:
+    def note_failure(self, error: BaseException) -> None:
         """Stop if the directory is gone. Other errors, such as too many open files, may pass."""
         if isinstance(error, DirectoryLostError | DirectoryInUseError):
             self._context.fail(error)
@@ -156,7 +156,7 @@ class Scrubber:
     def _quick_check_done(self, outcome: object) -> None:
         self.quick_checks += 1
         if isinstance(outcome, BaseException):
-            self._failed(outcome)
+            self.note_failure(outcome)
             return
         assert isinstance(outcome, list)
         now_ms = self._context.clock.now_ms()
@@ -203,7 +203,7 @@ class Scrubber:
         if isinstance(outcome, FILE_DAMAGE):
             self._report(outcome)
         elif isinstance(outcome, BaseException) and not isinstance(outcome, FileNotFoundError):
-            self._failed(outcome)
+            self.note_failure(outcome)
         if not self._checks:
             return
         self._checks.popleft()
