@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Mapping
 
 from raftkv.observe.health_watch import CHECK_S, HealthWatch
@@ -13,10 +14,13 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.command_meter import CommandMeter
 from raftkv.replica.runtime.full_collection import FullCollector
 from raftkv.replica.runtime.gc_timer import GcTimer
-from raftkv.replica.runtime.malloc import trim_heap
+from raftkv.replica.runtime.malloc import free_heap_bytes, trim_heap
 from raftkv.replica.runtime.memory_release import SIZE_POLL_S, MemoryRelease
 from raftkv.server.diagnostics import process_memory
 from raftkv.server.diagnostics.memory_limit import MemoryLimits
+
+# Walking a large, fragmented heap is slow, so it may take only this share of the time.
+_RECLAIM_SHARE = 0.005
 
 
 class NodeMonitor:
@@ -40,8 +44,10 @@ class NodeMonitor:
         self._links = links
         self._is_draining = is_draining
         self._loop_lag = LoopLag(timings.loop_lag.count)
+        self._reclaim_s = 0.0
         self.health = HealthWatch(observer)
         self.memory_limits = MemoryLimits()
+        replica.memory.watch(self.memory_limits.usable)
         self._memory_release = MemoryRelease(self._replica.log.evict, self._return_memory)
         self.full_collector = FullCollector(
             loop,
@@ -76,7 +82,16 @@ class NodeMonitor:
     def _watch_store_size(self) -> None:
         if self._replica.context.stopped is None and not self._is_draining():
             self._memory_release.check(self._replica.store)
+            if self._replica.memory.is_tight and time.monotonic() >= self._reclaim_s:
+                self._reclaim()
             asyncio.get_running_loop().call_later(SIZE_POLL_S, self._watch_store_size)
+
+    def _reclaim(self) -> None:
+        """Keep memory that only buffers have used from lowering the capacity."""
+        begun_s = time.thread_time()
+        trim_heap()
+        self._replica.memory.note_free_heap(free_heap_bytes())
+        self._reclaim_s = time.monotonic() + (time.thread_time() - begun_s) / _RECLAIM_SHARE
 
     def _watch_health(self) -> None:
         if self._replica.context.stopped is not None or self._is_draining():
@@ -85,7 +100,8 @@ class NodeMonitor:
         unlinked = {
             node: cause or "no answer yet" for node, cause in self._links().items() if cause != "up"
         }
-        self.health.check(self._replica.status(), unlinked, self.memory_limits.nearest())
+        shortage = self._replica.memory.warning
+        self.health.check(self._replica.status(), unlinked, self.memory_limits.nearest(), shortage)
         self.meter.bounds = self.memory_limits.bounds()
         self._replica.warnings.report("memory", self.health.memory_warning)
         self._replica.warnings.report("peer", self.health.peer_warning)

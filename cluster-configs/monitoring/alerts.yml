@@ -105,12 +105,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            Cluster {{ $labels.raftkv_cluster }} has reached maxmemory and refuses writes that add
-            data.
+            Cluster {{ $labels.raftkv_cluster }} has reached maxmemory, or the memory of its nodes,
+            and refuses writes that add data.
           runbook: docs/howto/monitor.md#raftkvmaxmemoryreached
 
       - alert: RaftkvMemoryNearLimit
-        expr: raftkv_memory_used_bytes / raftkv_memory_limit_bytes >= 0.9
+        expr: |
+          raftkv_memory_used_bytes / raftkv_memory_limit_bytes
+          and ignoring (kind) raftkv_warning{kind="memory"} == 1
         for: 1m
         labels: {severity: warning}
         annotations:

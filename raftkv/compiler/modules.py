@@ -35,7 +35,7 @@ COMPILED: Final = _names("""
     observe: latencies
     replica: applier cache_manager cluster_manager context durable_log event_loop housekeeping
     replica: incremental_work peer_input read_path read_turns replica snapshot_manager tracing
-    replica: write_path
+    replica: memory_manager write_path
     replica.caches: seed
     replica.clock: batch_clock log_time time_keeper
     replica.cluster: admission catch_up membership version_upgrade

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
 from raftkv.config.units import parse_quantity
-from raftkv.config.value_types import GIB, KIB, MIB, Number, UserOverrides
+from raftkv.config.value_types import GIB, KIB, MIB, Number, Switch, UserOverrides
 
 # The default of `request_arguments_max` up to release 0.2.0.
 OLD_REQUEST_ARGUMENTS_MAX = 65_536
@@ -174,6 +174,14 @@ class Limits:
             "limit. The leader's value applies to all nodes, so set the same value on each.",
         ),
     ] = 0
+    memory_guard: Annotated[
+        bool,
+        Switch(
+            "Act as at `maxmemory` when the leader, or so many voters that no quorum would remain, "
+            "are near the memory limit of their machine, cgroup or `ulimit`. Set the same value on "
+            "each node."
+        ),
+    ] = True
     maxmemory_clients: Annotated[
         int,
         Number(

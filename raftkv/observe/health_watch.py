@@ -93,12 +93,17 @@ class HealthWatch:
         self._near_maxmemory = _Condition()
         self._at_maxmemory = _Condition()
         self._near_memory_limit = _Condition()
+        self._memory_full = _Condition()
         self._no_majority = _Condition()
         self._by_kind = {kind: _Condition() for kind in _EVENTS}
         self._peers: dict[str, _Condition] = {}
 
     def check(
-        self, status: Status, unlinked: Mapping[str, str], memory: tuple[str, int, int]
+        self,
+        status: Status,
+        unlinked: Mapping[str, str],
+        memory: tuple[str, int, int],
+        shortage: str = "",
     ) -> None:
         """Look at the node once.
 
@@ -106,12 +111,15 @@ class HealthWatch:
             status: The replica's status.
             unlinked: The cause, for each other member to which no link is up.
             memory: The name and size of the nearest memory limit, and the bytes used of it.
+            shortage: The replica's own warning about memory.
         """
         self._checks += 1
         self._check_peers(status, unlinked)
         self._check_majority(status)
         self._check_dataset(status)
-        self._check_memory(*memory)
+        self._check_memory(shortage, *memory)
+        if self._memory_full.changes(status.memory_full):
+            self._log(shortage if status.memory_full else "", "memory_full", "memory_available")
         warnings = status.warnings_by_kind
         for kind, condition in self._by_kind.items():
             if condition.changes(bool(warnings[kind]), _REPLAY_CHECKS):
@@ -143,13 +151,13 @@ class HealthWatch:
             self._log(warning, "majority_lost", "majority_restored")
 
     def _check_dataset(self, status: Status) -> None:
-        warning = status.maxmemory_warning
-        if self._at_maxmemory.changes(status.dataset_full):
-            self._log(warning if status.dataset_full else "", "maxmemory_reached", "maxmemory_left")
-        if self._near_maxmemory.changes(bool(warning)) and not status.dataset_full:
+        warning, is_full = status.maxmemory_warning, status.maxmemory_reached
+        if self._at_maxmemory.changes(is_full):
+            self._log(warning if is_full else "", "maxmemory_reached", "maxmemory_left")
+        if self._near_maxmemory.changes(bool(warning)) and not is_full:
             self._log(warning, "maxmemory_near", "maxmemory_cleared")
 
-    def _check_memory(self, name: str, limit_bytes: int, used_bytes: int) -> None:
+    def _check_memory(self, shortage: str, name: str, limit_bytes: int, used_bytes: int) -> None:
         self.memory_gauges = {"limit_bytes": limit_bytes, "used_bytes": used_bytes}
         self.memory_warning = ""
         if used_bytes >= NEAR_LIMIT_SHARE * limit_bytes:
@@ -157,8 +165,9 @@ class HealthWatch:
                 f"memory nearly exhausted: the process uses {size_text(used_bytes)} of "
                 f"{size_text(limit_bytes)} ({name}); give it more, or delete keys"
             )
-        if self._near_memory_limit.changes(bool(self.memory_warning)):
-            self._log(self.memory_warning, "memory_near_limit", "memory_cleared")
+        warning = shortage or self.memory_warning
+        if self._near_memory_limit.changes(bool(warning)):
+            self._log(warning, "memory_near_limit", "memory_cleared")
 
     def _log(self, warning: str, began: str, ended: str) -> None:
         if warning:

@@ -91,6 +91,7 @@ EVENT_LEVELS: Final[Mapping[str, int]] = {
     "majority_lost": logging.WARNING,
     "maxmemory_near": logging.WARNING,
     "maxmemory_reached": logging.WARNING,
+    "memory_full": logging.WARNING,
     "memory_near_limit": logging.WARNING,
     "must_be_upgraded": logging.ERROR,
     "no_password": logging.WARNING,

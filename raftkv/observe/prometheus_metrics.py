@@ -89,12 +89,20 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
         "Dataset size above which writes that may add data are rejected; 0 for no limit",
         lambda status: status.dataset_bytes_max,
     ),
+    "raftkv_dataset_capacity_bytes": (
+        "Dataset size that the leader and a quorum have memory for; 0 while it is far off",
+        lambda status: status.capacity_bytes,
+    ),
+    "raftkv_dataset_node_capacity_bytes": (
+        "Estimated dataset size that this node has memory for; 0 if it does not measure",
+        lambda status: status.node_capacity_bytes,
+    ),
     "raftkv_dataset_evictable_bytes": (
         "The part of raftkv_dataset_bytes that eviction can free",
         lambda status: status.evictable_bytes,
     ),
     "raftkv_dataset_full": (
-        "1 while writes that may add data are rejected because of maxmemory",
+        "1 while writes that may add data are rejected because of maxmemory or full memory",
         lambda status: status.dataset_full,
     ),
     "raftkv_disk_full": (

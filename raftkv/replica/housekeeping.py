@@ -12,6 +12,7 @@ from raftkv.replica.context import ReplicaContext
 from raftkv.replica.durable_log import DurableLog
 from raftkv.replica.files.repair import FileRepair
 from raftkv.replica.incremental_work import IncrementalWork
+from raftkv.replica.memory_manager import MemoryManager
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.write_path import WritePath
 from raftkv.replica.writes.history_compaction import HistoryCompaction
@@ -52,9 +53,11 @@ class Housekeeping:
         self._upkeep_ms = 0
         self.is_freeing = False
         self.caches = CacheManager(context, writes)
+        self.memory = MemoryManager(context, writes)
         self._leader_proposals = (
             self._snapshots.checkpoints,
             self._cluster.version_upgrade,
+            self.memory,
             HistoryCompaction(limits),
             MaxmemoryProposal(limits.maxmemory),
             SettingsProposal(config.notifications.keyspace_events),
@@ -114,6 +117,9 @@ class Housekeeping:
         if core.leader_id is None and not core.is_witness:
             snapshots.checkpoints.compare_without_leader(store, now_ms)
         snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
+        if self.memory.is_due(now_ms):
+            self.memory.measure(now_ms, self.caches.evictable_bytes())
+            cluster.fitness.report("memory", self.memory.unfit_reason)
         if leads:
             self._writes.clock.steer(now_ms)
             configuration = core.configuration
@@ -131,7 +137,8 @@ class Housekeeping:
         cluster, space = self._cluster, self._log.space
         cluster.fitness.report("disk", space.shortage)
         cluster.fitness.turn()
-        cluster.handover.turn(now_ms, is_urgent=space.is_running_out or self._files.is_active)
+        is_urgent = space.is_running_out or self._files.is_active or bool(self.memory.shortage)
+        cluster.handover.turn(now_ms, is_urgent=is_urgent)
 
     def tidy_store(self) -> None:
         """Log the internal errors that commands and reads have hit, and free some memory."""

@@ -15,7 +15,15 @@ from raftkv.replica.runtime.slow_links import SlowLinks
 from raftkv.replica.runtime.stalls import decode_busy
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.snapshots import transfer
-from raftkv.seams import PEER_BUSY, PEER_CACHES, PEER_FITNESS, PEER_RAFT, PEER_SNAPSHOT, PEER_STATE
+from raftkv.seams import (
+    PEER_BUSY,
+    PEER_CACHES,
+    PEER_FITNESS,
+    PEER_MEMORY,
+    PEER_RAFT,
+    PEER_SNAPSHOT,
+    PEER_STATE,
+)
 from raftkv.transport.handshake import RefusalReason
 from raftkv.types import NodeId
 
@@ -59,6 +67,7 @@ class PeerInput:
         self._cluster.address_check.linked(node, hello)
         self._cluster.fitness.linked(node)
         self._cluster.corruption_check.report_soon()
+        self._housekeeping.memory.linked(node)
         self._inbox.add(PeerUp(node, hello))
         self._context.wake()
 
@@ -87,6 +96,7 @@ class PeerInput:
         self._cluster.version_upgrade.lost(node)
         self._cluster.address_check.lost(node)
         self._cluster.fitness.lost(node)
+        self._housekeeping.memory.lost(node)
         self._inbox.add(PeerDown(node))
         self._context.wake()
 
@@ -147,6 +157,8 @@ class PeerInput:
         elif kind == PEER_FITNESS:
             self._inbox.add(self._cluster.fitness.received(node, body))
             self._context.wake()
+        elif kind == PEER_MEMORY:
+            self._housekeeping.memory.receive(node, body)
         elif kind == PEER_STATE:
             report = self._cluster.corruption_check.received(node, body)
             if not report.is_answer:

@@ -181,6 +181,7 @@ class Replica:
             writes=self.writes,
             incremental=incremental,
         )
+        self.memory = self._housekeeping.memory
         self.peers = PeerInput(context, log, cluster, snapshots, self._housekeeping)
 
     # -------------------------------------------------------------------- turn
@@ -341,6 +342,7 @@ class Replica:
         store = self.snapshots.take_loaded(meta)
         if store.cluster_version != self.store.cluster_version:
             self.cluster.version_upgrade.raised(store.cluster_version, meta.index)
+        self.memory.note_loaded(store)
         self._incremental.retire(self.store)
         self.context.replace_store(store)
         self.store = store
@@ -545,4 +547,5 @@ class Replica:
             self.files.stats(),
             self.warnings,
             self._housekeeping.caches,
+            self.memory,
         )

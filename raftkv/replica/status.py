@@ -9,6 +9,7 @@ from raftkv.replica.cluster import belonging
 from raftkv.replica.cluster_manager import ClusterManager
 from raftkv.replica.context import ReplicaContext
 from raftkv.replica.log.disk_space import DiskSpaceGuard
+from raftkv.replica.memory_manager import MemoryManager
 from raftkv.replica.node_warnings import Warnings
 from raftkv.replica.snapshot_manager import SnapshotManager
 from raftkv.replica.writes.settings import settings_warning
@@ -28,6 +29,7 @@ def build_status(
     files: FileStats,
     warnings: Warnings,
     caches: CacheManager,
+    memory: MemoryManager,
 ) -> Status:
     """Return what this node currently knows about itself and its peers."""
     config, core, store, clock = context.config, context.core, context.store, context.clock
@@ -62,6 +64,8 @@ def build_status(
         history_bytes=store.history.byte_count,
         dataset_bytes=store.dataset_bytes,
         dataset_bytes_max=store.dataset_bytes_max,
+        capacity_bytes=store.capacity_bytes,
+        node_capacity_bytes=memory.capacity_bytes,
         caches=caches.statuses(),
         evicted_keys=store.caches.evicted_total,
         evictable_bytes=caches.evictable_bytes(),
@@ -98,7 +102,7 @@ def build_status(
         address_warning=cluster.address_check.advice or cluster.address_check.warning,
         certificate_warning=warnings.text("certificate"),
         password_warning=warnings.text("password"),
-        memory_warning=warnings.text("memory"),
+        memory_warning=memory.warning or warnings.text("memory"),
         peer_warning=warnings.text("peer"),
         pin_warning=belonging.pin_warning(config, core.configuration, cluster.file_pin),
         voters_warning=_TWO_VOTERS if len(core.configuration.voters) == 2 else "",

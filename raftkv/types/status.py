@@ -135,6 +135,9 @@ class Status:
         history_bytes: Their accounted size; see `raftkv.kv.state.history`.
         dataset_bytes: Accounted size of all keys; see `kv.state.memory_accounting`.
         dataset_bytes_max: The effective `maxmemory`; 0 for no limit.
+        capacity_bytes: The dataset size that the leader and a quorum have memory for; 0 while the
+            dataset is far from it.
+        node_capacity_bytes: The size that this node has memory for; 0 if it does not measure.
         evictable_bytes: The part of `dataset_bytes` that is in caches.
         headroom_bytes: How far the dataset may exceed `maxmemory` until eviction has caught up.
         evicted_keys: Keys that the cluster has ever evicted.
@@ -146,7 +149,7 @@ class Status:
         lua_warning: Set if this node cannot run scripts, and another member can.
         password_warning: Set if any client that reaches this node has full access.
         certificate_warning: Set if the certificate expires soon, or a new one failed to load.
-        memory_warning: Set if the process is near its memory limit.
+        memory_warning: Set if the process is near its memory limit, or `memory_full`.
         peer_warning: Set if members have been unreachable for some seconds; names the causes.
         pin_warning: Set if the node waits for its pinned cluster, or needs a pin.
         voters_warning: Set if exactly two members vote, witnesses included.
@@ -232,6 +235,8 @@ class Status:
     caches: tuple[CacheStatus, ...] = ()
     evictable_bytes: int = 0
     headroom_bytes: int = 0
+    capacity_bytes: int = 0
+    node_capacity_bytes: int = 0
     evicted_keys: int = 0
 
     @property
@@ -293,16 +298,27 @@ class Status:
 
     @property
     def dataset_full(self) -> bool:
+        """Whether writes that may add data are refused."""
+        return self.maxmemory_reached or self.memory_full
+
+    @property
+    def memory_full(self) -> bool:
+        """Whether writes that may add data are refused because the nodes lack memory."""
+        return 0 < self.capacity_bytes < self.dataset_bytes and not self.headroom_bytes
+
+    @property
+    def maxmemory_reached(self) -> bool:
         """Whether writes that may add data are refused because of `maxmemory`."""
         return 0 < self.dataset_bytes_max < self.dataset_bytes - self.headroom_bytes
 
     @property
     def maxmemory_warning(self) -> str:
         """A warning with advice if the dataset is near `maxmemory` or over it; otherwise empty."""
-        size = self.dataset_bytes - (0 if self.dataset_full else self.evictable_bytes)
+        is_full = self.maxmemory_reached
+        size = self.dataset_bytes - (0 if is_full else self.evictable_bytes)
         if not 0 < NEAR_LIMIT_SHARE * self.dataset_bytes_max <= size:
             return ""
-        state = "reached: writes that add data are refused" if self.dataset_full else "is near"
+        state = "reached: writes that add data are refused" if is_full else "is near"
         data = "the dataset" if size == self.dataset_bytes else "the data outside caches"
         return (
             f"maxmemory {state}; {data} has {size_text(size)} of "

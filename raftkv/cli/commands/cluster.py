@@ -218,4 +218,5 @@ def _known_problem(client: Client[bytes]) -> str:
     if status.fields.get("disk_full"):
         return f"the disk of {status.node_id} is full"
     memory = {name: str(value) for name, value in client.info("memory").items()}
-    return "maxmemory is reached" if findings.maxmemory_reached(Report(status, info=memory)) else ""
+    report = Report(status, info=memory)
+    return findings.why_full(report) if findings.maxmemory_reached(report) else ""

@@ -74,9 +74,9 @@ def _problem(error: RequestError | None, found: Survey) -> str:
     if error is None:
         # An empty write may pass where one that adds data does not.
         is_full = found.leader is not None and findings.maxmemory_reached(found.leader)
-        return "maxmemory is reached" if is_full else ""
+        return findings.why_full(found.leader) if is_full else ""
     if isinstance(error, CommandError) and error.code == "OOM":
-        return "maxmemory is reached"
+        return findings.why_full(found.leader)
     if any(node.failure is None for node in found.nodes) and (why := findings.why_no_writes(found)):
         return why
     outcome = "was not confirmed" if isinstance(error, IndefiniteError) else "failed"

@@ -310,7 +310,7 @@ def _unfinished_upgrade(survey: Survey) -> list[Note]:
 
 
 def maxmemory_reached(node: Report) -> Note | None:
-    """Return a note if a node's dataset is over `maxmemory`, and eviction cannot help."""
+    """Return a note if a node's dataset is over its limit, and eviction cannot help."""
     if "used_memory_evictable" in node.info and node.status.fields.get("dataset_full") == 0:
         return None
     used, limit = (node.info.get(name, "") for name in ("used_memory_dataset", "maxmemory"))
@@ -318,8 +318,14 @@ def maxmemory_reached(node: Report) -> Note | None:
         sizes = f"the data takes {int(used):,} of {int(limit):,} bytes"
         return Note(f"maxmemory is reached: {sizes}", _MAXMEMORY_REMEDY)
     if node.status.fields.get("dataset_full"):
-        return Note("maxmemory is reached", _MAXMEMORY_REMEDY)
+        return Note(why_full(node), _MAXMEMORY_REMEDY)
     return None
+
+
+def why_full(node: Report | None) -> str:
+    """Name the limit at which a node answers `OOM`."""
+    warning = str(node.status.fields.get("memory_warning")) if node else ""
+    return "memory is full" if warning.startswith("memory is full") else "maxmemory is reached"
 
 
 def notes(survey: Survey, target: Target) -> list[Note]:
@@ -361,7 +367,7 @@ def why_no_writes(survey: Survey) -> str:
     if leader is None or survey.conflict:
         return headline(survey)[0]
     if maxmemory_reached(leader):
-        return "maxmemory is reached"
+        return why_full(leader)
     name = leader.status.node_id
     if leader.status.fields.get("disk_full"):
         return f"the disk of the leader {name} is full"

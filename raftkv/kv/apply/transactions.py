@@ -85,7 +85,7 @@ _NEVER_INSIDE: Final = frozenset(
     (
         *(Opcode.EXEC, Opcode.TXN, Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET),
         *(Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
-        *(Opcode.BACKUP_DONE, Opcode.EVICT, *CACHE_OPCODES),
+        *(Opcode.BACKUP_DONE, Opcode.EVICT, Opcode.LIMIT_MEMORY, *CACHE_OPCODES),
     )
 )
 
@@ -257,7 +257,7 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     # Do this before computing the limit: a dry run holds more expired keys, and must not gain room
     # from them.
     _remove_expired(keyspace, commands)
-    bytes_max = _dataset_limit(keyspace, commands) if keyspace.dataset.maxmemory else UNLIMITED
+    bytes_max = _dataset_limit(keyspace, commands) if keyspace.dataset.limit else UNLIMITED
     try:
         _run(keyspace, commands, results, bytes_max)
     except AbortError as error:

@@ -93,6 +93,7 @@ FITNESS_REPORTS: Final = VERSION_6  # members tell each other whether they are f
 GATEWAY_PUSHES: Final = VERSION_6  # links carry push messages, and the state that resumes them
 LONG_COMMAND_REPORTS: Final = VERSION_6  # also RAFT BUSY and RAFT KILL in ACL DRYRUN
 SHARED_TIME_LIMITS: Final = VERSION_6
+MEMORY_CAPACITY: Final = VERSION_6  # nodes report their capacity, and the leader logs a limit
 
 # Behaviour that only one version has.
 WITHOUT_HISTORY: Final = VERSION_1

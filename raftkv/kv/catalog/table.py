@@ -114,6 +114,7 @@ class Opcode(enum.IntEnum):
     SET_LEVEL = 108  # proposed by the leader: raise the cluster version
     CONFIGURE = 109  # change settings of the whole cluster
     BACKUP_DONE = 110  # submitted by a node for RAFT BACKUP DONE
+    LIMIT_MEMORY = 111  # proposed by the leader: the dataset size that the nodes have memory for
     EXEC_TIME = 115  # this and the next two: only inside EXEC and TXN
     EXEC_KEYS = 116
     EXEC_SCAN = 117

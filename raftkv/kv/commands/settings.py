@@ -99,6 +99,17 @@ def limit_dataset(keyspace: Keyspace, command: Command) -> object:
     return OK
 
 
+def limit_memory(keyspace: Keyspace, command: Command) -> object:
+    """Set the dataset size that the nodes have memory for. Operands: bytes, 0 for no limit."""
+    _, capacity = command
+    if keyspace.cluster_version < cluster_version.MEMORY_CAPACITY:
+        raise TypeError("a capacity before cluster version 6")
+    if capacity.__class__ is not int or capacity < 0:
+        raise TypeError("the logged capacity is not a non-negative integer")
+    keyspace.dataset.set_capacity(capacity)
+    return OK
+
+
 def logged_value(name: str, text: str, limits: Limits) -> bytes:
     """Validate a new value of a cluster-wide setting, and return it as the log holds it.
 
@@ -144,4 +155,5 @@ def parse_raft_config(arguments: list[bytes], limits: Limits) -> Command:
 HANDLERS: Final[dict[Opcode, Handler]] = {
     Opcode.CONFIGURE: configure,
     Opcode.LIMIT_DATASET: limit_dataset,
+    Opcode.LIMIT_MEMORY: limit_memory,
 }

@@ -144,6 +144,7 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         dataset_bytes: Accounted size of all keys, including expired ones; None in format 1.
         dataset_bytes_max: The replicated `maxmemory`, or 0 for none; absent in format 1.
         level: The cluster version; from format 3.
+        capacity: The replicated capacity; from cluster version 6, and absent if 0.
     """
 
     format: int = FORMAT_VERSION
@@ -157,10 +158,13 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     dataset_bytes: int | None = None
     dataset_bytes_max: int = 0
     level: int = 0
+    capacity: int = 0
 
     def body(self) -> dict[str, Any]:
         """Return the header fields that this snapshot format includes, in order."""
         missing = _MISSING.get(self.format, frozenset())
+        if not self.capacity:
+            missing |= {"capacity"}
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
 
@@ -211,6 +215,7 @@ class StateSnapshot:
             key_count=keyspace.key_count(),
             dataset_bytes=keyspace.dataset.used,
             dataset_bytes_max=keyspace.dataset.maxmemory,
+            capacity=keyspace.dataset.capacity,
             history=HistoryMeta(
                 compacted=history.compacted,
                 revisions_kept=history.revisions_kept,
@@ -225,6 +230,11 @@ class StateSnapshot:
     def retains_too_much(self) -> bool:
         """Whether the snapshot retains so many overwritten values that it should not pause."""
         return self._view.retains_too_much
+
+    @property
+    def is_short_of_memory(self) -> bool:
+        """Whether the nodes could not hold the frozen data beside as much new data."""
+        return 0 < self.meta.capacity < 2 * (self.meta.dataset_bytes or 0)
 
     def slices(self) -> Iterator[bytes]:
         """Yield the snapshot's bytes in bounded steps, then close it. Call this only once.

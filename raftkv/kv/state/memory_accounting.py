@@ -31,25 +31,40 @@ def bytes_of(key: bytes, value: Any, deadline_ms: int) -> int:
     return size + DEADLINE_BYTES if deadline_ms else size
 
 
+def headroom_above(capacity: int) -> int:
+    """Return the most headroom that caches get above a capacity; part of the log format."""
+    return capacity // 8
+
+
 class DatasetSize:
     """The accounted size of all keys, and its limit.
 
     Attributes:
         used: The sum of `bytes_of`; the keyspace updates it with each write.
         maxmemory: The replicated limit, or 0 for none.
+        capacity: The replicated size that the nodes have memory for, or 0 if they have plenty.
+        limit: The lower of the two, or 0 for none.
         bound: The same plus the headroom of caches, or `UNLIMITED` for none.
     """
 
-    __slots__ = ("_headroom", "bound", "maxmemory", "used")
+    __slots__ = ("_headroom", "bound", "capacity", "limit", "maxmemory", "used")
 
     def __init__(self) -> None:
-        self.used = self.maxmemory = self._headroom = 0
+        self.used = self.maxmemory = self.capacity = self.limit = self._headroom = 0
         self.bound = UNLIMITED
 
     def set_limit(self, maxmemory: int) -> None:
         """Set the size above which commands that may add data are refused; 0 for none."""
         self.maxmemory = maxmemory
         self.bound = maxmemory + self._headroom if maxmemory else UNLIMITED
+        self.limit = maxmemory
+        if capacity := self.capacity:
+            self.limit = min(capacity, maxmemory or UNLIMITED)
+            self.bound = min(self.bound, capacity + min(self._headroom, headroom_above(capacity)))
+
+    def set_capacity(self, capacity: int) -> None:
+        self.capacity = capacity
+        self.set_limit(self.maxmemory)
 
     def set_headroom(self, headroom: int) -> None:
         self._headroom = headroom

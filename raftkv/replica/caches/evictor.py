@@ -90,7 +90,7 @@ class Evictor:
                 used_bytes -= proposal.size
         used = {cache: order.used_bytes for cache, order in index.orders.items()}
         other_bytes = max(0, used_bytes - sum(used.values()))
-        caches, maxmemory = store.caches, store.dataset_bytes_max or UNLIMITED
+        caches, maxmemory = store.caches, store.limit_bytes or UNLIMITED
         if not index.is_scanning:
             self.other_bytes, index.room_bytes = other_bytes, max(0, maxmemory - other_bytes)
         if now_ms < self._retry_ms:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import resource
-from collections.abc import Callable
 from functools import cache
+from typing import Any
 
 _M_ARENA_MAX = -8
+_FORDBLKS = 8
 
 
 def trim_heap() -> None:
@@ -18,6 +19,25 @@ def trim_heap() -> None:
     trim = _c_function("malloc_trim")
     if trim is not None:
         trim(0)
+
+
+def free_heap_bytes() -> int:
+    """Return the size of the heap's free blocks, which stay mapped; 0 before glibc 2.33."""
+    report = _mallinfo()
+    return 0 if report is None else int(report().fields[_FORDBLKS])
+
+
+@cache
+def _mallinfo() -> Any:
+    import ctypes
+
+    class Report(ctypes.Structure):
+        _fields_ = (("fields", ctypes.c_size_t * 10),)
+
+    function = _c_function("mallinfo2")
+    if function is not None:
+        function.restype = Report
+    return function
 
 
 def limit_arenas() -> None:
@@ -32,7 +52,7 @@ def limit_arenas() -> None:
 
 
 @cache
-def _c_function(name: str) -> Callable[..., int] | None:
+def _c_function(name: str) -> Any:
     """Look a function up once: each `CDLL` is a reference cycle, which may never be collected."""
     # Imported lazily: most CLI commands never get here.
     import ctypes

@@ -52,6 +52,8 @@ PIECE_INTERVAL_MS: Final = 8
 # Pieces taken at once, without a pause, while writes make the snapshot retain too much memory or
 # the next snapshot is overdue.
 PRESSED_PIECES: Final = 3
+# So many if the values that it retains could also exhaust the memory.
+_URGENT_PIECES: Final = 12
 # A snapshot is overdue at this multiple of the interval. A single large value would reach a
 # multiple of 1.
 OVERDUE_SHARE: Final = 2
@@ -294,6 +296,8 @@ class Snapshotter:
     def _write_pieces(self, attempt: _Attempt, now_ms: int) -> None:
         """Pass more snapshot data to the worker, or record that all of it has been written."""
         count = PRESSED_PIECES if self._is_pressed(attempt) else 1
+        if count > 1 and attempt.state_snapshot.is_short_of_memory:
+            count = _URGENT_PIECES
         pieces = list(islice(attempt.pieces, count))
         if pieces:
             self.took_pieces = True

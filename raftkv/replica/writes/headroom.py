@@ -17,6 +17,7 @@ from raftkv.engine.core import RaftCore
 from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.catalog.opcodes import GROWING_OPCODES, Command, Opcode
 from raftkv.kv.state.caches import HEADROOM_BYTES, CacheRules
+from raftkv.kv.state.memory_accounting import UNLIMITED, headroom_above
 from raftkv.kv.store import KvStore
 from raftkv.replica.writes.chunked_proposals import Run
 from raftkv.replica.writes.proposals import Batches
@@ -52,12 +53,15 @@ class HeadroomQueue:
         is_enabled: This node leads, and has headroom or is paused. Otherwise nothing waits here.
         is_paused: All requests wait, so that the next victims are up to date; set before `turn`.
         is_full: So much is waiting that the server should stop reading.
+        proposed_capacity: A capacity that is not yet applied, but already holds here; or 0.
     """
 
     def __init__(
         self, config: Config, core: RaftCore, batches: Batches, wake: Callable[[], None]
     ) -> None:
         self.is_enabled = self.is_paused = self.is_full = False
+        self.proposed_capacity = 0
+        self._reserved_bytes = _RESERVED_BYTES
         self._core = core
         self._batches = batches
         self._wake = wake
@@ -89,10 +93,10 @@ class HeadroomQueue:
             return False
         if not growth or (self._room > 0 and not self._waiting):
             return True
-        if growth <= _SMALL_BYTES and self._room > -_RESERVED_BYTES // 2:
+        if growth <= _SMALL_BYTES and self._room > -self._reserved_bytes // 2:
             return True
         # A value may look like a cache key, which only costs its request this preference.
-        return self._room > -_RESERVED_BYTES and all(
+        return self._room > -self._reserved_bytes and all(
             type(operand) is not bytes or self._rules.cache_of(operand) is None
             for operand in chain.from_iterable(commands)
         )
@@ -100,7 +104,7 @@ class HeadroomQueue:
     def turn(self, store: KvStore, now_ms: int) -> None:
         """Pass on what fits now."""
         batches, unapplied, waiting = self._batches, self._unapplied, self._waiting
-        has_headroom = store.dataset_bytes_max and store.caches.headroom_bytes
+        has_headroom = (store.limit_bytes or self.proposed_capacity) and store.caches.headroom_bytes
         if not (self._core.serves and (has_headroom or self.is_paused)):
             if self.is_enabled:
                 self.disable()
@@ -110,7 +114,11 @@ class HeadroomQueue:
             self._note_logged()
         while unapplied and unapplied[0][0] <= store.applied_index:
             unapplied.popleft()
-        self._room = store.dataset_bytes_max + _SHARED_BYTES - store.dataset_bytes
+        capacity = self.proposed_capacity or store.capacity_bytes or UNLIMITED
+        headroom = headroom_above(capacity)
+        self._reserved_bytes = min(_RESERVED_BYTES, headroom // 4)
+        limit = min(store.dataset_bytes_max or UNLIMITED, capacity)
+        self._room = limit + min(_SHARED_BYTES, headroom // 2) - store.dataset_bytes
         self._room -= self._unlogged_bytes + sum(growth for _, growth in unapplied)
         if waiting and not self.is_paused:
             for run, growth, arrived_ms in self._take_waiting():

@@ -3,7 +3,7 @@
 The leader compares its store's history with its own limits. If the history exceeds them by a
 quarter, it proposes COMPACT up to the revision that satisfies them. It also proposes once at the
 start of its term if the limits recorded in the store differ from its settings. Limits that were set
-at run time override those of its config file.
+at run time override those of its config file. Near the capacity, the history makes way for data.
 """
 
 from __future__ import annotations
@@ -39,11 +39,14 @@ class HistoryCompaction(LeaderProposal):
         if settings := store.settings:
             revisions = limit_in_force(settings, HISTORY_REVISIONS, revisions)
             size = limit_in_force(settings, HISTORY_BYTES, size)
+        allowed = size
+        if capacity := store.capacity_bytes:
+            allowed = min(size, max(capacity // 64, (capacity - store.dataset_bytes) // 2))
         outgrown = (
             history.revision - history.compacted > revisions + revisions // 4 + SLACK_REVISIONS
-            or history.byte_count > size + size // 4
+            or history.byte_count > allowed + allowed // 4
         )
         if not outgrown and (history.revisions_kept, history.bytes_kept) == (revisions, size):
             return None
-        target = history.target(revisions, size) if outgrown else history.compacted
+        target = history.target(revisions, allowed) if outgrown else history.compacted
         return (int(Opcode.COMPACT), target, revisions, size)

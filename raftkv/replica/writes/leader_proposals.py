@@ -5,7 +5,7 @@ diverge. So the leader compares the replicated state with its settings, and prop
 they disagree, for example after an election or a restart with a new config. Subclasses decide what
 to propose, and this class limits how often.
 
-The subclasses are in `maxmemory`, `settings`, `history_compaction`,
+The subclasses are in `maxmemory`, `settings`, `history_compaction`, `replica.memory_manager`,
 `replica.cluster.version_upgrade` and `replica.snapshots.checkpoints`.
 """
 

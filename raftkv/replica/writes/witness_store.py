@@ -28,7 +28,7 @@ NO_DATA: Final = ErrorReply("ERR this node is a witness, which holds no data")
 
 _KEPT: Final = frozenset(
     map(int, (*USER_OPCODES, Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.LIMIT_DATASET))
-) | {*map(int, (Opcode.BACKUP_DONE, *CACHE_OPCODES))}
+) | {*map(int, (Opcode.BACKUP_DONE, Opcode.LIMIT_MEMORY, *CACHE_OPCODES))}
 _READS: Final = frozenset(
     map(int, (Opcode.ACL_GETUSER, Opcode.ACL_LIST, Opcode.ACL_USERS, Opcode.ACL_DRYRUN))
 )
@@ -50,6 +50,7 @@ class WitnessStore(KvStore):
         keyspace = witness._keyspace
         keyspace.begin_batch(source.log_time_ms, source.lease_time_ms, 0, source.cluster_version)
         keyspace.dataset.set_limit(source.dataset.maxmemory)
+        keyspace.dataset.set_capacity(source.dataset.capacity)
         keyspace.system.users = source.system.users
         keyspace.system.settings = source.system.settings
         keyspace.system.backup_times = source.system.backup_times

@@ -88,6 +88,8 @@ def _memory(context: CommandContext) -> Fields:
         "maxmemory": status.dataset_bytes_max,
         "maxmemory_human": _human(status.dataset_bytes_max),
         "maxmemory_policy": "noeviction",
+        "memory_capacity": status.capacity_bytes,
+        "memory_node_capacity": status.node_capacity_bytes,
         "total_system_memory": SYSTEM_BYTES,
         "total_system_memory_human": _human(SYSTEM_BYTES),
         # Used and resident memory both come from the OS; Python does not report its allocations.

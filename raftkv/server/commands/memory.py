@@ -82,7 +82,7 @@ def _findings(node: NodeContext) -> list[str]:
     status = node.replica.status()
     resident, peak = resident_bytes(), peak_bytes()
     clients, limit = node.info.client_gauges().buffer_bytes, status.dataset_bytes_max
-    found = []
+    found = [f"Warning: {status.memory_warning}."] if status.memory_warning else []
     kept = status.dataset_bytes - status.evictable_bytes
     if limit and 100 * kept >= _FULL_PERCENT * limit:
         data = "Data that cannot be evicted" if status.caches else "The dataset"

@@ -1,7 +1,7 @@
 """The limits on this process's memory: the machine's size, resource limits and cgroups.
 
 A cgroup's limit also binds its descendants, so the process's own cgroup and all its ancestors
-count, in cgroup v2 and in the memory hierarchy of v1. Limits are read anew at each call, because
+count, in cgroup v2 and in the memory hierarchy of v1. Limits are read again and again, because
 an operator may change them while the node runs.
 """
 
@@ -18,6 +18,8 @@ from raftkv.server.diagnostics.process_memory import SYSTEM_BYTES, mapped_bytes,
 
 _V1_LIMIT: Final = "memory.limit_in_bytes"
 _V2_LIMIT: Final = "memory.max"
+_MACHINE: Final = "the machine's memory"
+_CGROUP: Final = "the cgroup's memory limit"
 
 
 class MemoryLimit(NamedTuple):
@@ -41,21 +43,42 @@ class MemoryLimits:
         """Find the process's cgroups; `proc` has the files `cgroup` and `mountinfo`."""
         self._files = list(_limit_files(proc))
         self._hidden_bytes = _hidden_limit(self._files)
+        self._meminfo = proc.parent / "meminfo"
+        self._shares: dict[str, int] = {}
 
     def _all(self) -> Iterator[MemoryLimit]:
         resident = resident_bytes()
-        yield MemoryLimit("the machine's memory", SYSTEM_BYTES, resident)
+        yield MemoryLimit(_MACHINE, SYSTEM_BYTES, resident)
         for limit in (*map(_read_limit, self._files), self._hidden_bytes):
             if limit:
-                yield MemoryLimit("the cgroup's memory limit", limit, resident)
-        address_space, data = mapped_bytes()
-        for name, kind, used in (
-            ("ulimit -v", resource.RLIMIT_AS, address_space),
-            ("ulimit -d", resource.RLIMIT_DATA, data),
-        ):
-            soft, _ = resource.getrlimit(kind)
-            if soft != resource.RLIM_INFINITY and soft > 0:
-                yield MemoryLimit(name, soft, used)
+                yield MemoryLimit(_CGROUP, limit, resident)
+        yield from _ulimits()
+
+    def usable(self, reread: bool) -> list[MemoryLimit]:
+        """Return the limits, less what other processes use; files are read only if `reread`."""
+        resident = resident_bytes()
+        if reread or not self._shares:
+            self._shares = self._read_shares(resident)
+        return [*(MemoryLimit(*share, resident) for share in self._shares.items()), *_ulimits()]
+
+    def _read_shares(self, resident: int) -> dict[str, int]:
+        """Return how large this process can become on its machine and in its cgroups."""
+        meminfo = _read(self._meminfo)
+        shares = {_MACHINE: SYSTEM_BYTES}
+        if "MemAvailable:" in meminfo:
+            free = 1024 * _sum_of(meminfo, "MemAvailable:|SwapFree:")
+            shares[_MACHINE] = min(SYSTEM_BYTES, resident + free)
+        elif not meminfo and self._shares:
+            # No file descriptor is free, or the system has none of these files.
+            return self._shares
+        limits = [self._hidden_bytes] if self._hidden_bytes else []
+        for file in self._files:
+            if 0 < (limit := _read_limit(file)) < SYSTEM_BYTES:
+                # The kernel drops cached files before it kills, so they do not count.
+                names = "anon|shmem" if file.name == _V2_LIMIT else "total_rss|total_shmem"
+                used = _sum_of(_read(file.with_name("memory.stat")), names)
+                limits.append(limit - max(0, used - resident))
+        return shares | {_CGROUP: min(limits)} if limits else shares
 
     def smallest_bytes(self) -> int:
         """Return the size of the smallest limit."""
@@ -75,6 +98,19 @@ class MemoryLimits:
     def nearest(self) -> MemoryLimit:
         """Return the limit of which the process uses the largest share."""
         return max(self._all(), key=lambda limit: limit.used_bytes / limit.limit_bytes)
+
+
+def _ulimits() -> Iterator[MemoryLimit]:
+    kinds = ("ulimit -v", resource.RLIMIT_AS), ("ulimit -d", resource.RLIMIT_DATA)
+    for position, (name, kind) in enumerate(kinds):
+        soft, _ = resource.getrlimit(kind)
+        if soft != resource.RLIM_INFINITY and soft > 0:
+            yield MemoryLimit(name, soft, mapped_bytes()[position])
+
+
+def _sum_of(statistics: str, names: str) -> int:
+    """Add up the numbers in the lines that begin with the pattern `names`."""
+    return sum(map(int, re.findall(rf"^(?:{names}) +(\d+)", statistics, re.MULTILINE)))
 
 
 def _limit_files(proc: Path) -> Iterator[Path]:

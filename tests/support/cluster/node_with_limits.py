@@ -1,6 +1,6 @@
 """Runs `raftkv` with lowered resource limits, or as another user.
 
-[DESCRIPTORS=N] [DATA_BYTES=N] [ADDRESS_BYTES=N] [USER_ID=N]
+[DESCRIPTORS=N] [DATA_BYTES=N] [ADDRESS_BYTES=N] [CGROUP_BYTES=N] [USER_ID=N]
     python -m tests.support.cluster.node_with_limits start ...
 """
 
@@ -12,6 +12,7 @@ import resource
 import signal
 
 from raftkv.cli.main import main
+from raftkv.server.diagnostics import memory_limit
 
 _PR_SET_KEEPCAPS = 8
 _CAPABILITIES_VERSION = 0x20080522
@@ -47,6 +48,9 @@ if __name__ == "__main__":
         # Like `ulimit -v`.
         size = int(os.environ["ADDRESS_BYTES"])
         resource.setrlimit(resource.RLIMIT_AS, (size, size))
+    if "CGROUP_BYTES" in os.environ:
+        # The node believes in this limit on resident memory, but nothing enforces it.
+        memory_limit._hidden_limit = lambda _files: int(os.environ["CGROUP_BYTES"])
     if "USER_ID" in os.environ:
         become(int(os.environ["USER_ID"]))
         signal.signal(signal.SIGUSR1, take_threads)

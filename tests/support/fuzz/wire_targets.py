@@ -17,6 +17,7 @@ from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
 from raftkv.replica.cluster import fitness
+from raftkv.replica.memory import frames as memory_frames
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser
 from raftkv.resp.scanner import scan_requests
@@ -196,6 +197,17 @@ def run_fitness_report(data: bytes) -> None:
 
 def fitness_report_seeds() -> list[bytes]:
     return [fitness.encode(fitness.Report(causes, 900, False)) for causes in ((), ("disk", "lua"))]
+
+
+def run_memory_report(data: bytes) -> None:
+    """An arbitrary report of a capacity must be rejected, or survive a round trip."""
+    with contextlib.suppress(ProtocolError):
+        capacity = memory_frames.decode(data)
+        assert memory_frames.decode(memory_frames.encode(capacity)) == capacity
+
+
+def memory_report_seeds() -> list[bytes]:
+    return [*map(memory_frames.encode, (0, 1 << 27, 1 << 40))]
 
 
 def run_state_report(data: bytes) -> None:
@@ -465,6 +477,7 @@ TARGETS = {
     "snapshot-message": Target(run_snapshot_message, snapshot_message_seeds),
     "state-report": Target(run_state_report, state_report_seeds),
     "fitness-report": Target(run_fitness_report, fitness_report_seeds),
+    "memory-report": Target(run_memory_report, memory_report_seeds),
     "handshake": Target(run_handshake, handshake_seeds),
     "forwards": Target(run_forwards, forward_seeds),
     "published": Target(run_published, published_seeds),

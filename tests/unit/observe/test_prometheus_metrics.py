@@ -43,6 +43,7 @@ def node_metrics(shown=LEADER, events=None, groups=()) -> NodeMetrics:
 def test_numbers_of_a_status() -> None:
     shown = status(
         disk_full=True, log_memory_bytes=4096, log_memory_entries=8, dataset_bytes=700,
+        capacity_bytes=7000, node_capacity_bytes=8000,
         dataset_bytes_max=900, leases=6, clock_error_ms=-2500, apply_lag_ms=1500,
     )  # fmt: skip
     samples = scrape(node_metrics(shown))
@@ -63,6 +64,8 @@ def test_numbers_of_a_status() -> None:
         "raftkv_first_index": 11,
         "raftkv_dataset_bytes": 700,
         "raftkv_dataset_bytes_max": 900,
+        "raftkv_dataset_capacity_bytes": 7000,
+        "raftkv_dataset_node_capacity_bytes": 8000,
         "raftkv_dataset_evictable_bytes": 0,
         "raftkv_dataset_full": 0,
         "raftkv_has_leader": 1,

@@ -145,7 +145,7 @@ class TestOnce:
         assert set(exactly_once._INSIDE) == ONCE_OPCODES
         leaders_own = {Opcode.CHECKPOINT, Opcode.COMPACT, Opcode.LIMIT_DATASET}
         leaders_own |= {Opcode.SET_LEVEL, Opcode.PART, Opcode.WHOLE, Opcode.MARK}
-        leaders_own |= {Opcode.CONFIGURE, Opcode.BACKUP_DONE, Opcode.EVICT}
+        leaders_own |= {Opcode.CONFIGURE, Opcode.BACKUP_DONE, Opcode.EVICT, Opcode.LIMIT_MEMORY}
         leaders_own |= {one for one in Opcode if one.name.startswith("CACHE_")}
         assert WRITE_OPCODES - leaders_own <= ONCE_OPCODES | SESSION_OPCODES | USER_OPCODES
 

@@ -86,7 +86,8 @@ def test_every_listed_command_on_a_key_meets_a_huge_value():
     met = {one[0] for state in states.values() for one in listed_for(state)}
     without_key = """ANSWER EXEC_TIME LEASE_GRANT LEASE_KEEPALIVE OUTCOME SESSION_OPEN SESSION_CLOSE
         SESSION_KEEPALIVE CHECKPOINT COMPACT LIMIT_DATASET SET_LEVEL CONFIGURE PART MARK
-        BACKUP_DONE SESSION_FENCE CACHE_ADD CACHE_REMOVE CACHE_SEED CACHE_FULL EVICT PUBLISH"""
+        BACKUP_DONE SESSION_FENCE CACHE_ADD CACHE_REMOVE CACHE_SEED CACHE_FULL EVICT PUBLISH
+        LIMIT_MEMORY"""
     assert {Opcode(one).name for one in listed - met} == set(without_key.split())
 
 

@@ -23,7 +23,7 @@ def grown(history: History, revisions: int) -> None:
 
 
 def proposed(limits: Limits, history: History) -> Command | None:
-    store: Any = SimpleNamespace(history=history, settings={})
+    store: Any = SimpleNamespace(capacity_bytes=0, history=history, settings={})
     return HistoryCompaction(limits).take(store, Configuration("", ()), 0)
 
 

@@ -114,3 +114,25 @@ def test_without_proc_the_use_falls_when_memory_is_freed(monkeypatch):
         high = process_memory.sizes()[0]
     for used in (process_memory.sizes()[0], process_memory.resident_bytes(), *mapped_bytes()):
         assert 0 < used < high - (32 << 20)
+
+
+@pytest.mark.parametrize(
+    ("groups", "source", "file", "statistics"),
+    [
+        ("0::/", V2, "memory.max", "anon 3000\nfile 4000\nshmem 500\nanon_thp 7"),
+        ("4:memory:/", V1, "memory.limit_in_bytes", "rss 1\ntotal_rss 3000\ntotal_shmem 500"),
+    ],
+)
+def test_what_other_processes_use_is_not_usable(
+    tmp_path, monkeypatch, groups, source, file, statistics
+):
+    monkeypatch.setattr(process_memory, "sizes", lambda: (1000, 0, 0))
+    limits = limits_with(
+        tmp_path / "self", groups, "/", source, {file: 9000, "memory.stat": statistics}
+    )
+    (tmp_path / "meminfo").write_text("MemFree: 1 kB\nMemAvailable:   7 kB\nSwapFree:  3 kB\n")
+    expected = [("the machine's memory", 11_240, 1000), ("the cgroup's memory limit", 6500, 1000)]
+    assert limits.usable(True) == expected
+    (tmp_path / "meminfo").write_text("MemAvailable: 0 kB\n")
+    assert limits.usable(False) == expected
+    assert limits.usable(True)[0].limit_bytes == 1000

@@ -1,0 +1,96 @@
+"""Estimates the dataset size that this process has memory for: its capacity.
+
+The capacity is the dataset, plus the memory that is free below the limit and its reserve, plus what
+deletions have freed inside the process. The system does not show the last part, so it is inferred
+from how much more the process once held. It may be useless for values of another size; the process
+then grows into the reserve, and the further it does, the less that part counts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from raftkv.kv.state.memory_accounting import UNLIMITED
+
+# The name of each limit, its size, and the memory of the process that counts against it.
+Readings = Sequence[tuple[str, int, int]]
+# Its argument says whether to reread the limits that are in files, which is slower.
+Gauge = Callable[[bool], Readings]
+
+_BUFFER_BYTES: Final = 64 * 1024 * 1024
+# A dataset this small is not what fills a process, and deleting it would not help.
+CAPACITY_BYTES_MIN: Final = 4 * 1024 * 1024
+
+
+def margin_of(size_bytes: int) -> int:
+    """Return the part of a limit that is kept for requests, replies and writing a snapshot."""
+    return min(size_bytes // 4, _BUFFER_BYTES + size_bytes // 10)
+
+
+class _Mark:
+    """The process is known to hold `held` accounted bytes within `used` real ones."""
+
+    def __init__(self, used: int, held: int) -> None:
+        self.used = used
+        self.held = held
+
+    def shrink_to(self, used: int) -> None:
+        """Deduct memory that went back to the system."""
+        if used < self.used:
+            self.used, self.held = used, self.held - (self.used - used)
+
+    def reusable(self, limit: int, used: int, dataset: int) -> int:
+        """Return how much more data should fit without the process growing."""
+        start = max(self.used, limit - margin_of(limit))
+        span = max(1, (limit - start) // 2)
+        left = min(span, max(0, start + span - used))
+        return max(0, self.held - dataset) * left // span
+
+
+class CapacityEstimate:
+    """Follows the process's memory under each of its limits.
+
+    Attributes:
+        capacity: The result of the last `update`.
+        limit_name: The limit that decided it.
+    """
+
+    def __init__(self) -> None:
+        self.capacity = UNLIMITED
+        self.limit_name = ""
+        # By limit: when the process held the most, and when it last grew much nearer to the limit.
+        self._marks: dict[str, tuple[_Mark, _Mark]] = {}
+        self._heaps: dict[str, _Mark] = {}
+
+    def update(self, readings: Readings, dataset: int, held: int) -> None:
+        """Take a measurement; `held` is the dataset plus what can make way for it, like history."""
+        self.capacity, self.limit_name = min(
+            (self._capacity(name, limit, used, dataset, held), name)
+            for name, limit, used in readings
+        )
+
+    def note_free_heap(self, readings: Readings, held: int, free: int) -> None:
+        """Count the allocator's free blocks, which a ulimit sees as used even after trimming."""
+        for name, limit, used in readings:
+            # Deep in the reserve, the process has shown that blocks between its data are no use.
+            left_min = margin_of(limit) // (4 if free > 2 * held else 2)
+            if name.startswith("ulimit") and limit - used > left_min:
+                self._heaps[name] = _Mark(used, held + free)
+
+    def _capacity(self, name: str, limit: int, used: int, dataset: int, held: int) -> int:
+        now = _Mark(used, held)
+        peak, latest = self._marks.get(name, (now, now))
+        heap = self._heaps.get(name, peak)
+        for mark in (peak, latest, heap):
+            mark.shrink_to(used)
+        if held >= peak.held:
+            peak = now
+        if held >= latest.held or used > latest.used + (limit - latest.used) // 4:
+            latest = now
+        self._marks[name] = peak, latest
+        reusable = max(mark.reusable(limit, used, dataset) for mark in (peak, latest, heap))
+        free = limit - margin_of(limit) - used
+        # Deleting what took the process into its reserve must be more than enough to resume.
+        room = max(reusable + free, latest.reusable(limit, used, held) + free // 2)
+        return max(CAPACITY_BYTES_MIN, dataset + room)

@@ -1,0 +1,216 @@
+"""Keeps the dataset within the memory of the leader and of a quorum.
+
+Each data node measures its own capacity and tells its peers. The leader logs the cluster's, which
+then acts like `maxmemory`. So measurements decide only what is logged, and never a result of apply.
+While the dataset is far from every limit, nothing is sent or logged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import Command, Opcode
+from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
+from raftkv.kv.state.memory_accounting import UNLIMITED
+from raftkv.kv.store import KvStore
+from raftkv.replica.context import ReplicaContext
+from raftkv.replica.memory import frames
+from raftkv.replica.memory.estimate import CAPACITY_BYTES_MIN, CapacityEstimate, Gauge, margin_of
+from raftkv.replica.write_path import WritePath
+from raftkv.replica.writes.leader_proposals import LeaderProposal
+from raftkv.seams import PEER_MEMORY
+from raftkv.types import Configuration, Member, NodeId, size_text
+
+# More room than this cannot be used up before the next measurement has reached the log.
+_FAR_BYTES: Final = 512 * 1024 * 1024
+# Pauses between measurements: if the dataset is not far from the capacity, and otherwise.
+_NEAR_INTERVAL_MS: Final = 20
+_FAR_INTERVAL_MS: Final = 200
+_MEASUREMENTS_PER_REREAD: Final = 10
+# A steep drop is often a buffer or a snapshot. Writes wait this long before caches pay for it.
+_SPIKE_MS: Final = 500
+_STEP_BYTES_MIN: Final = 1024 * 1024
+
+
+class MemoryManager(LeaderProposal):
+    """Measures this node, and on the leader proposes the cluster's capacity.
+
+    Attributes:
+        estimate: This node's capacity.
+        shortage: Set while this node is near its capacity, not counting caches.
+    """
+
+    gap_ms = _NEAR_INTERVAL_MS
+
+    def __init__(self, context: ReplicaContext, writes: WritePath) -> None:
+        super().__init__()
+        self._gauge: Gauge | None = None
+        self.estimate = CapacityEstimate()
+        self.shortage = ""
+        self._context = context
+        self._core = context.core
+        self._writes = writes
+        self._is_enabled = context.config.limits.memory_guard
+        # These capacities are 0 or absent while the dataset is far from them.
+        self._own = 0
+        self._peers: dict[NodeId, int] = {}
+        self._told: dict[NodeId, int] = {}
+        self._measure_ms = self._calm_ms = self._measurements = self._kept_bytes = 0
+
+    def watch(self, gauge: Gauge) -> None:
+        """Start measuring; until then, this node counts as having no limit."""
+        if self._is_enabled and not self._core.is_witness:
+            self._gauge = gauge
+
+    def note_loaded(self, store: KvStore) -> None:
+        """Call before `store` replaces the current one, whose memory can then be reused."""
+        if self._gauge is not None:
+            held = _held_bytes(store) + _held_bytes(self._context.store)
+            self.estimate.update(self._gauge(False), store.dataset_bytes, held)
+
+    @property
+    def is_tight(self) -> bool:
+        """Whether the dataset, with its caches, is near this node's capacity."""
+        return _is_near(
+            self.estimate.capacity, self._context.store.dataset_bytes + CAPACITY_BYTES_MIN
+        )
+
+    def note_free_heap(self, free_bytes: int) -> None:
+        """Learn how much of the process's mapped memory its allocator has free."""
+        if self._gauge is not None:
+            held = _held_bytes(self._context.store)
+            self.estimate.note_free_heap(self._gauge(False), held, free_bytes)
+
+    def linked(self, node: NodeId) -> None:
+        """Start afresh with a peer, which may have restarted."""
+        self._told[node] = self._peers[node] = 0
+
+    def lost(self, node: NodeId) -> None:
+        self._told.pop(node, None)
+        self._peers.pop(node, None)
+
+    def receive(self, node: NodeId, body: bytes) -> None:
+        """Handle a frame from a member; raises `ProtocolError` if it is invalid."""
+        self._peers[node] = frames.decode(body)
+
+    def is_due(self, now_ms: int) -> bool:
+        """Whether to call `measure`."""
+        return self._gauge is not None and now_ms >= self._measure_ms
+
+    def measure(self, now_ms: int, evictable_bytes: int) -> None:
+        """Update this node's capacity, and tell the peers if it has changed."""
+        context, store = self._context, self._context.store
+        assert self._gauge is not None
+        dataset = store.dataset_bytes
+        readings = self._gauge(self._measurements % _MEASUREMENTS_PER_REREAD == 0)
+        self._measurements += 1
+        self.estimate.update(readings, dataset, _held_bytes(store))
+        capacity = self.estimate.capacity
+        far_bytes = max(_FAR_BYTES, capacity // 5)
+        if capacity - dataset > (far_bytes * 5 // 4 if self._own else far_bytes):
+            self._own = 0
+        elif _differs(self._own, capacity, dataset):
+            self._own = capacity
+        self._measure_ms = now_ms + (_NEAR_INTERVAL_MS if self._own else _FAR_INTERVAL_MS)
+        self._kept_bytes = dataset - evictable_bytes
+        self.shortage = self._shortage(capacity)
+        if store.cluster_version >= cluster_version.MEMORY_CAPACITY:
+            for node in [node for node, told in self._told.items() if told != self._own]:
+                self._told[node] = self._own
+                context.network.send(node, PEER_MEMORY, frames.encode(self._own))
+
+    def _shortage(self, capacity: int) -> str:
+        slack = margin_of(capacity) // 4 if self.shortage else 0
+        if not _is_near(capacity, self._kept_bytes + slack):
+            return ""
+        return f"memory is nearly full ({self.estimate.limit_name})"
+
+    @property
+    def unfit_reason(self) -> str:
+        """Why another node should lead; empty if none should.
+
+        A leader has more buffers than its followers. On equal machines it is therefore short of
+        memory first, but handing over would gain nothing.
+        """
+        if self.shortage and self._core.is_leader:
+            own = self.estimate.capacity
+            others = self._capacities(self._core.configuration.data_voters)
+            if max(others, default=0) < own + 2 * margin_of(own):
+                return ""
+        return self.shortage
+
+    @property
+    def capacity_bytes(self) -> int:
+        """This node's capacity; 0 if it does not measure."""
+        return self.estimate.capacity if self._measurements else 0
+
+    @property
+    def warning(self) -> str:
+        """A warning with advice if the cluster or this node is short of memory; otherwise empty."""
+        store = self._context.store
+        if 0 < store.capacity_bytes < store.dataset_bytes and not store.caches.headroom_bytes:
+            short = [
+                node
+                for node, size in self._peers.items()
+                if size and _is_near(size, store.dataset_bytes)
+            ]
+            own = [f"this node ({self.estimate.limit_name})"] if self.shortage else []
+            return (
+                "memory is full: writes that add data are refused; the dataset has "
+                f"{size_text(store.dataset_bytes)} of {size_text(store.capacity_bytes)}: delete "
+                f"keys, or give more memory to {', '.join(own + sorted(short)) or 'the nodes'}"
+            )
+        return self.shortage and (
+            f"{self.shortage}: this node holds {size_text(self._kept_bytes)} of data, and has room "
+            f"for about {size_text(self.estimate.capacity)}; give it more, or delete keys"
+        )
+
+    def _capacities(self, voters: Sequence[Member]) -> list[int]:
+        """Return the capacities of those `voters` that answer this leader, the largest first."""
+        silent_ms_max = self._context.config.timing.election_timeout_ms[1]
+        ids = {voter.id for voter in voters}
+        capacities = [
+            self._peers.get(peer.id) or UNLIMITED
+            for peer in self._core.peer_statuses()
+            if peer.id in ids and peer.voter and peer.connected and peer.silent_ms <= silent_ms_max
+        ]
+        return sorted(capacities, reverse=True)
+
+    def _wanted(self, store: KvStore, configuration: Configuration, now_ms: int) -> Command | None:
+        logged, dataset = store.capacity_bytes, store.dataset_bytes
+        self._writes.headroom.proposed_capacity = 0
+        if store.cluster_version < cluster_version.MEMORY_CAPACITY or not (
+            logged or self._own or any(self._peers.values())
+        ):
+            return None
+        needed = self._capacities(configuration.voters)[: len(configuration.voters) // 2]
+        wanted = min([self._own or UNLIMITED, *needed])
+        if wanted == UNLIMITED or not self._is_enabled:
+            return (int(Opcode.LIMIT_MEMORY), 0) if logged else None
+        if not (logged and store.caches.headroom_bytes) or wanted >= dataset - dataset // 8:
+            self._calm_ms = now_ms
+        elif now_ms - self._calm_ms < _SPIKE_MS:
+            self._writes.headroom.proposed_capacity = wanted
+            return None
+        # Far above the limit, a consumer's script could not even note which job it has taken.
+        wanted = max(wanted, min(logged or UNLIMITED, dataset - OVERSHOOT_BYTES_MAX // 2))
+        if not _differs(logged, wanted, dataset):
+            return None
+        self._writes.headroom.proposed_capacity = wanted
+        return (int(Opcode.LIMIT_MEMORY), wanted)
+
+
+def _held_bytes(store: KvStore) -> int:
+    return store.dataset_bytes + store.history.byte_count
+
+
+def _is_near(capacity: int, dataset: int) -> bool:
+    return capacity - dataset < margin_of(capacity)
+
+
+def _differs(known: int, capacity: int, dataset: int) -> bool:
+    """Whether a new capacity is worth passing on; the nearer the dataset, the less it takes."""
+    step = max(_STEP_BYTES_MIN, known // 256, abs(known - dataset) // 8)
+    return not known or abs(capacity - known) > step

@@ -1,0 +1,207 @@
+"""With default settings and 400 MiB a node, writes get OOM, and the nodes keep running."""
+
+import contextlib
+import itertools
+import resource
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from raftkv.deploy.cluster_files import RoleCounts
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY
+from tests.support.cluster.processes import PATIENT, Cluster, run_raftkv
+from tests.support.cluster.production import ProductionCluster
+from tests.support.cluster.wire import Wire
+from tests.support.waiting import wait_until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="other systems ignore the limit"),
+]
+
+MIB = 1 << 20
+JOB = b"j" * 50_000
+
+
+@contextlib.contextmanager
+def limited(directory, count=3, kind="ADDRESS_BYTES", **options):
+    """Run a cluster whose first `count` nodes have the limit."""
+    with Cluster(directory, overrides=(*PATIENT, "writes.on_follower=proxy"), **options) as cluster:
+        for node in cluster.nodes[:count]:
+            node.module = "tests.support.cluster.node_with_limits"
+            node.environment = {kind: str(400 * MIB)}
+        cluster.start()
+        cluster.wait_until_upgraded()
+        yield cluster
+
+
+def flood(address, request=lambda _: ("RPUSH", "q", JOB), depth=50, clients=2, count=10**7):
+    """Send pipelines until five of each client were refused; return the number of writes."""
+    numbers = itertools.count()
+
+    def produce(_):
+        written = refused = 0
+        with Wire(address, timeout_s=60) as wire:
+            while refused < 5 and written < count // clients:
+                replies = wire.pipeline([request(next(numbers)) for _ in range(depth)])
+                errors = [str(one) for one in replies if isinstance(one, Exception)]
+                assert {*errors} <= {OUT_OF_MEMORY}, {*errors}
+                written += depth - len(errors)
+                refused += bool(errors)
+        return written
+
+    with ThreadPoolExecutor(clients) as pool:
+        return sum(pool.map(produce, range(clients)))
+
+
+def drain(node, count):
+    with Wire(node.client, timeout_s=60) as wire:
+        for _ in range(count // 20):
+            assert wire.pipeline([("LPOP", "q")] * 20) == [JOB] * 20
+
+
+def wait_until_writable(node):
+    wait_until(lambda: node.call("SET", "k", "v") == b"OK", "writes resume")
+
+
+def check_all_agree(cluster):
+    cluster.wait_until_converged(60)
+    cluster.check_hashes()
+    assert all(node.is_running for node in cluster.nodes)
+
+
+def test_a_queue_without_a_consumer_gets_oom_until_it_is_drained(tmp_path):
+    with limited(tmp_path) as cluster:
+        node = cluster.wait_for_leader()
+        jobs = flood(node.client)
+        assert node.call("LLEN", "q") == jobs > 1500
+        assert node.call("SAVE") == b"OK"
+        drain(node, 1200)
+        wait_until_writable(node)
+        assert flood(node.client) > 300
+        check_all_agree(cluster)
+
+
+def limit_to(node, share):
+    """Lower a running node's `ulimit -v`, so that it uses `share` of it; 0 lifts the limit."""
+    mapped = int(Path(f"/proc/{node.pid}/statm").read_text().split()[0]) * resource.getpagesize()
+    limit = int(mapped / share) if share else resource.RLIM_INFINITY
+    resource.prlimit(node.pid, resource.RLIMIT_AS, (limit, resource.RLIM_INFINITY))
+
+
+def make_full(cluster):
+    assert cluster.wait_for_leader().call("SETRANGE", "ballast", 6 * MIB, "x") > 0
+    cluster.wait_until_converged()
+    for node in cluster.nodes:
+        limit_to(node, 0.9)
+    wait_until(lambda: all(node.status(30)["dataset_full"] for node in cluster.nodes))
+
+
+def test_a_lowered_limit_refuses_growth_on_every_route_and_lets_consumers_work(tmp_path):
+    take = "local job = redis.call('lpop', 'q') redis.call('sadd', 'active', job) return job"
+    growing = [
+        ("SET", "k", "v"),
+        ("SET", "chunked", bytes(2 * MIB)),
+        ("EVAL", "return redis.call('rpush', 'q', 'x')", 0),
+        ("KV", "TXN", 0, 1, 3, "SET", "k", "v", 0),
+    ]
+    overrides = (*PATIENT, "writes.on_follower=proxy")
+    with ProductionCluster(tmp_path, overrides=overrides) as cluster:
+        cluster.start()
+        cluster.wait_until_upgraded()
+        with Wire(cluster.entry("leader")) as wire:
+            wire.pipeline([("SELECT", 3), ("RPUSH", "q", *["job"] * 12)])
+        make_full(cluster)
+        for via in ("leader", "follower", "resume"):
+            with Wire(cluster.entry(via)) as wire:
+                wire.call("SELECT", 3)
+                for request in growing:
+                    assert OUT_OF_MEMORY in str(wire.call(*request)), (via, request[0])
+                replies = wire.pipeline([("MULTI",), growing[0], ("EXEC",)])
+                assert str(replies[-1]).startswith("EXECABORT")
+                assert wire.call("EVAL", take, 0) == wire.call("LINDEX", "q", 0) == b"job"
+                assert wire.call("BLPOP", "q", 1) == [b"q", b"job"]
+                assert wire.pipeline([("MULTI",), ("LPOP", "q"), ("EXEC",)])[-1] == [b"job"]
+                assert wire.call("DEL", "active", "k", "chunked") == 1
+        for node in cluster.nodes:
+            limit_to(node, 0)
+        wait_until_writable(cluster.nodes[0])
+        check_all_agree(cluster)
+
+
+def test_a_full_node_says_so_and_answers_a_resent_write_with_its_result(tmp_path):
+    with limited(tmp_path, count=0, size=1) as cluster:
+        node = cluster["n1"]
+        session = node.call("KV", "SESSION", "OPEN")
+        assert node.call("KV", "ONCE", session, 1, 1, "INCR", "n") == 1
+        make_full(cluster)
+        assert node.call("KV", "ONCE", session, 1, 1, "INCR", "n") == 1
+        assert str(node.call("KV", "ONCE", session, 2, 1, "INCR", "n")) == OUT_OF_MEMORY
+        index = node.status(30)["last_index"]
+        assert {str(node.call("INCR", "n")) for _ in range(100)} == {OUT_OF_MEMORY}
+        assert node.status(30)["last_index"] < index + 50
+        info = node.info("memory")
+        assert 0 == int(info["maxmemory"]) < int(info["memory_capacity"]) < 6 * MIB
+        assert "\nraftkv_dataset_full 1.0" in node.http("/metrics")[1]
+        health = run_raftkv("health", "--nodes", node.client, directory=tmp_path)
+        text = " ".join((health.stdout + health.stderr).split())
+        assert health.returncode
+        assert "give more memory to this node (ulimit -v)" in text
+        assert "maxmemory" not in text
+        wait_until(lambda: "WARNING memory_full" in node.log_text())
+        assert node.call("DEL", "ballast") == 1
+        assert node.call("INCR", "n") == 2
+
+
+@pytest.mark.long
+def test_a_full_cluster_survives_a_failover_and_a_restart(tmp_path):
+    with limited(tmp_path) as cluster:
+        first = cluster.wait_for_leader()
+        jobs = flood(cluster.others(first)[0].client)
+        first.kill()
+        jobs += flood(cluster.wait_for_leader(other_than=first).client)
+        first.start()
+        check_all_agree(cluster)
+        for node in cluster.nodes:
+            node.kill()
+        cluster.start()
+        check_all_agree(cluster)
+        jobs += flood(first.client)
+        assert first.call("LLEN", "q") == jobs
+        drain(first, jobs)
+        wait_until_writable(first)
+        check_all_agree(cluster)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["ADDRESS_BYTES", "DATA_BYTES", "CGROUP_BYTES"])
+def test_values_of_changing_sizes_stay_within_each_kind_of_limit(tmp_path, kind):
+    with limited(tmp_path, kind=kind, size=1) as cluster:
+        node = cluster["n1"]
+        for size, depth in ((200, 1000), (4 * MIB, 2), (20_000, 200), (200, 1000)):
+            value = bytes(size)
+            assert flood(node.client, lambda n, value=value: ("SET", n, value), depth) > 1
+            assert node.call("SAVE") == node.call("FLUSHALL") == b"OK"
+            wait_until(lambda: int(node.info("memory")["memory_capacity"]) > 30 * MIB)
+        assert node.memory_peak_bytes() < 400 * MIB
+
+
+@pytest.mark.long
+def test_a_leader_that_alone_is_limited_hands_over_and_no_write_is_refused(tmp_path):
+    with limited(tmp_path, count=1) as cluster:
+        cluster.make_leader(cluster["n1"])
+        with Wire(cluster["n2"].client, timeout_s=60) as wire:
+            for _ in range(64):
+                assert {*map(type, wire.pipeline([("RPUSH", "q", JOB)] * 50))} == {int}
+        assert cluster.wait_for_leader().id != "n1"
+        assert "nearly full (ulimit -v)" in str(cluster["n1"].status(30)["memory_warning"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("witnesses", [0, 1])
+def test_two_limited_nodes_of_three_keep_running(tmp_path, witnesses):
+    with limited(tmp_path, count=2, roles=RoleCounts(witnesses=witnesses)) as cluster:
+        assert flood(cluster["n3"].client) > 1500
+        check_all_agree(cluster)

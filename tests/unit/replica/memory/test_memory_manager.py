@@ -1,0 +1,160 @@
+"""Whose memory limits a simulated cluster, and what gives way before writes are refused."""
+
+import pytest
+
+from raftkv.config.schema import Limits
+from raftkv.kv.catalog import cluster_version
+from raftkv.kv.catalog.opcodes import OUT_OF_MEMORY, ErrorReply, Opcode
+from raftkv.replica import memory_manager
+from raftkv.replica.memory import estimate
+from tests.support.sim.healthy_cluster import call, healthy, leader_of, submit
+
+pytestmark = pytest.mark.slow
+
+SET, DEL = int(Opcode.SET), int(Opcode.DEL)
+FULL = ErrorReply(OUT_OF_MEMORY)
+VALUE = bytes(10_000)
+
+
+@pytest.fixture(autouse=True)
+def small_sizes(monkeypatch):
+    monkeypatch.setattr(estimate, "CAPACITY_BYTES_MIN", 1000)
+    monkeypatch.setattr(memory_manager, "_STEP_BYTES_MIN", 1000)
+
+
+class Memory:
+    """Gives a node room for 15 values. What it has used, it never returns."""
+
+    def __init__(self, node, limit=200_000):
+        self.limit, self.buffers = limit, 0
+        self._replica, self._peak = node.replica, 0
+        node.replica.memory.watch(self.read)
+
+    def read(self, _reread):
+        self._peak = max(self._peak, self._replica.store.dataset_bytes)
+        return [("the cgroup's memory limit", self.limit, self._peak + self.buffers)]
+
+
+def started(*limited, limit=200_000, **limits):
+    """Return a cluster, its nodes with the leader first, and the memory of the `limited` ones."""
+    cluster = healthy(2, limits=Limits(**limits))
+    cluster.run(1200)
+    nodes = sorted(cluster.nodes.values(), key=lambda node: node is not leader_of(cluster))
+    memories = [Memory(nodes[position], limit) for position in limited]
+    cluster.run(300)
+    return cluster, nodes, memories
+
+
+def execute(cluster, *command):
+    (result,) = call(cluster, leader_of(cluster).replica.writes.propose, [command])
+    cluster.run(200)
+    return result
+
+
+def fill(cluster, prefix=b"k", count=18):
+    """Return how many values were accepted."""
+    results = [execute(cluster, SET, b"%s%d" % (prefix, n), VALUE) for n in range(count)]
+    assert results.count("OK") + results.count(FULL) == count
+    return results.count("OK")
+
+
+@pytest.mark.parametrize("limited", [(0, 1, 2), (1, 2), (0, 1)])
+def test_growth_is_refused_if_no_quorum_has_room_and_resumes_by_the_dataset(limited):
+    cluster, nodes, _ = started(*limited)
+    assert fill(cluster) == 15
+    for status in (node.replica.status() for node in nodes):
+        assert status.memory_warning.startswith("memory is full")
+        assert (status.dataset_full, status.dataset_bytes_max) == (True, 0)
+    assert execute(cluster, DEL, b"k1", b"k2", b"k3") == 3
+    assert fill(cluster, b"again", 7) in (3, 4)
+
+
+def test_one_full_follower_only_warns_until_the_quorum_needs_it():
+    cluster, nodes, _ = started(1)
+    assert fill(cluster) == 18
+    assert [bool(node.replica.status().memory_warning) for node in nodes] == [False, True, False]
+    nodes[2].crash(power_cut=False)
+    cluster.run(2000)
+    assert fill(cluster, count=1) == 0
+    assert nodes[0].replica.status().memory_warning.endswith(f"memory to {nodes[1].name}")
+
+
+def test_a_leader_that_alone_is_short_hands_over_before_it_refuses():
+    cluster, nodes, _ = started(0)
+    assert fill(cluster) == 18
+    assert leader_of(cluster).replica.cluster.fitness.causes_of(nodes[0].name) == ("memory",)
+
+
+def test_a_full_leader_without_a_successor_refuses():
+    cluster, nodes, _ = started(0)
+    for node in nodes[1:]:
+        node.replica.cluster.fitness.report("damage", "damaged")
+    assert fill(cluster) == 15
+
+
+def test_the_buffers_of_a_leader_cause_no_handover_among_equal_nodes():
+    cluster, nodes, memories = started(0, 1, 2)
+    memories[0].buffers = 30_000
+    assert (fill(cluster), cluster.leader()) == (12, nodes[0])
+
+
+def test_a_burst_is_cut_off_at_the_same_write_on_every_node():
+    cluster, nodes, memories = started(0, 1, 2)
+    memories[2].buffers = 190_000
+    burst = [(SET, b"%d" % n, VALUE) for n in range(30)]
+    assert call(cluster, nodes[0].replica.writes.propose, burst) == ["OK"] * 15 + [FULL] * 15
+    cluster.run_until(cluster.converged)
+
+
+def test_a_raised_limit_lets_writes_resume():
+    cluster, nodes, memories = started(1, 2)
+    fill(cluster)
+    memories[0].limit = 1 << 40
+    cluster.run(300)
+    assert (fill(cluster, count=1), nodes[0].replica.store.capacity_bytes) == (1, 0)
+
+
+@pytest.mark.parametrize("settings", [{"limit": 1 << 31}, {"memory_guard": False}])
+def test_no_limit_is_logged_with_plenty_of_memory_or_without_the_guard(settings):
+    cluster, nodes, _ = started(0, 1, 2, **settings)
+    assert (fill(cluster), nodes[0].replica.store.capacity_bytes) == (18, 0)
+
+
+def test_nothing_is_sent_or_logged_before_the_cluster_version_has_it(monkeypatch):
+    monkeypatch.setattr(cluster_version, "MEMORY_CAPACITY", cluster_version.NEWEST + 1)
+    cluster, nodes, _ = started(0, 1, 2)
+    assert fill(cluster) == 18
+    assert not any(nodes[0].replica.memory._peers.values())
+
+
+def test_caches_shrink_first_and_a_full_one_is_no_illness():
+    cluster, nodes, _ = started(0, 1, 2)
+    execute(cluster, int(Opcode.CACHE_ADD), 0, b"c", 1 << 30)
+    propose = nodes[0].replica.writes.propose
+    answers = [submit(propose, [(SET, b"c%d" % n, VALUE)]) for n in range(40)]
+    cluster.run(2000)
+    assert answers == [[["OK"]]] * 40
+    assert [node.replica.status().warnings for node in nodes] == [()] * 3
+    assert 15 <= fill(cluster, count=22) < 22
+    assert nodes[0].replica.status().caches[0].keys == 0
+
+
+@pytest.mark.parametrize(("lasts_ms", "keys"), [(300, 12), (1500, 4)])
+def test_only_a_lasting_shortage_evicts(lasts_ms, keys):
+    cluster, nodes, memories = started(0, 1, 2)
+    execute(cluster, int(Opcode.CACHE_ADD), 0, b"c", 1 << 30)
+    fill(cluster, b"c", 12)
+    for limit, duration_ms in ((66_000, lasts_ms), (200_000, 500)):
+        memories[1].limit = memories[2].limit = limit
+        cluster.run(duration_ms)
+    assert nodes[0].replica.store.key_count == keys
+
+
+def test_the_history_makes_way_for_data():
+    cluster, nodes, _ = started(0, 1, 2)
+    for _ in range(12):
+        fill(cluster, count=1)
+    history = nodes[0].replica.history
+    assert history.byte_count > 50_000
+    fill(cluster, count=30)
+    assert (history.byte_count < 5000, history.bytes_kept) == (True, Limits().history_bytes_max)
