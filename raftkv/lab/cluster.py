@@ -53,8 +53,9 @@ _POLL_S = 0.02
 # No node uses the last port of a row.
 _PAGE_PORT_OFFSET = 9
 _LOCK_PORT_OFFSET = 19
-# Small WAL segments, so that a full disk takes effect quickly.
-SMALL_LOG = (
+# Small WAL segments, so that a full disk takes effect quickly; and frequent checks of the files.
+LAB_SETTINGS = (
+    "storage.scrub_interval_seconds=1",
     "limits.value_bytes_max=65536",
     "limits.request_bytes_max=196608",
     "limits.batch_bytes_max=131072",

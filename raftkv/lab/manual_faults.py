@@ -77,8 +77,8 @@ NODE_FAULTS = {
         "Once its log is out of space, it refuses new entries and keeps the old ones. It still "
         "votes, the others form a majority without it, and it catches up when space is freed.",
         "{node} has disk space again",
-        "Every write goes to the leader's log first. Once that is out of space, writes fail with "
-        "a definite error, so the client knows that they were not applied. Reads continue.",
+        "Every write goes to the leader's log first. Before that is out of space, it hands over "
+        "to a node that has room. If there is none, writes fail with a definite error.",
     ),
     "clock": NodeFault(
         lambda _cluster, node: faults.wrong_clocks({node: CLOCK_AHEAD_MS}),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import random
 import shutil
 from functools import cached_property
 from pathlib import Path
@@ -39,6 +40,17 @@ class ManagedNode(NodeProcess):
                     shutil.rmtree(path)
                 else:
                     path.unlink()
+
+    def flip_bit(self, source: random.Random) -> Path:
+        """Flip a bit in the written part of the newest log segment; return that file."""
+        path = max((self.data_dir / "wal").glob("*.segment"))
+        with path.open("r+b") as file:
+            written = file.read().rstrip(b"\0")
+            # The end may not be synced yet.
+            position = source.randrange(len(written) // 2)
+            file.seek(position)
+            file.write(bytes([written[position] ^ 1 << source.randrange(8)]))
+        return path
 
     def fill_disk(self) -> None:
         """Make the disk report that it is full."""

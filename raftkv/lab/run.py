@@ -151,7 +151,7 @@ class LabRun:
             return leader is not None and leader.status is not None and leader.status.term > term
 
         await self.hold()
-        await self._wait_for(lambda: self.is_ending or is_elected(), "a new leader")
+        await self.wait_for(lambda: self.is_ending or is_elected(), "a new leader")
 
     async def wait_until_healthy(self) -> None:
         """Wait until all nodes follow one leader and writes are acknowledged.
@@ -160,12 +160,17 @@ class LabRun:
             LabFailedError: That took over a minute, or a node exited unexpectedly.
         """
         goal = self.load.acknowledged + _FLOWING_WRITES
-        await self._wait_for(
+        await self.wait_for(
             lambda: self.cluster.is_healthy and self.load.acknowledged >= goal,
             "all nodes to follow one leader and for writes to succeed",
         )
 
-    async def _wait_for(self, condition: Callable[[], bool], what: str) -> None:
+    async def wait_for(self, condition: Callable[[], bool], what: str) -> None:
+        """Wait until `condition` holds.
+
+        Raises:
+            LabFailedError: That took over a minute, or a node exited unexpectedly.
+        """
         end_s = time.monotonic() + _RECOVERY_S_MAX
         while not condition():
             if self.cluster.failure:
@@ -191,7 +196,7 @@ class LabRun:
             "empty disk cannot tell a new cluster from lost data."
         )
         self.cluster.changed = self._report_leader
-        await self._wait_for(lambda: self.cluster.is_healthy, "the first election")
+        await self.wait_for(lambda: self.cluster.is_healthy, "the first election")
         self._narrator.report_event(
             "load", f"{clients} clients write keys, read them and increment a counter; "
             "every reply is recorded"

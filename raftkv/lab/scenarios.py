@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import shutil
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Protocol
 
@@ -18,6 +19,8 @@ from raftkv.client.protocol import split_address
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
 from raftkv.lab.explanations import join_names
+from raftkv.lab.load import LabLoad
+from raftkv.storage import damaged_files
 
 _SLOW_S = 0.1
 _FLOOD_CONNECTIONS = 200
@@ -27,6 +30,7 @@ class ScenarioContext(Protocol):
     """The operations that the lab runner provides to a fault scenario."""
 
     cluster: LabCluster
+    load: LabLoad
     source: random.Random
 
     def announce_fault(self, text: str) -> None:
@@ -46,6 +50,9 @@ class ScenarioContext(Protocol):
 
     async def wait_until_healthy(self) -> None:
         """Wait until all nodes follow one leader."""
+
+    async def wait_for(self, condition: Callable[[], bool], what: str) -> None:
+        """Wait until `condition` holds."""
 
     def leader(self) -> LabNode:
         """Return the current leader."""
@@ -224,6 +231,46 @@ async def wipe_follower(lab: ScenarioContext) -> None:
     with faults.killed([follower]):
         follower.wipe()
     await lab.hold()
+
+
+@_scenario("the leader's disk fills up", "it hands over before it has to refuse a write")
+async def full_disk(lab: ScenarioContext) -> None:
+    """Leave the leader no space for its log."""
+    leader = lab.leader()
+    lab.announce_fault(f"the disk of {leader.id}, the leader, is full")
+    lab.explain(
+        "A node allocates its log ahead of need, so it notices while it can still write. It is "
+        "then unfit to lead, and transfers leadership to a node that has room."
+    )
+    with faults.full_disks([leader]):
+        lab.load.fill_logs()
+        await lab.hold_until_elected()
+        lab.announce_recovery(f"{leader.id} has disk space again, and catches up")
+
+
+@_scenario("a bit flips in the leader's log", "it finds the damage and repairs the file itself")
+async def flipped_bit(lab: ScenarioContext) -> None:
+    """Damage the log of the running leader."""
+    leader = lab.leader()
+    path = leader.flip_bit(lab.source)
+    lab.announce_fault(f"a bit flips in wal/{path.name} of {leader.id}, the leader")
+    lab.explain(
+        "Nodes keep rereading their files, and compare checksums. A running node has its data in "
+        "memory, so it can write new files. Until they are synced, it acknowledges nothing."
+    )
+    await lab.hold()
+
+    def is_repaired() -> bool:
+        status = leader.status
+        return not path.exists() and status is not None and not status.fields["fitness_warning"]
+
+    await lab.wait_for(is_repaired, f"{leader.id} to replace the file")
+    lab.announce_recovery(f"{leader.id} has replaced the file")
+    lab.explain(
+        "It keeps the damaged one aside and warns, because the disk may be failing. The lab "
+        "deletes that copy, as an operator would after checking the disk."
+    )
+    shutil.rmtree(leader.data_dir / damaged_files.DIRECTORY, ignore_errors=True)
 
 
 @_scenario("every node is restarted in turn (SIGTERM), as for an upgrade",

@@ -120,6 +120,14 @@ def test_clients_of_a_resuming_gateway_notice_no_fault(faults: int, tmp_path: Pa
     assert code == 0, last
 
 
+@pytest.mark.parametrize("faults", [5, pytest.param(30, marks=pytest.mark.long)])
+def test_one_sick_machine_does_not_stop_the_cluster(faults: int, tmp_path: Path) -> None:
+    require_node_package("ioredis")
+    limit_s = LIMIT_S + 30 * faults
+    code, last = run("sick_machines", tmp_path, "--faults", str(faults), limit_s=limit_s)
+    assert code == 0, last
+
+
 @pytest.mark.long
 def test_clients_of_a_plain_gateway_get_errors_and_lose_replies(tmp_path: Path) -> None:
     require_node_package("ioredis")

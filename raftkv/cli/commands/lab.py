@@ -25,7 +25,7 @@ from raftkv.deploy.cluster_files import RoleCounts
 from raftkv.deploy.ports import NoPortsError
 from raftkv.errors import ConfigError, RaftKvError
 from raftkv.lab.checker import Check
-from raftkv.lab.cluster import SMALL_LOG, LabCluster, sweep_abandoned
+from raftkv.lab.cluster import LAB_SETTINGS, LabCluster, sweep_abandoned
 from raftkv.lab.load import LabLoad
 from raftkv.lab.run import LabRun
 from raftkv.lab.scenarios import SCENARIOS, Scenario
@@ -116,9 +116,7 @@ def lab(
         terminal.echo_error(f"cleaned up after a lab that was killed: {directory}")
     view.report_event("start", f"raftkv lab --seed {seed}: {nodes} nodes, {clients} clients")
     try:
-        cluster = LabCluster(
-            int(nodes), roles=roles, base_port=base_port, settings=SMALL_LOG if web else ()
-        )
+        cluster = LabCluster(int(nodes), roles=roles, base_port=base_port, settings=LAB_SETTINGS)
         cluster.keep = keep
         think_s = _WEB_THINK_S if web else _THINK_S
         load = LabLoad(cluster.clients, clients=clients, source=source, think_s=think_s)

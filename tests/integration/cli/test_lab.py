@@ -45,6 +45,15 @@ def test_a_leader_is_killed_and_every_promise_is_kept(tmp_path: Path) -> None:
         assert not (tmp_path / "precious").exists()
 
 
+def test_a_full_disk_and_a_flipped_bit_need_no_operator(tmp_path: Path) -> None:
+    with running_lab(tmp_path, "full-disk", "flipped-bit", "--hold", "0.5", "--keep") as lab:
+        code, events = lab.end()
+        assert code == 0, (events[-5:], (tmp_path / "errors.txt").read_text())
+        logs = "".join(path.read_text() for path in lab.directories[0].glob("*.log"))
+        assert "handing_over" in logs
+        assert "file_repaired" in logs
+
+
 def test_a_node_that_ends_by_itself_fails_the_lab_and_keeps_its_data(tmp_path: Path) -> None:
     with running_lab(tmp_path, "slow-links", "--hold", "30") as lab:
         lab.wait_for("scenario")

@@ -59,17 +59,19 @@ class Worker:
     def __init__(self, name: str, client: RedisPy | IoRedis, ledger: Ledger, seed: int) -> None:
         self.name = name
         self.rounds = 0
+        self.work: Callable[[Worker], object] = Worker.count
+        self.think_s = _THINK_S
         self._client = client
         self._ledger = ledger
         self._dice = random.Random(seed)
         self._elements = (f"{name}:{number}" for number in itertools.count())
         self._called_us = self._returned_us = 0
 
-    def repeat(self, work: Callable[[Worker], object], ended: threading.Event) -> None:
+    def repeat(self, ended: threading.Event) -> None:
         with contextlib.closing(self._client):
-            while not ended.wait(self._dice.uniform(0, 2 * _THINK_S)):
+            while not ended.wait(self._dice.uniform(0, 2 * self.think_s)):
                 try:
-                    work(self)
+                    self.work(self)
                     self.rounds += 1
                 except Exception as error:
                     self._ledger.errors.append(f"{self.name}: {error!r:.300}")
