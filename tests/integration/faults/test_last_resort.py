@@ -23,7 +23,7 @@ from raftkv.observe.last_resort import LastResort
 
 async def main():
     observer = types.SimpleNamespace(event=lambda *_, **__: None)
-    watcher = LastResort(1, observer, is_excused=lambda: {is_excused}, vouch=lambda: None)
+    watcher = LastResort(lambda: 1, observer, is_excused=lambda: {is_excused}, vouch=lambda: None)
     with watcher.watching(asyncio.get_running_loop()):
         print(flush=True)
         {statement}
