@@ -8,6 +8,7 @@ from raftkv.storage.wal import Wal
 from tests.support.sim.disasters.damage import with_damage
 from tests.support.sim.planted.disasters import Bug, replacing
 
+_APPEND = Wal.append
 _REWRITE = Wal.rewrite
 
 
@@ -17,10 +18,13 @@ def _forget_the_vote(wal, sequence, records):
 
 
 def _forget_the_last_entry(wal, sequence, records):
-    last_index = wal.last_index
     _REWRITE(wal, sequence, records[:-1] or records)
-    # Otherwise the next append would notice, and no invariant would have to.
-    wal._state.last_index = last_index
+    wal.forgotten = records[1:][-1:]
+
+
+def _append_it_late(wal, sequence, records, *rest, **named):
+    # Otherwise the WAL itself would notice the gap, and no invariant would have to.
+    _APPEND(wal, sequence, [*vars(wal).pop("forgotten", ()), *records], *rest, **named)
 
 
 def _covers_even_if_lost(schedule, index):
@@ -35,7 +39,7 @@ REPAIR_BUGS = {
     ),
     "repair forgets an entry": Bug(
         "a new segment holds every entry that no snapshot covers",
-        replacing(Wal, rewrite=_forget_the_last_entry),
+        replacing(Wal, rewrite=_forget_the_last_entry, append=_append_it_late),
         with_damage, 0, "restart_keeps_what_was_durable",
     ),
     "acknowledges during repair": Bug(
