@@ -66,9 +66,9 @@ class MemoryManager(LeaderProposal):
 
     def note_loaded(self, store: KvStore) -> None:
         """Call before `store` replaces the current one, whose memory can then be reused."""
-        if self._gauge is not None:
+        if (gauge := self._gauge) is not None:
             held = _held_bytes(store) + _held_bytes(self._context.store)
-            self.estimate.update(self._gauge(False), store.dataset_bytes, held)
+            self.estimate.update(gauge(False), store.dataset_bytes, held)
 
     @property
     def is_tight(self) -> bool:
@@ -79,9 +79,9 @@ class MemoryManager(LeaderProposal):
 
     def note_free_heap(self, free_bytes: int) -> None:
         """Learn how much of the process's mapped memory its allocator has free."""
-        if self._gauge is not None:
+        if (gauge := self._gauge) is not None:
             held = _held_bytes(self._context.store)
-            self.estimate.note_free_heap(self._gauge(False), held, free_bytes)
+            self.estimate.note_free_heap(gauge(False), held, free_bytes)
 
     def linked(self, node: NodeId) -> None:
         """Start afresh with a peer, which may have restarted."""
@@ -102,9 +102,10 @@ class MemoryManager(LeaderProposal):
     def measure(self, now_ms: int, evictable_bytes: int) -> None:
         """Update this node's capacity, and tell the peers if it has changed."""
         context, store = self._context, self._context.store
-        assert self._gauge is not None
+        gauge = self._gauge
+        assert gauge is not None
         dataset = store.dataset_bytes
-        readings = self._gauge(self._measurements % _MEASUREMENTS_PER_REREAD == 0)
+        readings = gauge(self._measurements % _MEASUREMENTS_PER_REREAD == 0)
         self._measurements += 1
         self.estimate.update(readings, dataset, _held_bytes(store))
         capacity = self.estimate.capacity
