@@ -195,6 +195,9 @@ class MemoryManager(LeaderProposal):
         elif now_ms - self._calm_ms < _SPIKE_MS:
             self._writes.headroom.proposed_capacity = wanted
             return None
+        if 0 < logged < wanted and store.caches.headroom_bytes:
+            # A snapshot holds on to evicted values. Caches that had to shrink leave room for them.
+            wanted = max(logged, wanted - max(0, wanted - self._kept_bytes) // 3)
         # Far above the limit, a consumer's script could not even note which job it has taken.
         wanted = max(wanted, min(logged or UNLIMITED, dataset - OVERSHOOT_BYTES_MAX // 2))
         if not _differs(logged, wanted, dataset):

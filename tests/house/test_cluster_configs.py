@@ -60,7 +60,9 @@ def test_one_production_file_serves_every_node(node_id: str) -> None:
 def test_what_is_commented_out_in_production_shows_the_defaults() -> None:
     text = (CONFIGS / "production" / "node.toml").read_text()
     limits = text.split("[limits]")[1]
-    shown = tomllib.loads("\n".join(re.findall(r'^# (\w+ = (?:\d+|""))$', limits, re.MULTILINE)))
+    shown = tomllib.loads(
+        "\n".join(re.findall(r'^# (\w+ = (?:\d+|true|""))$', limits, re.MULTILINE))
+    )
     assert shown == {
         key.removeprefix("limits."): setting.default
         for key, setting in SETTINGS.items()

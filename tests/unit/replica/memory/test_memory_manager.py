@@ -150,6 +150,16 @@ def test_only_a_lasting_shortage_evicts(lasts_ms, keys):
     assert nodes[0].replica.store.key_count == keys
 
 
+def test_caches_that_had_to_shrink_leave_room_but_other_data_may_use_it():
+    cluster, nodes, memories = started(0, 1, 2, limit=66_000)
+    execute(cluster, int(Opcode.CACHE_ADD), 0, b"c", 1 << 30)
+    for memory in memories:
+        memory.limit = 200_000
+    fill(cluster, b"c", 11)
+    assert nodes[0].replica.store.key_count < 11
+    assert fill(cluster) >= 15
+
+
 def test_the_history_makes_way_for_data():
     cluster, nodes, _ = started(0, 1, 2)
     for _ in range(12):
