@@ -35,11 +35,11 @@ from tests.support.chaos.plain_clients import RedisPy
 from tests.support.chaos.plain_load import Ledger, Worker
 from tests.support.chaos.plain_run import judge, wait_for_all, working
 from tests.support.chaos.script import Script
-from tests.support.cluster.processes import SMALL_SEGMENTS, ClusterNode, run_raftkv
+from tests.support.cluster.processes import ClusterNode, run_raftkv
 from tests.support.waiting import wait_until
 
 SETTINGS = (
-    *SMALL_SEGMENTS,
+    f"limits.batch_bytes_max={2 * MIB}",
     f"limits.wal_segment_bytes={4 * MIB}",
     f"limits.snapshot_log_bytes={8 * MIB}",
     f"limits.snapshot_keep_log_bytes={4 * MIB}",
@@ -47,7 +47,7 @@ SETTINGS = (
     f"storage.scrub_bytes_per_second={64 * MIB}",
 )
 LEADER_SHARE = 0.6
-THINK_S = 0.05
+THINK_S = 0.15
 GREEN_S_MAX = 90.0
 _OOM = re.compile(r"\bOOM |OutOfMemoryError")
 

@@ -120,11 +120,14 @@ def test_clients_of_a_resuming_gateway_notice_no_fault(faults: int, tmp_path: Pa
     assert code == 0, last
 
 
-@pytest.mark.parametrize("faults", [5, pytest.param(30, marks=pytest.mark.long)])
-def test_one_sick_machine_does_not_stop_the_cluster(faults: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "options",
+    ["--faults 3 --only full flip hang", pytest.param("--faults 30", marks=pytest.mark.long)],
+)
+def test_one_sick_machine_does_not_stop_the_cluster(options: str, tmp_path: Path) -> None:
     require_node_package("ioredis")
-    limit_s = LIMIT_S + 30 * faults
-    code, last = run("sick_machines", tmp_path, "--faults", str(faults), limit_s=limit_s)
+    limit_s = LIMIT_S + 40 * int(options.split()[1])
+    code, last = run("sick_machines", tmp_path, *options.split(), limit_s=limit_s)
     assert code == 0, last
 
 

@@ -24,10 +24,11 @@ from tests.support.cluster.wire import Wire
 
 MIB = 1 << 20
 _DISK_BYTES = 512 * MIB
-_JOB_BYTES = 50_000
+_JOB_BYTES = 250_000
 # Four segments of the log: twice what a node has allocated.
-_FULL_JOBS = 340
-_BATCH = 20
+_FULL_JOBS = 68
+_BATCH = 4
+_READ_BATCH = 16
 
 
 class SickCluster(ProductionCluster):
@@ -73,11 +74,12 @@ class Backlog:
                 assert reply == len(self._acknowledged), f"RPUSH replied {reply}"
 
     def drain(self) -> None:
-        for start in range(0, len(self._acknowledged), _BATCH):
-            reply = self._wire.call("LPOP", "backlog", _BATCH)
-            is_right = reply == [*map(_job, self._acknowledged[start : start + _BATCH])]
-            assert is_right, f"LPOP replied {reply!r:.100} for job {start}"
-        assert self._wire.call("LLEN", "backlog") == 0
+        assert self._wire.call("LLEN", "backlog") == len(self._acknowledged)
+        for start in range(0, len(self._acknowledged), _READ_BATCH):
+            reply = self._wire.call("LRANGE", "backlog", start, start + _READ_BATCH - 1)
+            is_right = reply == [*map(_job, self._acknowledged[start : start + _READ_BATCH])]
+            assert is_right, f"LRANGE replied {reply!r:.100} for job {start}"
+        assert self._wire.call("DEL", "backlog") == bool(self._acknowledged)
 
     def __str__(self) -> str:
         return f"{self.sent} jobs, {self.refused} OOM, slowest {self.slowest_s:.2f} s"
@@ -130,16 +132,18 @@ class Illness:
         return str(self._backlog)
 
     def memory(self) -> str:
-        """Lower a ulimit, and grow the data until writes are refused or it could not fit."""
+        """Lower a ulimit, and grow the data past it, unless writes are refused or the node ends."""
         node, backlog = self._node, self._backlog
         field, kind = self._dice.choice(
             [("VmSize", resource.RLIMIT_AS), ("VmData", resource.RLIMIT_DATA)]
         )
         used = re.search(rf"{field}:\s*(\d+)", Path(f"/proc/{node.pid}/status").read_text())
-        room_bytes = self._dice.randrange(32, 64) * MIB
+        room_bytes = self._dice.randrange(20, 32) * MIB
         before = resource.prlimit(node.pid, kind)
         resource.prlimit(node.pid, kind, (int(used[1]) * 1024 + room_bytes, before[1]))
-        while node.is_running and not backlog.refused and backlog.sent * _JOB_BYTES < room_bytes:
+        # The process also has free memory inside.
+        jobs = 2 * room_bytes // _JOB_BYTES
+        while node.is_running and not backlog.refused and backlog.sent < jobs:
             backlog.push()
         if node.is_running:
             resource.prlimit(node.pid, kind, before)
