@@ -117,9 +117,6 @@ class Housekeeping:
         if core.leader_id is None and not core.is_witness:
             snapshots.checkpoints.compare_without_leader(store, now_ms)
         snapshots.checkpoints.turn(now_ms, leads=core.is_leader)
-        if self.memory.is_due(now_ms):
-            self.memory.measure(now_ms, self.caches.evictable_bytes())
-            cluster.fitness.report("memory", self.memory.unfit_reason)
         if leads:
             self._writes.clock.steer(now_ms)
             configuration = core.configuration
@@ -136,6 +133,9 @@ class Housekeeping:
     def _check_fitness(self, now_ms: int) -> None:
         cluster, space = self._cluster, self._log.space
         cluster.fitness.report("disk", space.shortage)
+        if self.memory.is_due(now_ms):
+            self.memory.measure(now_ms, self.caches.evictable_bytes())
+            cluster.fitness.report("memory", self.memory.unfit_reason)
         cluster.fitness.turn()
         is_urgent = space.is_running_out or self._files.is_active or bool(self.memory.shortage)
         cluster.handover.turn(now_ms, is_urgent=is_urgent)

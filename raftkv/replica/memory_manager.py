@@ -186,6 +186,9 @@ class MemoryManager(LeaderProposal):
             logged or self._own or any(self._peers.values())
         ):
             return None
+        if self._core.transfer_target is not None:
+            # This node's capacity must not bind its successor.
+            return None
         needed = self._capacities(configuration.voters)[: len(configuration.voters) // 2]
         wanted = min([self._own or UNLIMITED, *needed])
         if wanted == UNLIMITED or not self._is_enabled:

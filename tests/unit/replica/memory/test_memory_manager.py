@@ -85,6 +85,17 @@ def test_a_leader_that_alone_is_short_hands_over_before_it_refuses():
     assert leader_of(cluster).replica.cluster.fitness.causes_of(nodes[0].name) == ("memory",)
 
 
+def test_a_leader_whose_limit_drops_hands_over_without_logging_it():
+    cluster, nodes, (memory,) = started(0, limit=1 << 40)
+    fill(cluster)
+    logged = set()
+    cluster.invariants.apply_listeners.append(lambda store: logged.add(store.capacity_bytes))
+    memory.limit = 200_000
+    cluster.run(2000)
+    assert leader_of(cluster) is not nodes[0]
+    assert logged == {0}
+
+
 def test_a_full_leader_without_a_successor_refuses():
     cluster, nodes, _ = started(0)
     for node in nodes[1:]:
