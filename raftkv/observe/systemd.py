@@ -97,10 +97,15 @@ class Notifier:
             self._send("WATCHDOG=1" if self._is_ready_sent else extension)
 
     def stopping(self) -> None:
-        """Report that the node is shutting down, and send nothing more."""
+        """Report that the node is shutting down, and stop feeding the watchdog."""
         if self._timer is not None:
             self._timer.cancel()
             self._send("STOPPING=1", "STATUS=stopping")
+
+    def extend_stop(self, seconds: float) -> None:
+        """Ask for more time to shut down."""
+        if self._name:
+            self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * 1e6)}")
 
     def _send(self, *lines: str) -> bool:
         # A leading `@` stands for Linux's abstract namespace.
