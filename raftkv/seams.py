@@ -76,6 +76,10 @@ class DiskFile(Protocol):
         """Length of the file in bytes."""
         ...
 
+    def inode(self) -> int:
+        """A number that tells this file from one that has taken its name while it is open."""
+        ...
+
     def allocate(self, size: int) -> None:
         """Fill the file with zeros up to `size` so that later writes need no metadata.
 

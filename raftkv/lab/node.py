@@ -55,6 +55,7 @@ class FaultyFile:
         self._fault_flags = fault_flags
         self.read = file.read
         self.size = file.size
+        self.inode = file.inode
         self.truncate = file.truncate
         self.close = file.close
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from posixpath import basename, dirname
 from typing import Final
 
-from raftkv.errors import DiskFullError, FileLostError
+from raftkv.errors import StorageError
 from raftkv.seams import Disk
 
 DIRECTORY: Final = "damaged"
@@ -17,7 +17,7 @@ FILES_MAX: Final = 4
 
 
 def set_aside(disk: Disk, name: str) -> None:
-    """Durably move a file to `damaged/` if it exists, or delete it if the disk is too full. Blocks.
+    """Durably move a file to `damaged/` if it exists, or delete it if it cannot be moved. Blocks.
 
     Raises:
         DiskFailedError: The node must stop.
@@ -34,7 +34,9 @@ def set_aside(disk: Disk, name: str) -> None:
     try:
         disk.make_directory(DIRECTORY)
         disk.rename(name, f"{DIRECTORY}/{basename(name)}.{kept[-1][0] + 1 if kept else 1}")
-        disk.sync_directory(DIRECTORY)
-    except (DiskFullError, FileLostError):
+    except StorageError:
+        # The disk may be full, or the file on another file system.
         disk.remove(name)
+    else:
+        disk.sync_directory(DIRECTORY)
     disk.sync_directory(dirname(name))

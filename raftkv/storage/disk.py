@@ -79,7 +79,7 @@ def sync_data(descriptor: int) -> None:
 class RealFile:
     """One open file; implements `seams.DiskFile`."""
 
-    __slots__ = ("_descriptor", "_on_read", "_path")
+    __slots__ = ("_descriptor", "_inode", "_on_read", "_path")
 
     def __init__(
         self, descriptor: int, path: str, on_read: Callable[[], None] = lambda: None
@@ -87,6 +87,7 @@ class RealFile:
         self._on_read = on_read
         self._descriptor = descriptor
         self._path = path
+        self._inode = -1
 
     def write(self, data: bytes | bytearray | memoryview, position: int) -> None:
         """Write all of `data` at `position` without making it durable.
@@ -133,10 +134,19 @@ class RealFile:
             raise failure from error
 
     def size(self) -> int:
+        return self._stat().st_size
+
+    def _stat(self) -> os.stat_result:
         try:
-            return os.fstat(self._descriptor).st_size
+            return os.fstat(self._descriptor)
         except OSError as error:
             raise _translate(error, "cannot stat", self._path) from error
+
+    def inode(self) -> int:
+        """See `seams.DiskFile`. Only the first call asks the system."""
+        if self._inode < 0:
+            self._inode = self._stat().st_ino
+        return self._inode
 
     def allocate(self, size: int) -> None:
         """Extend the file to `size` bytes by writing zeros.

@@ -155,6 +155,9 @@ class EncryptedFile:
         """Return the plaintext size, counting preallocated space as used."""
         return max(self._end, self._plaintext_size(self._file.size()))
 
+    def inode(self) -> int:
+        return self._file.inode()
+
     def allocate(self, size: int) -> None:
         """Allocate space for `size` plaintext bytes by writing zeros."""
         self._file.allocate(self._file_size(size))

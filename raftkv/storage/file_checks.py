@@ -23,7 +23,7 @@ from raftkv.storage.wal_format import (
     is_zero,
     segment_name,
 )
-from raftkv.storage.wal_segments import Segment
+from raftkv.storage.wal_segments import ExpectedFile, Segment
 
 # Yields the number of bytes that each step has read, and raises one of `FILE_DAMAGE`.
 Check = Generator[int, None, None]
@@ -38,20 +38,23 @@ def quick_check(
     disk: Disk,
     snapshots: SnapshotStore,
     *,
-    segment_sizes: Sequence[tuple[str, int]],
+    segments: Sequence[ExpectedFile],
     snapshot_index: int,
     disk_id: str,
 ) -> list[DamagedDataError | FileLostError]:
-    """Return the files that a start needs and that are missing or truncated; reads little."""
+    """Return the files that a start needs and that are missing, replaced or truncated."""
     found: list[DamagedDataError | FileLostError] = []
     listed = {f"{DIRECTORY}/{name}" for name in disk.names(DIRECTORY)}
     # A listing may skip a file that is being renamed.
-    missing = [name for name, _ in segment_sizes if name not in listed and not disk.exists(name)]
+    missing = [name for name, _, _ in segments if name not in listed and not disk.exists(name)]
     found += [damaged(disk, name, 0, MISSING) for name in missing]
-    for name, size in segment_sizes[-_SIZES_MAX:]:
+    for name, size, inode in segments[-_SIZES_MAX:]:
         with suppress(FileNotFoundError), closing(disk.open(name)) as file:
             if file.size() < size:
                 found.append(damaged(disk, name, file.size(), "the file is truncated"))
+            elif inode not in (None, file.inode()):
+                # A copy looks like an intact log, but lacks all that is written from now on.
+                found.append(damaged(disk, name, 0, "the file was replaced by another"))
     try:
         _check_newest_snapshot(disk, snapshots, snapshot_index)
     except FILE_DAMAGE as error:

@@ -99,6 +99,9 @@ class _ScratchFile:
     def size(self) -> int:
         return self._changes.size
 
+    def inode(self) -> int:
+        return id(self._changes)
+
     def allocate(self, size: int) -> None:
         self._changes.size = max(self._changes.size, size)
 

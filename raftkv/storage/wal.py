@@ -46,6 +46,7 @@ from raftkv.storage.wal_reader import ReadJob
 from raftkv.storage.wal_recovery import Recovery
 from raftkv.storage.wal_segments import (
     ClosingMark,
+    ExpectedFile,
     PreparedSegment,
     RecoveredWal,
     Segment,
@@ -575,11 +576,14 @@ class Wal:
 
     # -------------------------------------------------------------- repair
 
-    def file_sizes(self) -> list[tuple[str, int]]:
-        """Return the name and size of each file, oldest first."""
-        sizes = [(segment_name(one.number), one.size) for one in self._segments]
-        prepared = self.prepared
-        return sizes if prepared is None else [*sizes, (prepared.name, prepared.size)]
+    def expected_files(self) -> list[ExpectedFile]:
+        """Return the files that must exist, oldest first."""
+        *closed, last = self._segments
+        files = [ExpectedFile(segment_name(one.number), one.size, None) for one in closed]
+        files.append(ExpectedFile(segment_name(last.number), last.size, self._writer.file.inode()))
+        if (prepared := self.prepared) is not None:
+            files.append(ExpectedFile(prepared.name, prepared.size, prepared.file.inode()))
+        return files
 
     def segment_copies(self) -> list[Segment]:
         """Return the state of each segment, for use on another thread."""

@@ -131,6 +131,14 @@ class PreparedSegment(NamedTuple):
     size: int
 
 
+class ExpectedFile(NamedTuple):
+    """A file of the WAL as its writer knows it; `inode` is None once the file is closed."""
+
+    name: str
+    size: int
+    inode: int | None
+
+
 class ClosingMark(NamedTuple):
     """A pending sync mark that closes a WAL segment once the next segment exists."""
 

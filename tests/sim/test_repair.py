@@ -20,7 +20,7 @@ from tests.support.sim.disasters.life import Mixture, Run
 from tests.support.sim.healthy_cluster import append, call, follower_of, leader_of, submit, write
 from tests.support.sim.planted.repair import REPAIR_BUGS
 from tests.support.sim.workers import Crash
-from tests.support.storage.crashing_disk import PLENTY_BYTES, CrashingFile
+from tests.support.storage.crashing_disk import PLENTY_BYTES, Content, CrashingFile
 from tests.tools.sim.mutants import seed_that_finds
 
 LIMITS = Limits(
@@ -122,6 +122,31 @@ def test_files_deleted_on_all_nodes_lose_no_write(prefix, size):
     for node in cluster.nodes.values():
         await_repair(node)
     assert "snapshot_unverified" not in cluster.events
+    assert survives_a_power_cut(cluster)
+
+
+def test_a_segment_replaced_by_its_copy_loses_no_later_write():
+    cluster = running(NEVER, size=1)
+    node = leader_of(cluster)
+    (name,) = named(node, ".segment")
+    node.disk.seen[name] = node.disk.durable[name] = Content(node.disk.seen[name].seen)
+    await_repair(node)
+    assert survives_a_power_cut(cluster)
+
+
+def test_a_file_that_cannot_be_set_aside_is_deleted(monkeypatch):
+    cluster = running(size=1)
+    node = leader_of(cluster)
+    rename = node.disk.rename
+
+    def within_one_device(source, target):
+        if target.startswith("damaged/"):
+            raise DiskFailedError("Invalid cross-device link")
+        rename(source, target)
+
+    monkeypatch.setattr(node.disk, "rename", within_one_device)
+    flip(node, ".segment", 400)
+    await_repair(node)
     assert survives_a_power_cut(cluster)
 
 

@@ -19,7 +19,7 @@ from raftkv.storage.damage import FILE_DAMAGE
 from raftkv.storage.file_checks import Check, check_segment, check_zeros, quick_check
 from raftkv.storage.snapshots import SnapshotStore
 from raftkv.storage.wal_format import NEXT_NAME, segment_name
-from raftkv.storage.wal_segments import PreparedSegment, Segment
+from raftkv.storage.wal_segments import ExpectedFile, PreparedSegment, Segment
 
 QUICK_CHECK_MS: Final = 1000
 # A pass runs this many times as fast if there is a reason to expect damage.
@@ -137,9 +137,11 @@ class Scrubber:
 
     def quick_job(self) -> Callable[[], _Findings]:
         """Return a blocking job that looks for missing files among those that exist now."""
-        return partial(self._look, self._context.wal.file_sizes(), self._schedule.snapshot_index)
+        return partial(
+            self._look, self._context.wal.expected_files(), self._schedule.snapshot_index
+        )
 
-    def _look(self, segment_sizes: list[tuple[str, int]], snapshot_index: int) -> _Findings:
+    def _look(self, segments: list[ExpectedFile], snapshot_index: int) -> _Findings:
         disk = self._context.disk
         if self._device is not None:
             self._device.keep_directory()
@@ -148,7 +150,7 @@ class Scrubber:
         return quick_check(
             disk,
             self._snapshots,
-            segment_sizes=segment_sizes,
+            segments=segments,
             snapshot_index=snapshot_index,
             disk_id=self._disk_id,
         )

@@ -94,6 +94,9 @@ class CrashingFile:
     def size(self) -> int:
         return len(self.content.seen)
 
+    def inode(self) -> int:
+        return id(self.content)
+
     def allocate(self, size: int) -> None:
         self._step("persist")
         if size > self.size():
