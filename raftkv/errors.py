@@ -19,6 +19,8 @@
         +-- DamagedDataError           file, position and advice; exit code 3
         +-- DiskFailedError            a write or fsync failed; exit code 6
         |   +-- NoSpaceAtSyncError     the sync itself ran out of space
+        |   +-- FileLostError          unreadable or deleted; a running node repairs it
+        |   +-- DirectoryLostError     the data directory is gone
         +-- DirectoryInUseError        another process holds it; exit code 4
         +-- DiskFullError              allocation failed; recoverable
     +-- IdentityRefusedError           not a member, or another cluster; exit code 7
