@@ -39,7 +39,7 @@ class MemoryManager(LeaderProposal):
 
     Attributes:
         estimate: This node's capacity.
-        shortage: Set while this node is near its capacity, not counting caches.
+        shortage: Set while this node is near its capacity, not counting caches that shrink.
     """
 
     gap_ms = _NEAR_INTERVAL_MS
@@ -124,9 +124,18 @@ class MemoryManager(LeaderProposal):
 
     def _shortage(self, capacity: int) -> str:
         slack = margin_of(capacity) // 4 if self.shortage else 0
-        if not _is_near(capacity, self._kept_bytes + slack):
+        # Caches do not shrink for a node that the quorum can do without.
+        is_outgrown = self._own and self._roomier_voters() >= self._core.configuration.quorum
+        size = self._context.store.dataset_bytes if is_outgrown else self._kept_bytes
+        if not (self.estimate.is_exhausted or _is_near(capacity, size + slack)):
             return ""
         return f"memory is nearly full ({self.estimate.limit_name})"
+
+    def _roomier_voters(self) -> int:
+        """Return the number of other voters with clearly more capacity."""
+        own = self.estimate.capacity
+        others = self._capacities(self._core.configuration.voters)
+        return sum(other >= own + 2 * margin_of(own) for other in others)
 
     @property
     def unfit_reason(self) -> str:
@@ -164,8 +173,8 @@ class MemoryManager(LeaderProposal):
                 f"keys, or give more memory to {', '.join(own + sorted(short)) or 'the nodes'}"
             )
         return self.shortage and (
-            f"{self.shortage}: this node holds {size_text(self._kept_bytes)} of data, and has room "
-            f"for about {size_text(self.estimate.capacity)}; give it more, or delete keys"
+            f"{self.shortage}: this node holds {size_text(store.dataset_bytes)} of data, and has "
+            f"room for about {size_text(self.estimate.capacity)}; give it more, or delete keys"
         )
 
     def _capacities(self, voters: Sequence[Member]) -> list[int]:

@@ -63,6 +63,11 @@ class CapacityEstimate:
         self._marks: dict[str, tuple[_Mark, _Mark]] = {}
         self._heaps: dict[str, _Mark] = {}
 
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether the process is near its limit even without data."""
+        return self.capacity <= CAPACITY_BYTES_MIN
+
     def update(self, readings: Readings, dataset: int, held: int) -> None:
         """Take a measurement; `held` is the dataset plus what can make way for it, like history."""
         self.capacity, self.limit_name = min(

@@ -96,6 +96,24 @@ def test_a_leader_whose_limit_drops_hands_over_without_logging_it():
     assert logged == {0}
 
 
+def test_a_leader_that_alone_is_short_hands_over_before_caches_shrink():
+    cluster, nodes, (memory,) = started(0, limit=1 << 40)
+    execute(cluster, int(Opcode.CACHE_ADD), 0, b"k", 1 << 30)
+    fill(cluster)
+    memory.limit = 200_000
+    cluster.run(2000)
+    assert leader_of(cluster) is not nodes[0]
+    assert nodes[0].replica.store.key_count == 18
+    assert "nearly full" in nodes[0].replica.status().memory_warning
+
+
+def test_a_leader_near_its_limit_hands_over_even_without_data():
+    cluster, nodes, (memory,) = started(0)
+    memory.buffers = 190_000
+    cluster.run(2000)
+    assert leader_of(cluster) is not nodes[0]
+
+
 def test_a_full_leader_without_a_successor_refuses():
     cluster, nodes, _ = started(0)
     for node in nodes[1:]:
