@@ -143,6 +143,21 @@ def test_a_transfer_without_a_target_prefers_a_fit_voter(position: int) -> None:
     assert answer == [others[0].name.encode()]
 
 
+def test_a_handover_that_fails_is_repeated_with_another_voter() -> None:
+    cluster, leader, *_ = started()
+    core = leader.replica.context.core
+
+    def end_first_target(_node: SimNode) -> None:
+        if core.transfer_target and not cluster.crashes:
+            cluster.nodes[core.transfer_target].crash(power_cut=True)
+
+    cluster.turn_listeners.append(end_first_target)
+    report(cluster, "memory", leader)
+    write(cluster)
+    cluster.run_until(lambda: cluster.leader() not in (None, leader), 5000)
+    assert (cluster.events["handing_over"], cluster.events["handover_failed"]) == (2, 1)
+
+
 def test_a_node_that_is_stopping_does_not_get_the_lead_back() -> None:
     cluster, leader, *others = started()
     report(cluster, "memory", *others)
