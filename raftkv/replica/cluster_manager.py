@@ -10,12 +10,12 @@ from raftkv.kv.catalog.opcodes import ErrorReply
 from raftkv.replica.cluster.address_check import AddressCheck
 from raftkv.replica.cluster.admission import Admission
 from raftkv.replica.cluster.catch_up import CatchUp
-from raftkv.replica.cluster.fitness import Fitness
-from raftkv.replica.cluster.handover import Handover
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.cluster.membership import Membership, new_role_refusal
 from raftkv.replica.cluster.version_upgrade import VersionUpgrade
 from raftkv.replica.context import ReplicaContext
+from raftkv.replica.fitness import Fitness
+from raftkv.replica.handover import Handover
 from raftkv.replica.snapshots.corruption_check import CorruptionCheck
 from raftkv.seams import SHUTTING_DOWN, Completion
 from raftkv.transport.handshake import RefusalReason

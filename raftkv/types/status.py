@@ -145,7 +145,7 @@ class Status:
         level: The cluster version; see `raftkv.kv.catalog.cluster_version`.
         clock_error_ms: This node's wall clock minus log time.
         address_warning: Set if the config file and the cluster disagree on this node's addresses.
-        fitness_warning: Set if this voter is unfit to lead; see `replica.cluster.fitness`.
+        fitness_warning: Set if this voter is unfit to lead; see `replica.fitness`.
         lua_warning: Set if this node cannot run scripts, and another member can.
         password_warning: Set if any client that reaches this node has full access.
         certificate_warning: Set if the certificate expires soon, or a new one failed to load.

@@ -216,10 +216,13 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
             encrypt(cluster, make_certificates(tmp_path / "certificates"), "tls.peers=required")
         for node in cluster.nodes:
             node.module = "tests.support.cluster.node_with_limits"
-            node.environment = case.environment
+            node.environment = dict(case.environment)
             if case.use_up is large_data:
                 mount(node.data_dir, DISK_BYTES)
                 mounted.append(node.data_dir)
+                if node.id != "n1":
+                    # So n1 has no fit successor, and leads even with a full disk.
+                    node.hide_lua()
         yield cluster
 
 
@@ -230,6 +233,8 @@ def test_clients_cannot_use_up_what_a_node_lives_on(name: str, cluster: Cluster)
     for node in cluster.nodes:
         # While it loads the rest of the program, a busy machine may hold an election.
         cluster.wait_until(lambda: " started " in node.log_text(), "it is complete")  # noqa: B023
+    if case.use_up is large_data:
+        cluster.make_leader(cluster["n1"])
     leader = cluster.wait_for_leader()
     term = leader.status()["term"]
     with Wire(leader.client, timeout_s=30.0) as other:

@@ -16,7 +16,7 @@ from raftkv.client.watching import WatchState
 from raftkv.encoding.framing import HEADER_SIZE, encode_frame
 from raftkv.engine import messages
 from raftkv.errors import ProtocolError, RequestError
-from raftkv.replica.cluster import fitness
+from raftkv.replica import fitness
 from raftkv.replica.memory import frames as memory_frames
 from raftkv.replica.snapshots import corruption_check, transfer
 from raftkv.resp.parser import LINE_BYTES_MAX, RequestParser

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.replica.cluster.address_check import RETRY_MS, RETRY_MS_MAX, AddressCheck
-from raftkv.replica.cluster.fitness import RECOVERED_MS, Fitness
 from raftkv.replica.cluster.leader_transfer import LeaderTransfer
 from raftkv.replica.context import ReplicaContext
+from raftkv.replica.fitness import RECOVERED_MS, Fitness
 from raftkv.seams import Failure
 from raftkv.types import NodeId
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.errors import ProtocolError
-from raftkv.replica.cluster.fitness import Report, decode, encode, is_fit
+from raftkv.replica.fitness import Report, decode, encode, is_fit
 from tests.support.repo import GOLDEN
 
 
