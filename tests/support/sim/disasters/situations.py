@@ -199,8 +199,7 @@ def witness_fills_up(run: Run) -> None:
     witness.disk.capacity_bytes = witness.disk.used_bytes
     for _ in range(12):
         _fill(cluster, run.mix.limits.wal_segment_bytes // 4)
-    if not witness.replica.status().disk_full:
-        raise Violation(f"the disk is not full: {cluster.describe()}")
+    cluster.run_until(lambda: witness.replica.status().disk_full)
     _reconnect(cluster)
     if not life.ledger.serves_within(SERVE_MS):
         raise Violation(cluster.describe(), invariant="a_quorum_serves")
