@@ -135,7 +135,7 @@ class Housekeeping:
         cluster.fitness.report("disk", space.shortage)
         if self.memory.is_due(now_ms):
             self.memory.measure(now_ms, self.caches.evictable_bytes())
-            cluster.fitness.report("memory", self.memory.unfit_reason)
+            cluster.fitness.report("memory", self.memory.unfit_reason(now_ms))
         cluster.fitness.turn()
         is_urgent = space.is_running_out or self._files.is_active or bool(self.memory.shortage)
         cluster.handover.turn(now_ms, is_urgent=is_urgent)

@@ -16,6 +16,7 @@ from raftkv.kv.state.entry_memory import OVERSHOOT_BYTES_MAX
 from raftkv.kv.state.memory_accounting import UNLIMITED
 from raftkv.kv.store import KvStore
 from raftkv.replica.context import ReplicaContext
+from raftkv.replica.fitness import RECOVERED_MS
 from raftkv.replica.memory import frames
 from raftkv.replica.memory.estimate import CAPACITY_BYTES_MIN, CapacityEstimate, Gauge, margin_of
 from raftkv.replica.write_path import WritePath
@@ -58,6 +59,8 @@ class MemoryManager(LeaderProposal):
         self._peers: dict[NodeId, int] = {}
         self._told: dict[NodeId, int] = {}
         self._measure_ms = self._calm_ms = self._measurements = self._kept_bytes = 0
+        # The last term in which this node led and was unfit, and until when that counts.
+        self._unfit_term = self._unfit_until_ms = 0
 
     def watch(self, gauge: Gauge) -> None:
         """Start measuring; until then, this node counts as having no limit."""
@@ -137,18 +140,21 @@ class MemoryManager(LeaderProposal):
         others = self._capacities(self._core.configuration.voters)
         return sum(other >= own + 2 * margin_of(own) for other in others)
 
-    @property
-    def unfit_reason(self) -> str:
-        """Why another node should lead; empty if none should.
+    def unfit_reason(self, now_ms: int) -> str:
+        """Return why another node should lead; empty if none should.
 
-        A leader has more buffers than its followers. On equal machines it is therefore short of
-        memory first, but handing over would gain nothing.
+        The buffers of clients move with the lead, so on equal machines a handover gains nothing.
+        Another node must have more room than usual buffers explain; and if the lead has come back
+        since the last attempt, more than any buffers do.
         """
-        if self.shortage and self._core.is_leader:
-            own = self.estimate.capacity
-            others = self._capacities(self._core.configuration.data_voters)
-            if max(others, default=0) < own + 2 * margin_of(own):
+        core = self._core
+        if self.shortage and core.is_leader:
+            own, limit = self.estimate.capacity, self.estimate.limit_bytes
+            is_back = self._unfit_term not in (0, core.term) and now_ms < self._unfit_until_ms
+            gain = limit // 2 if is_back else max(2 * margin_of(own), margin_of(limit))
+            if max(self._capacities(core.configuration.data_voters), default=0) < own + gain:
                 return ""
+            self._unfit_term, self._unfit_until_ms = core.term, now_ms + RECOVERED_MS
         return self.shortage
 
     @property

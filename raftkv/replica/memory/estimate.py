@@ -54,10 +54,11 @@ class CapacityEstimate:
     Attributes:
         capacity: The result of the last `update`.
         limit_name: The limit that decided it.
+        limit_bytes: Its size.
     """
 
     def __init__(self) -> None:
-        self.capacity = UNLIMITED
+        self.capacity = self.limit_bytes = UNLIMITED
         self.limit_name = ""
         # By limit: when the process held the most, and when it last grew much nearer to the limit.
         self._marks: dict[str, tuple[_Mark, _Mark]] = {}
@@ -70,8 +71,8 @@ class CapacityEstimate:
 
     def update(self, readings: Readings, dataset: int, held: int) -> None:
         """Take a measurement; `held` is the dataset plus what can make way for it, like history."""
-        self.capacity, self.limit_name = min(
-            (self._capacity(name, limit, used, dataset, held), name)
+        self.capacity, self.limit_name, self.limit_bytes = min(
+            (self._capacity(name, limit, used, dataset, held), name, limit)
             for name, limit, used in readings
         )
 

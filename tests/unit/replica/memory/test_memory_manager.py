@@ -127,6 +127,17 @@ def test_the_buffers_of_a_leader_cause_no_handover_among_equal_nodes():
     assert (fill(cluster), cluster.leader()) == (12, nodes[0])
 
 
+def test_buffers_that_follow_the_lead_do_not_make_it_circle():
+    cluster, nodes, memories = started(0, 1, 2)
+    fill(cluster, count=7)
+    elections = cluster.elections
+    for _ in range(100):
+        for node, memory in zip(nodes, memories, strict=True):
+            memory.buffers = 80_000 * node.replica.is_leader
+        cluster.run(600)
+    assert cluster.elections - elections <= len(nodes)
+
+
 def test_a_burst_is_cut_off_at_the_same_write_on_every_node():
     cluster, nodes, memories = started(0, 1, 2)
     memories[2].buffers = 190_000
