@@ -240,6 +240,13 @@ def test_an_unreadable_sector_is_damage_and_other_errors_only_warn(monkeypatch):
     cluster.run_until(lambda: not files(node).check_error, 3000)
 
 
+def test_a_check_that_hangs_is_a_warning(monkeypatch):
+    node = leader_of(running(size=1))
+    monkeypatch.setattr(node.replica.files.scrubber._worker._worker, "submit", lambda *_: None)
+    node.cluster.run(12_000)
+    assert node.replica.status().damage_warning.endswith("the disk does not answer")
+
+
 def test_only_the_last_damaged_files_are_kept():
     node = leader_of(running(size=1))
     for number in range(1, FILES_MAX + 3):

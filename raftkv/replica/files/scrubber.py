@@ -22,6 +22,7 @@ from raftkv.storage.wal_format import NEXT_NAME, segment_name
 from raftkv.storage.wal_segments import ExpectedFile, PreparedSegment, Segment
 
 QUICK_CHECK_MS: Final = 1000
+HANGING_MS: Final = 10_000
 # A pass runs this many times as fast if there is a reason to expect damage.
 HURRY_FACTOR: Final = 16
 # Steps start in turns that happen anyway, and may make up for this much of a wait.
@@ -39,7 +40,6 @@ class Scrubber:
         read_bytes: Bytes that passes have read.
         quick_checks: Number of finished quick checks.
         set_aside: Number of files in `damaged/`, as of the last quick check.
-        error: Why files could not be checked, until a pass is complete; otherwise empty.
     """
 
     def __init__(
@@ -69,7 +69,13 @@ class Scrubber:
         self._begun_ms = self.checked_ms = context.clock.wall_ms()
         self.passes = self.read_bytes = self.quick_checks = 0
         self.set_aside = len(context.disk.names(damaged_files.DIRECTORY))
-        self.error = ""
+        self._turn_ms = self._waited_ms = 0
+        self._error = ""
+
+    @property
+    def error(self) -> str:
+        """Why the files cannot be checked; otherwise empty."""
+        return "the disk does not answer" if self._waited_ms > HANGING_MS else self._error
 
     @property
     def _interval_ms(self) -> int:
@@ -90,7 +96,11 @@ class Scrubber:
     def turn(self, now_ms: int) -> None:
         """Start the job that is due, if none is running."""
         if self._is_working:
+            # Counted in steps, so that a stall of this node's own loop counts little.
+            self._waited_ms += min(now_ms - self._turn_ms, QUICK_CHECK_MS)
+            self._turn_ms = now_ms
             return
+        self._turn_ms = now_ms
         if now_ms >= self._quick_ms:
             self._quick_ms = now_ms + QUICK_CHECK_MS
             self._submit(self.quick_job(), self._quick_check_done)
@@ -109,7 +119,7 @@ class Scrubber:
         done: Callable[[object], None],
         outcome: object,
     ) -> None:
-        self._is_working = False
+        self._is_working, self._waited_ms = False, 0
         if generation != self._generation or self._context.stopped is not None:
             return
         self._has_same_prepared = prepared is self._context.wal.prepared
@@ -127,9 +137,9 @@ class Scrubber:
         if isinstance(error, DirectoryLostError | DirectoryInUseError):
             self._context.fail(error)
             return
-        if not self.error:
+        if not self._error:
             self._context.observer.event("file_check_failed", reason=repr(error))
-        self.error = str(error) or repr(error)
+        self._error = str(error) or repr(error)
         self._checks.clear()
         self._wants_pass = True
 
@@ -211,6 +221,6 @@ class Scrubber:
         self._checks.popleft()
         if not self._checks:
             self.passes += 1
-            self.checked_ms, self.error = self._begun_ms, ""
+            self.checked_ms, self._error = self._begun_ms, ""
             self._is_hurried = self._wants_pass
             self._step_ms = now_ms + self._interval_ms
