@@ -234,7 +234,7 @@ class PeerLink(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """Report that the link has closed. Called once by the event loop."""
         if not self.close_reason:
-            self.close_reason = "closed by the peer" if error is None else str(error)
+            self.close_reason = "closed by the peer" if error is None else str(error) or repr(error)
         self._transport = None
         self._ended()
         self._owner.link_gone(self)
