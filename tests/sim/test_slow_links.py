@@ -121,7 +121,12 @@ def test_bytes_do_not_shorten_the_wait_for_a_busy_leader(cluster: Cluster) -> No
 
 @pytest.mark.slow
 def test_a_snapshot_is_sent_once_although_each_chunk_outlasts_the_retry() -> None:
-    limits = Limits(snapshot_log_bytes=8192, snapshot_keep_log_bytes=0, snapshot_chunk_bytes=30_000)
+    limits = Limits(
+        snapshot_log_bytes=8192,
+        snapshot_log_percent=0,
+        snapshot_keep_log_bytes=0,
+        snapshot_chunk_bytes=30_000,
+    )
     cluster = healthy(seed=2, limits=limits)
     leader, follower = leader_of(cluster), follower_of(cluster)
     follower.crash(power_cut=False)

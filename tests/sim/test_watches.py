@@ -38,8 +38,9 @@ def flush_behind_a_change(core_class: type[RaftCore] = RaftCore) -> Watchers:
     _propose(leader, (Opcode.SET, b"key", bytes(ENTRY_BYTES)))
     cluster.run(15)
     _propose(leader, (Opcode.FLUSH,))
-    cluster.run(15)
-    assert leader.replica.history.revision == 0
+    # Long enough for clients to ask while the entries are not committed.
+    cluster.run(200)
+    assert leader.replica.store.revision == 0
     leader.paused_until_ms = cluster.world.now_ms + 10
     network.release([answers])
     cluster.run_until(lambda: leader.replica.history.revision == 2)

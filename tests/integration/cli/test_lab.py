@@ -176,6 +176,11 @@ def test_links_disks_and_clocks_can_be_hurt_by_hand(monkeypatch: pytest.MonkeyPa
                     while not await told(cluster.leader or leader, "disk_full"):
                         with contextlib.suppress(RaftKvError):
                             await client.set("large", "x" * 1_000_000)
+            async with asyncio.timeout(LIMIT_S):
+                while any([await told(node, "disk_full") for node in cluster.nodes]):
+                    await asyncio.sleep(0.05)
+            # The first disk to fill may have moved the lead.
+            leader = cluster.leader or leader
             with faults.cut(cluster.links, cluster.links.of(leader.id)):
                 await until(lambda: cluster.leader not in (None, leader), limit_s=LIMIT_S)
             await until(lambda: cluster.is_healthy, limit_s=LIMIT_S)

@@ -161,18 +161,15 @@ def test_a_restart_applies_what_does_not_fit_into_memory(budget: int) -> None:
 
 
 @pytest.mark.slow
-def test_damage_in_an_old_segment_stops_the_leader_before_it_is_sent() -> None:
+def test_damage_in_an_old_segment_is_repaired_and_never_sent() -> None:
     cluster, leader, follower = led()
     follower.crash(power_cut=False)
     append(cluster, leader, 300, size=300)
     leader.disk.flip_bit(segment_name(1), 20_000, 3)
     follower.start()
-    cluster.run_until(lambda: not leader.alive)
-    ((name, stopped),) = cluster.stops
-    assert name == leader.name
-    assert stopped.exit_code == 3
-    assert segment_name(1) in stopped.reason
-    assert follower.alive
+    cluster.run_until(lambda: cluster.converged() and "file_repaired" in cluster.events)
+    assert not leader.disk.exists(segment_name(1))
+    assert not cluster.stops
 
 
 def test_a_snapshot_leaves_the_log_that_a_linked_follower_is_still_sent() -> None:

@@ -300,7 +300,11 @@ def test_a_disk_that_fails_when_an_overtaken_file_is_removed_stops_the_node(
 
 
 def fill_disk(node: SimNode) -> None:
-    """Simulate another program using up the free space."""
+    """Simulate another program using up the free space of a leader that has no fit successor."""
+    for other in node.cluster.nodes.values():
+        if other is not node:
+            other.replica.cluster.fitness.report("lua", "it lacks Lua")
+    node.cluster.run(200)
     node.disk.capacity_bytes = node.disk.used_bytes
 
 
