@@ -64,7 +64,14 @@ def cluster(running: Cluster) -> Iterator[Cluster]:
         ballast(node).unlink(missing_ok=True)
     running.heal()
     running.make_leader(running["n1"])
-    running.wait_until_settled()
+    leader = running.wait_until_settled()
+
+    def is_at_rest() -> bool:
+        # A snapshot that began as the space returned would free some after the next filling.
+        has_space = not leader.status()["disk_missing_bytes"]
+        return has_space and leader.info("persistence")["rdb_bgsave_in_progress"] == "0"
+
+    running.wait_until(is_at_rest, "n1 has space and takes no snapshot")
     yield running
     for node in running.nodes:
         ballast(node).unlink(missing_ok=True)

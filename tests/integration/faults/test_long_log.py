@@ -92,7 +92,7 @@ def test_a_restart_does_not_hold_the_whole_log(cluster: Cluster) -> None:
     assert in_memory(node) <= BUDGET_BYTES + 4 * MIB
 
 
-def test_damage_in_a_segment_that_is_read_back_ends_the_leader_with_code_3(
+def test_damage_in_a_segment_that_is_read_back_is_repaired(
     cluster: Cluster,
 ) -> None:
     leader = cluster.wait_until_settled()
@@ -108,6 +108,7 @@ def test_damage_in_a_segment_that_is_read_back_ends_the_leader_with_code_3(
         file.seek(position)
         file.write(bytes((data[position] ^ 1,)))
     late.start()
-    assert leader.wait_for_exit() == 3
-    assert segments[-2].name in leader.log_since_start()
-    cluster.wait_until(lambda: cluster.leader() is not None, "the others go on")
+    repaired = f"file_repaired file=wal/{segments[-2].name}"
+    cluster.wait_until(lambda: repaired in leader.log_since_start(), "the segment is replaced")
+    cluster.wait_until_converged()
+    assert leader.is_running
