@@ -17,8 +17,8 @@ import time
 from pathlib import Path
 
 from tests.support.cluster.processes import Cluster
+from tests.support.cluster.stalls import set_all
 from tests.support.cluster.wire import Wire
-from tests.support.cluster.writers import set_all
 
 INTERVALS_S = {"between passes": 31_536_000, "during a pass": 0}
 ROUND_S = 2
