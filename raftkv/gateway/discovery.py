@@ -105,6 +105,7 @@ class Discovery:
         self._changed = asyncio.Event()
         self._leaderless_since_s: float | None = None
         self._urgent_until_s = 0.0
+        self._retried_term = 0
 
     def start(self) -> None:
         self._leaderless_since_s = self._started_s = time.monotonic()
@@ -240,6 +241,8 @@ class Discovery:
         elif self._leaderless_since_s is None:
             self._leaderless_since_s = now_s
         self.leader = leader.address if leader else None
+        if leader is None and report is not None:
+            self._retry_logins(report)
         # Only the leader's list is current, but any list helps to find the leader.
         if report is not None and report.members:
             known = () if report is leader else self._members
@@ -249,6 +252,17 @@ class Discovery:
         self._close_if_stranded(node, now_s)
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
+
+    def _retry_logins(self, report: ProbeAnswer) -> None:
+        """Repeat refused logins once in each term whose leader only the other nodes know.
+
+        That leader may have refused because it was new, and had not received the users yet.
+        """
+        status = report.status
+        if self.login and status and status.leader_id and status.term > self._retried_term:
+            self._retried_term = status.term
+            for probe in self._probes:
+                probe.use_login(self.login)
 
     def _close_if_stranded(self, node: WatchedNode, now_s: float) -> None:
         """Close the connections to a node that hangs or is cut off, so that clients reconnect."""

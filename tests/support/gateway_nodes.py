@@ -31,7 +31,7 @@ class FakeNode:
         self.address = self.cluster_id = ""
         self.requests = []
         self.logins = []
-        self.is_cut_off = False
+        self.is_cut_off = self.is_new = False
         self.running = asyncio.Event()
         self.running.set()
         self._writers = {}
@@ -64,6 +64,8 @@ class FakeNode:
             self.logins.append(request[-1])
             if self.is_cut_off:
                 return b"-CLUSTERDOWN logins are disabled\r\n"
+            if self.is_new:
+                return b"-CLUSTERDOWN invalid username-password pair\r\n"
             if request[-1] != cluster.password:
                 return b"-WRONGPASS invalid username-password pair\r\n"
             session.add("logged in")
@@ -78,7 +80,9 @@ class FakeNode:
                 return b"+PONG\r\n"
             case [b"RAFT", b"STATUS"]:
                 role = "leader" if leader == self.id else "follower"
-                return _encode({"raft_role": role, "raft_term": 1, "raft_leader_id": leader})
+                return _encode(
+                    {"raft_role": role, "raft_term": cluster.term, "raft_leader_id": leader}
+                )
             case [b"RAFT", b"MEMBERS"]:
                 return _encode([{"client": node.address} for node in cluster.members])
             case [b"RAFT", b"ROUTING"]:
@@ -101,7 +105,7 @@ class FakeCluster:
     def __init__(self):
         self.nodes = [FakeNode(self, f"n{number}") for number in (1, 2, 3)]
         self.members = list(self.nodes)
-        self.leader = "n2"
+        self.leader, self.term = "n2", 1
         self.routing = "proxy"
         self.password = b""
         self._clients = []

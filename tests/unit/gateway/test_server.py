@@ -8,7 +8,7 @@ import pytest
 import uvloop
 
 from raftkv.client.protocol import Login
-from raftkv.gateway import discovery, routing
+from raftkv.gateway import discovery, probe, routing
 from raftkv.gateway.server import Gateway
 from tests.support.cluster.wire import encode
 from tests.support.gateway_nodes import FakeCluster, until
@@ -192,6 +192,19 @@ async def test_a_wrong_login_is_reported_once_and_clients_are_still_served(runne
             assert await client.call(b"AUTH", b"secret") == b"OK"
     assert caplog.text.count("WRONGPASS") == cluster.nodes[0].logins.count(b"outdated") == 1
     assert "outdated" not in caplog.text
+
+
+@on_the_loop
+async def test_a_node_that_refused_the_login_while_new_is_found_once_it_leads(
+    runner, cluster, monkeypatch
+):
+    monkeypatch.setattr(probe, "LOGIN_RETRY_S", 3600)
+    new = cluster.nodes[0]
+    cluster.password, new.is_new = b"secret", True
+    async with Gateway(cluster.addresses, login=Login(b"default", b"secret")) as gateway:
+        await until(lambda: new.logins and gateway.leader)
+        new.is_new, cluster.leader, cluster.term = False, new.id, 2
+        await until(lambda: gateway.leader == new.address)
 
 
 @on_the_loop
