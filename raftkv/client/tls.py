@@ -10,11 +10,17 @@ import contextlib
 import os
 import socket
 import ssl
+import time
 from typing import Any, cast
 
 from raftkv.client.protocol import split_address
+from raftkv.client.readiness import is_ready
+from raftkv.threads import current_process
 
 _NO_TLS = "WRONG_VERSION_NUMBER"
+# The most data in one TLS record.
+_RECORD_BYTES = 16 * 1024
+_RECEIVE_BYTES = 4 * _RECORD_BYTES
 
 
 class Tls:
@@ -65,8 +71,7 @@ class Tls:
         return self._context
 
     def _file_stamps(self) -> list[object]:
-        # gevent replaces the class, and older contexts cannot wrap its sockets.
-        found: list[object] = [ssl.SSLContext]
+        found: list[object] = []
         for path in filter(None, (self._cacert, self._cert, self._key)):
             with contextlib.suppress(OSError):
                 status = os.stat(path)
@@ -129,36 +134,110 @@ def encrypted(connected: socket.socket, address: str, tls: Tls, left_s: float) -
     Raises:
         OSError: The server is not trusted or does not use TLS.
     """
-    connected.settimeout(max(0.001, left_s))
+    connected.setblocking(False)
     try:
-        wrapped = tls.context().wrap_socket(connected, server_hostname=server_name(address))
+        wrapped = _EncryptedSocket(connected, tls.context(), server_name(address))
+        wrapped.handshake(time.monotonic() + left_s)
     except ssl.SSLError as error:
         raise explained(error) from None
-    return cast(socket.socket, _EncryptedSocket(wrapped))
+    return cast(socket.socket, wrapped)
 
 
 class _EncryptedSocket:
-    """Adapts an `SSLSocket` to raise `BlockingIOError` like a plain non-blocking socket.
+    """TLS over a non-blocking socket; raises `BlockingIOError` like a plain one.
 
-    Invariant: no received data stays buffered, because reads are larger than a TLS record. Polling
-    the file descriptor therefore misses nothing.
+    It is no `SSLSocket`, because gevent replaces that class with one that not every thread may use;
+    see `raftkv.threads`.
+
+    Invariant: `recv` leaves no whole record buffered, so polling the descriptor misses no reply.
     """
 
-    def __init__(self, wrapped: ssl.SSLSocket) -> None:
-        self._wrapped = wrapped
+    def __init__(self, connected: socket.socket, context: ssl.SSLContext, name: str) -> None:
+        self._socket = connected
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=name)
+        self._unsent = b""
+        # How much of the caller's data is encrypted, but not yet reported as sent.
+        self._taken = 0
+        self._has_ended = False
+        self.fileno = connected.fileno
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._wrapped, name)
+        # Not the other ways to send or receive, which would bypass TLS.
+        if name not in ("close", "setblocking", "setsockopt", "shutdown"):
+            raise AttributeError(name)
+        return getattr(self._socket, name)
 
-    def recv(self, size: int, _flags: int = 0) -> bytes:
-        """Return the available data. Flags are ignored, so MSG_PEEK consumes it too."""
+    def handshake(self, end_s: float) -> None:
+        process = current_process()
+        while True:
+            with contextlib.suppress(BlockingIOError):
+                return self._continue_handshake()
+            left_s, writes = end_s - time.monotonic(), bool(self._unsent)
+            if not is_ready(self.fileno(), left_s, reads=not writes, writes=writes):
+                raise TimeoutError("the TLS handshake timed out")
+            process.check()
+
+    def _continue_handshake(self) -> None:
+        while True:
+            try:
+                self._tls.do_handshake()
+            except ssl.SSLWantReadError:
+                self._flush()
+                if not self._fill():
+                    self._incoming.write_eof()
+            except ssl.SSLError:
+                with contextlib.suppress(OSError):
+                    self._flush()  # The alert tells the server why.
+                raise
+            else:
+                return self._flush()
+
+    def recv(self, _size: int, _flags: int = 0) -> bytes:
+        """Return the available data. Both arguments are ignored, so MSG_PEEK consumes it too."""
+        if self._has_ended:
+            return b""
+        is_open, data = self._fill() > 0, b""
         try:
-            return self._wrapped.recv(size)
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            raise BlockingIOError from None
+            while self._incoming.pending:
+                if not (part := self._tls.read(_RECORD_BYTES)):
+                    is_open = False
+                    break
+                data += part
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError:
+            if not data:
+                raise
+            is_open = False
+        if not is_open:
+            # TLS can end before TCP does; from now on, a poll returns at once.
+            self._has_ended = True
+            with contextlib.suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RD)
+        elif not data:
+            raise BlockingIOError
+        return data
 
     def send(self, data: bytes | memoryview) -> int:
-        try:
-            return self._wrapped.send(data)
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            raise BlockingIOError from None
+        """Send one record. After `BlockingIOError`, the caller must offer the same data again.
+
+        The server can read nothing of an incomplete record, so only reported bytes can execute.
+        """
+        if not self._taken:
+            self._taken = self._tls.write(data[:_RECORD_BYTES])
+            self._unsent += self._outgoing.read()
+        self._send_unsent()
+        sent, self._taken = self._taken, 0
+        return sent
+
+    def _fill(self) -> int:
+        return self._incoming.write(self._socket.recv(_RECEIVE_BYTES))
+
+    def _flush(self) -> None:
+        self._unsent += self._outgoing.read()
+        self._send_unsent()
+
+    def _send_unsent(self) -> None:
+        while self._unsent:
+            self._unsent = self._unsent[self._socket.send(self._unsent) :]
