@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftkv.threads import PerProcess, start_thread
+from raftkv.threads import PerProcess, for_this_thread, start_thread, unpatched
 
 # Age at which a cached result is refreshed in the background.
 FRESH_S: Final = 30.0
@@ -87,8 +87,8 @@ class _CacheEntry:
 
 
 def _system_lookup(*arguments: Any, **options: Any) -> list[tuple[Any, ...]]:
-    # Not bound at import, because gevent may replace it later.
-    return socket.getaddrinfo(*arguments, **options)
+    resolve: Resolver = for_this_thread(socket, "getaddrinfo")
+    return resolve(*arguments, **options)
 
 
 class HostCache:
@@ -180,9 +180,9 @@ class HostCache:
 
 
 def _numeric(host: str) -> list[tuple[Any, ...]]:
-    return socket.getaddrinfo(
-        host, None, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
-    )  # fmt: skip
+    # This never blocks, so it needs none of gevent's threads.
+    parse: Resolver = unpatched(socket, "getaddrinfo")
+    return parse(host, None, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
 
 
 def _socket_addresses(found: list[tuple[Any, ...]], port: int) -> list[SocketAddress]:

@@ -6,6 +6,10 @@ A forked child must not use its parent's connections, session, threads or locks.
 kept in a `PerProcess`, which hands each process its own. It compares process ids, because a fork in
 C, such as uWSGI's, runs no hook. It makes the state at its first use, which is after gevent has
 patched a worker.
+
+A thread from before gevent's patch must stay out of gevent, and so gets whatever blocks from
+`for_this_thread`. Otherwise it would make a hub of its own. Two threads that make their first hubs
+at once can deadlock, and a daemon thread that is inside its hub at exit crashes the interpreter.
 """
 
 from __future__ import annotations
@@ -17,9 +21,33 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from types import ModuleType
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
+
+
+class _ThreadState(threading.local):
+    # Whether `start_thread` made this thread, and as a thread of the operating system.
+    is_native = False
+
+
+_this_thread = _ThreadState()
+
+
+def unpatched(module: ModuleType, name: str) -> Any:
+    """Return an attribute of a standard module as it is without gevent."""
+    found = getattr(module, name)
+    # Another thread may be halfway through importing it.
+    monkey: Any = sys.modules.get("gevent.monkey")
+    if hasattr(monkey, "patch_all") and monkey.is_object_patched(module.__name__, name):
+        return monkey.get_original(module.__name__, name)
+    return found
+
+
+def for_this_thread(module: ModuleType, name: str) -> Any:
+    """Return the version of a blocking function or class that the calling thread may use."""
+    return unpatched(module, name) if _this_thread.is_native else getattr(module, name)
 
 
 class _Thread(threading.Thread):
@@ -32,13 +60,24 @@ class _Thread(threading.Thread):
 
 def start_thread(work: Callable[[], object], name: str) -> None:
     """Run `work` in a daemon thread."""
-    thread = _Thread(target=work, name=name, daemon=True)
+    start = for_this_thread(_thread, "start_new_thread")
+    is_native = start is unpatched(_thread, "start_new_thread")
+
+    def run() -> None:
+        _this_thread.is_native = is_native
+        work()
+
+    thread = _Thread(target=run, name=name, daemon=True)
     # Start it from a helper thread: a signal handler that raises during `start` would kill the new
     # thread at its first step, and handlers run only in the main thread.
-    _thread.start_new_thread(_start, (thread,))
+    start(_start, (thread, start))
 
 
-def _start(thread: threading.Thread) -> None:
+def _start(thread: threading.Thread, started_by: object) -> None:
+    if started_by is not _thread.start_new_thread:
+        # gevent has patched: `start` would make a greenlet that ends with this helper.
+        thread.run()
+        return
     # The interpreter may be shutting down, in which case the thread is not needed.
     with suppress(RuntimeError):
         thread.start()

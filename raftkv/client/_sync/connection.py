@@ -25,7 +25,7 @@ from raftkv.client.readiness import is_ready
 from raftkv.client.retry_policy import ExchangeResult, ExchangeStatus
 from raftkv.errors import ProtocolError
 from raftkv.resolver import HOST_CACHE, SocketAddress
-from raftkv.threads import Process, current_process
+from raftkv.threads import Process, current_process, for_this_thread
 
 if TYPE_CHECKING:
     from raftkv.client.tls import Tls
@@ -129,7 +129,7 @@ def open_channel(address: str, *, connect_s_max: float, tls: Tls | None = None) 
     failure: OSError | None = None
     process = current_process()
     for target in _socket_addresses(address, end_s):
-        connected = socket.socket(target.family, socket.SOCK_STREAM)
+        connected = for_this_thread(socket, "socket")(target.family, socket.SOCK_STREAM)
         try:
             connected.settimeout(max(0.001, end_s - time.monotonic()))
             connected.connect(target.address)

@@ -20,7 +20,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar, cast
 
-from raftkv.threads import ForkedError, current_process, may_fork_in_c, start_thread
+from raftkv.threads import (
+    ForkedError,
+    current_process,
+    for_this_thread,
+    may_fork_in_c,
+    start_thread,
+)
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -34,7 +40,7 @@ INTERRUPTIONS: Final[tuple[type[BaseException], ...]] = (BaseException,)
 
 def sleep(seconds: float) -> None:
     process = current_process()
-    time.sleep(seconds)
+    for_this_thread(time, "sleep")(seconds)
     process.check()
 
 
@@ -45,7 +51,7 @@ def can_start_workers() -> bool:
 
 def caller() -> object:
     """Identify the caller; apart from signal handlers, a thread makes one call at a time."""
-    return threading.get_ident()
+    return for_this_thread(threading, "get_ident")()
 
 
 def current_loop() -> object:
@@ -111,7 +117,7 @@ class _Flag:
                 lock.release()
 
     def wait(self, seconds: float) -> None:
-        lock = _thread.allocate_lock()
+        lock = for_this_thread(_thread, "allocate_lock")()
         lock.acquire()
         try:
             self._waiters[lock] = None
@@ -189,7 +195,7 @@ class Worker:
         self._process = current_process()
         start_thread(self._run, name)
         if may_fork_in_c():
-            time.sleep(_SETTLE_S)
+            for_this_thread(time, "sleep")(_SETTLE_S)
 
     def _run(self) -> None:
         try:

@@ -66,6 +66,12 @@ def test_no_call_blocks_other_greenlets_if_gevent_patches_late(production, scena
     run(production, scenario, python=PYTHON_OF_APPS)
 
 
+@pytest.mark.parametrize("when", ["before_reconnecting", "while_a_thread_starts"])
+def test_threads_from_before_the_patch_go_on_without_gevent(production, when):
+    require_application("gevent")
+    run(production, f"patched_{when}", python=PYTHON_OF_APPS)
+
+
 @pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
 def test_a_process_pool_takes_clients_and_dicts_as_arguments(production, method):
     run(production, "pools", method)

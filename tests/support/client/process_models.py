@@ -335,7 +335,58 @@ def patched_after_use(client):
     _cooperate(client, mirror)
     left_s = lease.remaining()
     wait_until(lambda: lease.remaining() > left_s or lease.remaining() > 2.5)
+    _check_that_no_other_thread_has_a_hub()
     assert lease.close()
+
+
+def _check_that_no_other_thread_has_a_hub():
+    """Such a thread can deadlock, or crash the interpreter at exit, though only now and then."""
+    import gevent.hub
+
+    hubs = [one for one in gc.get_objects() if isinstance(one, gevent.hub.Hub)]
+    assert all(hub is gevent.get_hub() for hub in hubs), hubs
+
+
+def patched_before_reconnecting(client):
+    """Threads from before the patch resolve a name, connect, shake hands and pause."""
+    from gevent import monkey
+
+    from raftkv.client._sync import connection, waiting
+
+    patched, done = waiting.Event(), waiting.Event()
+
+    def work():
+        patched.wait()
+        waiting.sleep(0.001)
+        assert connection._socket_addresses("localhost:1", time.monotonic() + WAIT_S)
+        assert not any(status.error for status in client.status())
+        done.set()
+        waiting.sleep(WAIT_S)
+
+    waiting.Worker(work, "early")
+    monkey.patch_all()
+    patched.set()
+    assert done.wait(WAIT_S)
+    _check_that_no_other_thread_has_a_hub()
+
+
+def patched_while_a_thread_starts(client):
+    from gevent import monkey
+
+    start, patched = raftkv.threads._start, _thread.allocate_lock()
+
+    def start_late(*arguments):
+        with patched:
+            pass
+        start(*arguments)
+
+    raftkv.threads._start = start_late
+    with patched:
+        lease = client.lease(3)
+        monkey.patch_all()
+    granted_s = lease._tenure.renewed_s
+    wait_until(lambda: lease._tenure.renewed_s > granted_s)
+    _check_that_no_other_thread_has_a_hub()
 
 
 # ---------------------------------------------------------------------- multiprocessing
@@ -377,6 +428,7 @@ def portable(client):
 
 
 if __name__ == "__main__":
+    faulthandler.enable()
     faulthandler.dump_traceback_later(2 * WAIT_S, exit=True)
     with raftkv.Client(URL) as cleaner:
         cleaner.flushdb()
