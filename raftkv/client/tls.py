@@ -149,7 +149,7 @@ class _EncryptedSocket:
     It is no `SSLSocket`, because gevent replaces that class with one that not every thread may use;
     see `raftkv.threads`.
 
-    Invariant: `recv` leaves no whole record buffered, so polling the descriptor misses no reply.
+    Invariant: no whole record stays buffered, so polling the descriptor misses no reply.
     """
 
     def __init__(self, connected: socket.socket, context: ssl.SSLContext, name: str) -> None:
@@ -179,12 +179,13 @@ class _EncryptedSocket:
             process.check()
 
     def _continue_handshake(self) -> None:
+        peeked = b""
         while True:
             try:
-                self._tls.do_handshake()
+                self._feed_handshake(peeked)
             except ssl.SSLWantReadError:
                 self._flush()
-                if not self._fill():
+                if not (peeked := self._socket.recv(_RECEIVE_BYTES, socket.MSG_PEEK)):
                     self._incoming.write_eof()
             except ssl.SSLError:
                 with contextlib.suppress(OSError):
@@ -193,11 +194,21 @@ class _EncryptedSocket:
             else:
                 return self._flush()
 
+    def _feed_handshake(self, peeked: bytes) -> None:
+        """Consume what the handshake needs; later records stay where a poll sees them."""
+        if peeked:
+            self._incoming.write(peeked)
+        try:
+            self._tls.do_handshake()
+        finally:
+            self._socket.recv(len(peeked) - len(self._incoming.read()))
+
     def recv(self, _size: int, _flags: int = 0) -> bytes:
         """Return the available data. Both arguments are ignored, so MSG_PEEK consumes it too."""
         if self._has_ended:
             return b""
-        is_open, data = self._fill() > 0, b""
+        is_open = self._incoming.write(self._socket.recv(_RECEIVE_BYTES)) > 0
+        data = b""
         try:
             while self._incoming.pending:
                 if not (part := self._tls.read(_RECORD_BYTES)):
@@ -230,9 +241,6 @@ class _EncryptedSocket:
         self._send_unsent()
         sent, self._taken = self._taken, 0
         return sent
-
-    def _fill(self) -> int:
-        return self._incoming.write(self._socket.recv(_RECEIVE_BYTES))
 
     def _flush(self) -> None:
         self._unsent += self._outgoing.read()

@@ -86,6 +86,23 @@ def test_polling_misses_no_part_of_a_long_reply(connected, background):
     assert received == DATA
 
 
+def test_data_that_arrives_with_the_handshake_is_seen_by_a_poll(sockets, tls, monkeypatch):
+    near, server = sockets
+    server.setblocking(False)
+
+    def serve(*_, **__):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            server.do_handshake()
+            server.send(b"-ERR full\r\n")
+        return True
+
+    monkeypatch.setattr("raftkv.client.tls.is_ready", serve)
+    client = encrypted(near, ADDRESS, tls, WAIT_S)
+    if server.version() != "TLSv1.2":  # Since 1.3, the client has the last word.
+        serve()
+    assert receive(client) == b"-ERR full\r\n"
+
+
 def test_session_tickets_are_neither_data_nor_the_end(connected):
     with pytest.raises(BlockingIOError):
         connected[0].recv(1, socket.MSG_PEEK)
