@@ -202,6 +202,11 @@ class Connection:
                 try:
                     unsent = unsent[self._channel.send_some(unsent) :]
                 except OSError as error:
+                    if error.errno is None or isinstance(error, TimeoutError):
+                        # A signal handler may have raised it, after the data was sent.
+                        return ExchangeResult(
+                            ExchangeStatus.LOST, replies, unreachable(self.address, error)
+                        )
                     if len(unsent) == len(payload):
                         return ExchangeResult(
                             ExchangeStatus.UNREACHABLE, detail=unreachable(self.address, error)

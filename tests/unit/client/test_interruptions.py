@@ -18,6 +18,7 @@ import pytest
 
 import raftkv.client
 from raftkv import Client, Watch
+from raftkv.client._sync.connection import Channel
 from tests.support.client.interrupted import Interrupted
 from tests.support.client.watch_messages import accepted, events, progress, watching
 from tests.support.server.serving import serving
@@ -121,3 +122,20 @@ def test_a_write_is_settled_though_waking_the_keeper_was_interrupted(
                 client.incr("n")
         assert client.incr("n") == 101
         wait_until(lambda: not client._sessions.current._unfinished, limit_s=WAIT_S)
+
+
+def test_a_write_is_not_repeated_if_a_handler_raises_a_timeout_after_the_send(monkeypatch):
+    send = Channel.send_some
+
+    def send_and_raise(channel, data):
+        monkeypatch.setattr(Channel, "send_some", send)
+        send(channel, data)
+        channel.wait(WAIT_S)
+        raise TimeoutError("alarm")
+
+    with serving() as address, Client(address, exactly_once=False) as client:
+        client.incr("n")
+        monkeypatch.setattr(Channel, "send_some", send_and_raise)
+        with pytest.raises(raftkv.ConnectionLostError):
+            client.incr("n")
+        assert client.get("n") == b"2"
