@@ -26,6 +26,7 @@ from raftkv.threads import (
     for_this_thread,
     may_fork_in_c,
     start_thread,
+    unpatched,
 )
 
 T = TypeVar("T")
@@ -99,11 +100,15 @@ def finished(value: object) -> object:
     return value
 
 
+def _release(lock: _thread.LockType) -> None:
+    with suppress(RuntimeError):  # It was released before.
+        lock.release()
+
+
 class _Flag:
     """A flag that threads and greenlets can wait for.
 
-    Each waiter blocks on a new lock, which is of the kind that suits it and which any thread may
-    release.
+    Each waiter blocks on a new lock, which is of the kind that suits it.
     """
 
     def __init__(self) -> None:
@@ -113,8 +118,12 @@ class _Flag:
     def set(self) -> None:
         self.is_set = True
         for lock in self._waiters.copy():
-            with suppress(RuntimeError):  # It was released before.
-                lock.release()
+            hub = getattr(lock, "hub", None)
+            if hub is None or hub.thread_ident == unpatched(_thread, "get_ident")():
+                _release(lock)
+            else:
+                # In gevent 25, a release by another thread does not wake the waiter's hub.
+                hub.loop.run_callback_threadsafe(_release, lock)
 
     def wait(self, seconds: float) -> None:
         lock = for_this_thread(_thread, "allocate_lock")()
