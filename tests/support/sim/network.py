@@ -143,7 +143,8 @@ class SimNetwork:
         def up() -> None:
             if self._links.get(self._pair(here, there)) is link and self.nodes[here].alive:
                 link.announced.add((there, here))
-                self.nodes[here].replica.peers.peer_up(NodeId(there), hello)
+                node = self.nodes[here]
+                node.guarded(lambda: node.replica.peers.peer_up(NodeId(there), hello))
 
         # Nothing may arrive on the link before it is announced.
         at = self.world.now_ms + self.world.random.uniform(0.05, 2)
