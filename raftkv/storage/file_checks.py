@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import Final
 
 from raftkv.encoding.deflate import crc32
@@ -30,8 +31,8 @@ Check = Generator[int, None, None]
 
 STEP_BYTES: Final = 256 * 1024
 MISSING: Final = "the file is missing"
-# Only the newest segments are opened to see their size: a witness may have thousands.
-_SIZES_MAX: Final = 4
+# Only the newest segments are opened: a witness may have thousands.
+_OPENED_MAX: Final = 4
 
 
 def quick_check(
@@ -46,24 +47,30 @@ def quick_check(
     found: list[DamagedDataError | FileLostError] = []
     listed = {f"{DIRECTORY}/{name}" for name in disk.names(DIRECTORY)}
     # A listing may skip a file that is being renamed.
-    missing = [name for name, _, _ in segments if name not in listed and not disk.exists(name)]
+    missing = [name for name, *_ in segments if name not in listed and not disk.exists(name)]
     found += [damaged(disk, name, 0, MISSING) for name in missing]
-    for name, size, inode in segments[-_SIZES_MAX:]:
-        with suppress(FileNotFoundError), closing(disk.open(name)) as file:
-            if file.size() < size:
-                found.append(damaged(disk, name, file.size(), "the file is truncated"))
-            elif inode not in (None, file.inode()):
-                # A copy looks like an intact log, but lacks all that is written from now on.
-                found.append(damaged(disk, name, 0, "the file was replaced by another"))
-    try:
-        _check_newest_snapshot(disk, snapshots, snapshot_index)
-    except FILE_DAMAGE as error:
-        found.append(error)
-    try:
-        _check_identity(disk, disk_id)
-    except FILE_DAMAGE as error:
-        found.append(error)
+    for check in (
+        *(partial(_check_expected, disk, one) for one in segments[-_OPENED_MAX:]),
+        partial(_check_newest_snapshot, disk, snapshots, snapshot_index),
+        partial(_check_identity, disk, disk_id),
+    ):
+        try:
+            check()
+        except FILE_DAMAGE as error:
+            found.append(error)
     return found
+
+
+def _check_expected(disk: Disk, expected: ExpectedFile) -> None:
+    name, size, inode, tail, position = expected
+    with suppress(FileNotFoundError), closing(disk.open(name)) as file:
+        if file.size() < size:
+            raise damaged(disk, name, file.size(), "the file is truncated")
+        # A copy looks like an intact log, but lacks all that is written after it was made.
+        if inode not in (None, file.inode()):
+            raise damaged(disk, name, 0, "the file was replaced by another")
+        if tail and file.read(position, len(tail)) != tail:
+            raise damaged(disk, name, position, "the last frame is missing or damaged")
 
 
 def _check_newest_snapshot(disk: Disk, snapshots: SnapshotStore, index: int) -> None:

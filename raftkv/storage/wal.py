@@ -104,6 +104,8 @@ class Wal:
         kept_bytes = self._kept_bytes(reserve=False)
         self._overhead_bytes = SEGMENT_HEADER_SIZE_MAX + kept_bytes
         file = disk.open(segment_name(last.number))
+        last.tail_position = last.end - MARK_SIZE
+        last.tail = file.read(last.tail_position, MARK_SIZE)
         self._writer = SegmentWriter(last, file, recovered.digest, kept_bytes)
         self._writer.marked_end = last.end
         self.prepared: PreparedSegment | None = None
@@ -579,8 +581,8 @@ class Wal:
     def expected_files(self) -> list[ExpectedFile]:
         """Return the files that must exist, oldest first."""
         *closed, last = self._segments
-        files = [ExpectedFile(segment_name(one.number), one.size, None) for one in closed]
-        files.append(ExpectedFile(segment_name(last.number), last.size, self._writer.file.inode()))
+        files = [one.expected_file(None) for one in closed]
+        files.append(last.expected_file(self._writer.file.inode()))
         if (prepared := self.prepared) is not None:
             files.append(ExpectedFile(prepared.name, prepared.size, prepared.file.inode()))
         return files

@@ -54,6 +54,8 @@ class Segment:
         marked: Whether a durable closing mark at `end` records that the next segment exists.
         cipher: Cipher for the records; None if they are unencrypted.
         checksum: CRC-32 of the bytes before `end`, for `storage.file_checks`.
+        tail: Bytes of the last frame, which an older copy of the file lacks; may be empty.
+        tail_position: Their offset.
     """
 
     number: int
@@ -64,6 +66,12 @@ class Segment:
     marked: bool = False
     cipher: Cipher | None = None
     checksum: int = 0
+    tail: bytes = b""
+    tail_position: int = 0
+
+    def expected_file(self, inode: int | None) -> ExpectedFile:
+        name = segment_name(self.number)
+        return ExpectedFile(name, self.size, inode, self.tail, self.tail_position)
 
 
 @dataclass(slots=True)
@@ -109,6 +117,7 @@ class SegmentWriter:
         write_preallocated(self.file, frame, segment.end)
         self.digest.update(header)
         segment.checksum = crc32(frame, segment.checksum)
+        segment.tail, segment.tail_position = header, segment.end
         segment.end += len(frame)
 
     def may_mark(self) -> bool:
@@ -137,6 +146,8 @@ class ExpectedFile(NamedTuple):
     name: str
     size: int
     inode: int | None
+    tail: bytes = b""
+    tail_position: int = 0
 
 
 class ClosingMark(NamedTuple):

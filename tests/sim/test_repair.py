@@ -134,6 +134,36 @@ def test_a_segment_replaced_by_its_copy_loses_no_later_write():
     assert survives_a_power_cut(cluster)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_segment_overwritten_with_an_older_copy_is_noticed_without_a_pass(restarts):
+    cluster = running(NEVER)
+    node = follower_of(cluster)
+    (name,) = named(node, ".segment")
+    older = bytes(node.disk.seen[name].seen)
+    write(cluster, b"newer")
+    cluster.run(500)
+    if restarts:
+        node.crash(power_cut=False)
+        node.start()
+    node.disk.seen[name].seen[:] = older
+    await_repair(node)
+    assert survives_a_power_cut(cluster)
+
+
+def test_a_replaced_segment_is_noticed_although_the_next_one_has_begun():
+    cluster = running(NEVER, size=1)
+    node = leader_of(cluster)
+    (name,), scrubber = named(node, ".segment"), node.replica.files.scrubber
+    checks = scrubber.quick_checks
+    cluster.run_until(lambda: scrubber.quick_checks > checks)
+    node.disk.seen[name] = node.disk.durable[name] = Content(node.disk.seen[name].seen)
+    while named(node, ".segment") == [name]:
+        write(cluster, b"x" * 60_000)
+    assert scrubber.quick_checks == checks + 1
+    await_repair(node)
+    assert survives_a_power_cut(cluster)
+
+
 def test_a_file_that_cannot_be_set_aside_is_deleted(monkeypatch):
     cluster = running(size=1)
     node = leader_of(cluster)
