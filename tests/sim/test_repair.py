@@ -11,6 +11,8 @@ from raftkv.config.schema import Limits, StorageConfig
 from raftkv.errors import DiskFailedError, FileLostError
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.state.buckets import bucket_of
+from raftkv.replica import recovery
+from raftkv.replica.snapshots.checkpoints import Checkpoints
 from raftkv.replica.snapshots.transfer import STALL_MS
 from raftkv.storage.damaged_files import FILES_MAX
 from tests.support.cases import long, slow
@@ -161,6 +163,27 @@ def test_a_replaced_segment_is_noticed_although_the_next_one_has_begun():
         write(cluster, b"x" * 60_000)
     assert scrubber.quick_checks == checks + 1
     await_repair(node)
+    assert survives_a_power_cut(cluster)
+
+
+@pytest.mark.parametrize("gets_checkpoint", [True, False])
+def test_a_former_leader_finishes_its_repair_while_writes_fill_its_window(
+    monkeypatch, gets_checkpoint
+):
+    monkeypatch.setattr(recovery, "INFLIGHT_BYTES_MAX", 100_000)
+    cluster = running(NEVER)
+    node = leader_of(cluster)
+    with monkeypatch.context() as patch:
+        patch.setattr(Checkpoints, "_wanted", lambda *_: None)
+        delete(node.disk, "snapshots/")
+        cluster.run_until(lambda: cluster.leader() not in (None, node))
+        if gets_checkpoint:
+            patch.undo()
+        cluster.run(300)
+        for _ in range(4):
+            write(cluster, b"x" * 60_000)
+    await_repair(node)
+    assert ("snapshot_unverified" not in cluster.events) == gets_checkpoint
     assert survives_a_power_cut(cluster)
 
 

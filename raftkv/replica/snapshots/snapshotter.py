@@ -82,6 +82,7 @@ class _Attempt:
         next_ms: When the next piece or step is due. None while the worker has one, and while the
             written file waits for a quorum.
         steps: The steps that finish the file, once a quorum has confirmed its data.
+        has_checkpoint: A checkpoint that could confirm it has been applied.
     """
 
     def __init__(
@@ -97,7 +98,7 @@ class _Attempt:
         self.pieces: Iterator[bytes] = state_snapshot.slices()
         self.writer = writer
         self.index = meta.index
-        self.at_checkpoint = at_checkpoint
+        self.at_checkpoint = self.has_checkpoint = at_checkpoint
         self.started_ms = now_ms
         self.next_ms: int | None = now_ms
         self.steps: Iterator[SnapshotMeta | None] | None = None
@@ -203,6 +204,8 @@ class Snapshotter:
             self._compactor.settle()
         if self._attempt is not None:
             self._continue(self._attempt, now_ms)
+            # Ask early: the leader sends only so much to a node that acknowledges nothing.
+            self.wants_checkpoint |= self._repair_lacks_checkpoint()
             return
         if self._compactor.is_clearing:
             return
@@ -225,6 +228,12 @@ class Snapshotter:
         else:
             self._start(store, now_ms, at_checkpoint=False)
 
+    def _repair_lacks_checkpoint(self) -> bool:
+        attempt = self._attempt
+        if not self.is_urgent or attempt is None or attempt.steps is not None:
+            return False
+        return not attempt.has_checkpoint and self._awaits_checkpoint()
+
     def _awaits_checkpoint(self) -> bool:
         core = self._core
         if self.is_urgent and (core.leader_id is None or core.configuration.quorum == 1):
@@ -238,6 +247,8 @@ class Snapshotter:
             Whether a snapshot of this index has started, so that its hash will be reported.
         """
         self._schedule.measure(store, now_ms)
+        if self._attempt is not None:
+            self._attempt.has_checkpoint = True
         is_due = self._requests or 2 * self._schedule.intervals >= 1
         is_due = is_due or self._due_ms is not None
         is_idle = self._attempt is None and not self._compactor.is_clearing
@@ -376,8 +387,11 @@ class Snapshotter:
         self._finish(attempt, now_ms)
 
     def _cannot_be_confirmed(self) -> bool:
-        """Whether witnesses keep the cluster running without a majority of the data voters."""
+        """Whether no checkpoint can arrive, or too few data voters are left to compare one."""
         core = self._core
+        is_behind = self._corruption_check.commit_index_of(core.leader_id) > core.log.last_index
+        if is_behind and self._repair_lacks_checkpoint():
+            return True
         if not core.configuration.witnesses:
             return False
         linked = {core.node_id, *(peer.id for peer in core.peer_statuses() if peer.connected)}
