@@ -22,7 +22,7 @@ from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts
 from tests.support.cluster.processes import SMALL_SEGMENTS, WAIT_S, Cluster, ClusterNode, run_raftkv
 from tests.support.cluster.stalls import STEADY, wait_for_log
 from tests.support.cluster.tmpfs import mount
-from tests.support.cluster.wire import ReplyError, Wire, call
+from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.cluster.writers import fill, read_all
 
 pytestmark = pytest.mark.slow
@@ -108,11 +108,17 @@ def write_until_refused(node: ClusterNode) -> tuple[dict[str, bytes], list[str]]
 
 
 def write_at_leader(node: ClusterNode, *request: str | bytes | int) -> object:
-    """Send a request to a node, and follow its redirect."""
-    reply = node.call(*request)
-    while str(reply).startswith("MOVED"):
-        reply = call(str(reply).split()[-1], *request)
-    return reply
+    """Send a repeatable request to a node, and follow its redirect."""
+    try:
+        reply = node.call(*request)
+    except ConnectionError:
+        # A former leader closes the connections that it would redirect, even a new one.
+        wait_for_log(node, "handing_over")
+        reply = node.call(*request)
+    if not str(reply).startswith("MOVED"):
+        return reply
+    (leader,) = (one for one in node.cluster.nodes if one.client == str(reply).split()[-1])
+    return write_at_leader(leader, *request)
 
 
 def is_full(node: ClusterNode) -> bool:
