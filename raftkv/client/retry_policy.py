@@ -23,6 +23,7 @@ import enum
 from collections.abc import Callable, Generator, Sequence
 from typing import NamedTuple
 
+from raftkv.client.cluster_check import ASK_CLUSTER_ID
 from raftkv.client.protocol import encode_request, split_address
 from raftkv.client.replies import to_mapping
 from raftkv.client.sessions import (
@@ -77,6 +78,7 @@ _FINAL_REASONS = ("disk full", AFTER_UNKNOWN, FENCED, RESULT_TOO_LARGE, TOO_MANY
 # Errors that may be caused by nodes being down.
 _UNANSWERED = (ConnectFailedError, ConnectionLostError, DeadlineExceededError, NoLeaderError)
 _BEFORE_CLOSING = (OutcomeUnknownError, NotLeaderError)
+_SLOW_LOGIN = "the node runs, but did not complete the login in time"
 _NO_CLUSTER = "cluster support disabled"
 _TRANSIENT_CODES = frozenset({"TRYAGAIN", "LOADING"})
 
@@ -119,6 +121,11 @@ class ExchangeResult(NamedTuple):
     fate: ExchangeStatus
     replies: Sequence[object] = ()
     detail: str = ""
+
+    @property
+    def has_reached_node(self) -> bool:
+        """Whether the requests were sent, or only the login at a running node took too long."""
+        return self.fate is not ExchangeStatus.UNREACHABLE or self.detail.endswith(_SLOW_LOGIN)
 
 
 Conversation = Generator[Exchange | Pause, ExchangeResult, list[object]]
@@ -164,6 +171,20 @@ def handshake(route: Route) -> tuple[bytes, int]:
     if route.database:
         requests.insert(1, (b"SELECT", b"%d" % route.database))
     return b"".join(map(encode_request, requests)), len(requests)
+
+
+def liveness_probe(route: Route) -> bytes:
+    """Return a request to send before `handshake`, if `handshake_failure` needs its reply."""
+    return encode_request(ASK_CLUSTER_ID) if route.fails_fast and route.login else b""
+
+
+def handshake_failure(route: Route, exchanged: ExchangeResult, *, is_alive: bool) -> str:
+    """Return why a new connection is unusable, given whether its node has replied on it.
+
+    A node holds logins during an election, which must not make a call give up early.
+    """
+    is_held = is_alive and exchanged.fate is ExchangeStatus.TIMED_OUT
+    return _SLOW_LOGIN if is_held and route.fails_fast else exchanged.detail
 
 
 def handshake_follow_up(last_reply: object) -> bytes:
@@ -369,12 +390,13 @@ def _converse(
             connect_s_max,
         )
         waited_s = clock() - now_s
-        if exchanged.fate is not ExchangeStatus.UNREACHABLE:
+        if exchanged.has_reached_node:
             reached_s = clock()
-        elif tried and clock() >= end_s:
+        is_unsent = exchanged.fate is ExchangeStatus.UNREACHABLE
+        if is_unsent and tried and clock() >= end_s:
             # The previous error is more informative than this attempt's timeout.
             return results
-        elif waited_s > CONNECT_S_MAX / 2:
+        if is_unsent and waited_s > CONNECT_S_MAX / 2:
             slow_connects[address] = min(2 * connect_s_max, _SLOW_CONNECT_S_MAX)
         if exchanged.fate is not ExchangeStatus.TIMED_OUT or waited_s >= CONNECT_S_MAX:
             note_liveness(route, address, exchanged, len(rest), clock())
@@ -412,7 +434,7 @@ def note_liveness(
     A pipeline that times out may only be long. If its node hangs, the next connection shows that.
     """
     is_late = exchanged.fate is ExchangeStatus.TIMED_OUT
-    if exchanged.fate is ExchangeStatus.UNREACHABLE or (is_late and request_count == 1):
+    if not exchanged.has_reached_node or (is_late and request_count == 1):
         route.note(address, exchanged.detail, now_s)
     elif exchanged.replies or not is_late:
         route.note(address, "", now_s)

@@ -104,6 +104,11 @@ class Route:
         """The route that this one was pinned from, or itself."""
         return self if self._parent is None else self._parent.unpinned
 
+    @property
+    def fails_fast(self) -> bool:
+        """Whether calls give up before their deadline if the nodes are down."""
+        return self._patience_s < math.inf
+
     def __getstate__(self) -> object:
         # The times mean nothing on another machine's clock.
         return vars(self) | {"_unanswered_s": None, "_failures": {}, "_leader_checked_s": None}

@@ -292,13 +292,18 @@ class Pool:
         longest_s = min(deadline_s - time.monotonic(), effect.connect_s_max)
         end_s = time.monotonic() + longest_s
         connection = open_connection(effect.address, connect_s_max=longest_s, tls=self.tls)
+        # The kernel accepts connections for a frozen process too, so only a reply counts.
+        is_alive = False
 
         def ask(payload: bytes, reply_count: int) -> Sequence[object]:
+            nonlocal is_alive
             exchanged = connection.exchange(
                 payload, reply_count, reply_s_max=end_s - time.monotonic()
             )
+            is_alive = is_alive or bool(exchanged.replies)
             if exchanged.fate is not ExchangeStatus.COMPLETE:
-                raise ConnectionError(exchanged.detail)
+                reason = retry_policy.handshake_failure(route, exchanged, is_alive=is_alive)
+                raise ConnectionError(reason)
             return exchanged.replies
 
         try:
@@ -308,7 +313,10 @@ class Pool:
             while check.request:
                 replies = ask(check.request, 1)
                 check.receive(replies[0])
-            replies = ask(*retry_policy.handshake(route))
+            payload, count = retry_policy.handshake(route)
+            probe = b"" if is_alive else retry_policy.liveness_probe(route)
+            replies = ask(probe + payload, count + 1 if probe else count)
+            replies = replies[-count:]
             if follow_up := retry_policy.handshake_follow_up(replies[-1]):
                 slots = ask(follow_up, 1)
                 replies = [*replies[:-1], *slots]

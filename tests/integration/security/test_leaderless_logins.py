@@ -7,16 +7,19 @@ import time
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import aiohttp
 import pytest
 
 from raftkv import Client
+from raftkv.cli.target import Access, Target
 from raftkv.client.protocol import encode_request
 from raftkv.deploy.cluster_files import RoleCounts
+from raftkv.errors import ConnectFailedError
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
-from tests.support.cluster.processes import PATIENT, Cluster
+from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster
 from tests.support.cluster.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -129,6 +132,41 @@ def test_a_node_that_holds_logins_for_a_leader_is_not_reported_as_down(tmp_path)
         with ThreadPoolExecutor() as threads:
             assert [*threads.map(gives_up_early, (by_command, by_client))] == [False, False]
         cluster.wait_until(lambda: not by_command() and not by_client(), "a status")
+
+
+def test_the_cli_waits_for_an_election_that_delays_its_login(tmp_path):
+    certificates = tls.make_certificates(tmp_path / "certificates")
+    (tmp_path / "cluster").mkdir()
+    with Cluster(tmp_path / "cluster", size=1) as cluster:
+        (node,) = cluster.nodes
+        tls.encrypt(cluster, certificates)
+        cluster.start()
+        cluster.wait_until_upgraded()
+        assert node.call("ACL", "SETUSER", "ann", "on", ">pw", "~*", "+@all") == b"OK"
+        assert node.call("SET", "key", "value") == b"OK"
+        password = Access(user="ann", password="pw")
+        with_tls = replace(password, cacert=f"{certificates}/ca.pem")
+        plain = Target(addresses=(node.client,), json=False, deadline_s=WAIT_S, access=password)
+        targets = [
+            plain,
+            replace(plain, cluster_id=node.call("HELLO", "CLUSTERID").decode()),
+            replace(plain, addresses=(tls.address_of(node),), access=with_tls),
+        ]
+        node.stop()
+        node.start("timing.leader_wait_ms=3500", "timing.election_timeout_ms=[3500, 4000]")
+
+        def get(target):
+            with target.open() as client:
+                return client.get("key")
+
+        with ThreadPoolExecutor() as threads:
+            calls = [threads.submit(get, target) for target in targets]
+        assert [call.exception() or call.result() for call in calls] == [b"value"] * 3
+
+        # The kernel accepts connections for a frozen node too.
+        node.pause()
+        with pytest.raises(ConnectFailedError, match="no node answers"):
+            get(plain)
 
 
 def test_every_role_answers_over_tls_and_a_certificate_is_provisional_without_a_leader(tmp_path):

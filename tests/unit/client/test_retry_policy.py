@@ -327,6 +327,20 @@ def test_a_majority_is_waited_for_as_long_as_was_said(command: tuple[bytes, ...]
     assert talk.exchange.reply_count == 1
 
 
+@pytest.mark.parametrize(("is_alive", "waits_s", "down"), [(True, 10, []), (False, 3, [A, B, C])])
+def test_a_login_timeout_counts_as_down_only_for_a_silent_node(is_alive, waits_s, down) -> None:
+    route = Route([A, B, C], patience_s=2.5)
+    late = ExchangeResult(ExchangeStatus.TIMED_OUT, detail="no reply in time")
+    detail = retry_policy.handshake_failure(route, late, is_alive=is_alive)
+    talk = Talk(SET, route=route, reach_s_max=2.5)
+    while talk.wait().results is None:
+        talk.now_s += min(1.0, talk.exchange.reply_s_max)
+        talk.reply(fate=ExchangeStatus.UNREACHABLE, detail=detail)
+    assert talk.now_s == pytest.approx(100 + waits_s)
+    assert sorted(route.down(talk.now_s)) == down
+    assert kinds(talk.results) == [ConnectFailedError]
+
+
 def test_what_became_of_a_write_is_asked_until_the_deadline() -> None:
     route = Route([A], patience_s=PATIENCE_S)
     route.learn([A, B, C], all_members=True)
