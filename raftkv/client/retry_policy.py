@@ -364,6 +364,7 @@ def _converse(
     waits_s = sum([request.waits_s for request in requests])
     reached_s = clock()
     slow_connects: dict[str, float] = {}
+    moved: str | None = None
     while True:
         now_s = clock()
         remaining_s = end_s - now_s
@@ -390,7 +391,8 @@ def _converse(
             connect_s_max,
         )
         waited_s = clock() - now_s
-        if exchanged.has_reached_node:
+        # If the target of a redirect is frozen, the node that named it must be asked again.
+        if exchanged.has_reached_node or moved is not None:
             reached_s = clock()
         is_unsent = exchanged.fate is ExchangeStatus.UNREACHABLE
         if is_unsent and tried and clock() >= end_s:

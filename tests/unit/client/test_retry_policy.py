@@ -341,6 +341,15 @@ def test_a_login_timeout_counts_as_down_only_for_a_silent_node(is_alive, waits_s
     assert kinds(talk.results) == [ConnectFailedError]
 
 
+def test_a_frozen_leader_does_not_end_a_call_while_a_follower_answers() -> None:
+    talk = Talk(SET, route=Route([A, B, C], patience_s=PATIENCE_S), reach_s_max=PATIENCE_S)
+    for _ in range(3):
+        assert talk.wait().reply(MOVED_B).wait().exchange.address == B
+        talk.now_s += talk.exchange.connect_s_max + 0.01
+        talk.reply(fate=ExchangeStatus.UNREACHABLE)
+    assert talk.wait().reply(b"OK").results == [b"OK"]
+
+
 def test_what_became_of_a_write_is_asked_until_the_deadline() -> None:
     route = Route([A], patience_s=PATIENCE_S)
     route.learn([A, B, C], all_members=True)
