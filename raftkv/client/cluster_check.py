@@ -32,11 +32,14 @@ class WrongClusterError(ConnectionError):
 
 
 class ClusterCheck:
-    """The check of one connection: while there is a `request`, send it and `receive` the reply."""
+    """The check of one connection: while there is a `request`, send it and `receive` the reply.
 
-    def __init__(self, pin: str | None, login: Login | None) -> None:
+    With `needs_reply`, it asks even without a pin, to show that the node runs.
+    """
+
+    def __init__(self, pin: str | None, login: Login | None, *, needs_reply: bool = False) -> None:
         self.request = b""
-        if pin is not None:
+        if pin is not None or needs_reply:
             self._steps = _steps(pin, login)
             self.receive(None)
 
@@ -53,11 +56,13 @@ class ClusterCheck:
             self.request = b""
 
 
-def _steps(pin: str, login: Login | None) -> Generator[tuple[bytes, ...], object, None]:
+def _steps(pin: str | None, login: Login | None) -> Generator[tuple[bytes, ...], object, None]:
     reply = yield ASK_CLUSTER_ID
     found = cluster_in(reply)
     if found is None and "max number of clients" in str(reply):
         raise ConnectionError(str(reply))
+    if pin is None:
+        return
     if found is None and login is not None:
         reply = yield (b"AUTH", *login)
         if isinstance(reply, Exception):

@@ -23,7 +23,6 @@ import enum
 from collections.abc import Callable, Generator, Sequence
 from typing import NamedTuple
 
-from raftkv.client.cluster_check import ASK_CLUSTER_ID
 from raftkv.client.protocol import encode_request, split_address
 from raftkv.client.replies import to_mapping
 from raftkv.client.sessions import (
@@ -54,6 +53,9 @@ DEADLINE_S_DEFAULT = 10.0
 # otherwise a crowd of clients could keep an overloaded node busy with attempts that they abandon.
 CONNECT_S_MAX = 1.0
 _SLOW_CONNECT_S_MAX = 4.0
+# Timeout of a login at a node that has just replied, and its error; see `Route.waits_for_login`.
+LOGIN_S_MAX = 5.0
+SLOW_LOGIN = "the node runs, but did not complete the login in time"
 # A server replies within 4 s, so a read that takes longer is retried on another node.
 READ_REPLY_S_MAX = 5.0
 BACK_OFF_S_FIRST = 0.02
@@ -78,7 +80,6 @@ _FINAL_REASONS = ("disk full", AFTER_UNKNOWN, FENCED, RESULT_TOO_LARGE, TOO_MANY
 # Errors that may be caused by nodes being down.
 _UNANSWERED = (ConnectFailedError, ConnectionLostError, DeadlineExceededError, NoLeaderError)
 _BEFORE_CLOSING = (OutcomeUnknownError, NotLeaderError)
-_SLOW_LOGIN = "the node runs, but did not complete the login in time"
 _NO_CLUSTER = "cluster support disabled"
 _TRANSIENT_CODES = frozenset({"TRYAGAIN", "LOADING"})
 
@@ -125,7 +126,7 @@ class ExchangeResult(NamedTuple):
     @property
     def has_reached_node(self) -> bool:
         """Whether the requests were sent, or only the login at a running node took too long."""
-        return self.fate is not ExchangeStatus.UNREACHABLE or self.detail.endswith(_SLOW_LOGIN)
+        return self.fate is not ExchangeStatus.UNREACHABLE or self.detail.endswith(SLOW_LOGIN)
 
 
 Conversation = Generator[Exchange | Pause, ExchangeResult, list[object]]
@@ -171,20 +172,6 @@ def handshake(route: Route) -> tuple[bytes, int]:
     if route.database:
         requests.insert(1, (b"SELECT", b"%d" % route.database))
     return b"".join(map(encode_request, requests)), len(requests)
-
-
-def liveness_probe(route: Route) -> bytes:
-    """Return a request to send before `handshake`, if `handshake_failure` needs its reply."""
-    return encode_request(ASK_CLUSTER_ID) if route.fails_fast and route.login else b""
-
-
-def handshake_failure(route: Route, exchanged: ExchangeResult, *, is_alive: bool) -> str:
-    """Return why a new connection is unusable, given whether its node has replied on it.
-
-    A node holds logins during an election, which must not make a call give up early.
-    """
-    is_held = is_alive and exchanged.fate is ExchangeStatus.TIMED_OUT
-    return _SLOW_LOGIN if is_held and route.fails_fast else exchanged.detail
 
 
 def handshake_follow_up(last_reply: object) -> bytes:

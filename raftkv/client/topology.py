@@ -105,9 +105,13 @@ class Route:
         return self if self._parent is None else self._parent.unpinned
 
     @property
-    def fails_fast(self) -> bool:
-        """Whether calls give up before their deadline if the nodes are down."""
-        return self._patience_s < math.inf
+    def waits_for_login(self) -> bool:
+        """Whether a new connection first checks that its node runs, and then waits for the login.
+
+        A node delays logins during an election and after wrong passwords. A client that gives up
+        before its deadline must not mistake that for a frozen node.
+        """
+        return self.login is not None and self.unpinned._patience_s < math.inf
 
     def __getstate__(self) -> object:
         # The times mean nothing on another machine's clock.

@@ -292,31 +292,29 @@ class Pool:
         longest_s = min(deadline_s - time.monotonic(), effect.connect_s_max)
         end_s = time.monotonic() + longest_s
         connection = open_connection(effect.address, connect_s_max=longest_s, tls=self.tls)
-        # The kernel accepts connections for a frozen process too, so only a reply counts.
         is_alive = False
 
         def ask(payload: bytes, reply_count: int) -> Sequence[object]:
-            nonlocal is_alive
             exchanged = connection.exchange(
                 payload, reply_count, reply_s_max=end_s - time.monotonic()
             )
-            is_alive = is_alive or bool(exchanged.replies)
+            if is_alive and exchanged.fate is ExchangeStatus.TIMED_OUT:
+                raise ConnectionError(retry_policy.SLOW_LOGIN)
             if exchanged.fate is not ExchangeStatus.COMPLETE:
-                reason = retry_policy.handshake_failure(route, exchanged, is_alive=is_alive)
-                raise ConnectionError(reason)
+                raise ConnectionError(exchanged.detail)
             return exchanged.replies
 
         try:
             self._open.add(connection)
             self.opened += 1
-            check = ClusterCheck(route.cluster_id, route.login)
+            check = ClusterCheck(route.cluster_id, route.login, needs_reply=route.waits_for_login)
             while check.request:
                 replies = ask(check.request, 1)
                 check.receive(replies[0])
-            payload, count = retry_policy.handshake(route)
-            probe = b"" if is_alive else retry_policy.liveness_probe(route)
-            replies = ask(probe + payload, count + 1 if probe else count)
-            replies = replies[-count:]
+                if route.waits_for_login:
+                    is_alive = True
+                    end_s = min(deadline_s, time.monotonic() + retry_policy.LOGIN_S_MAX)
+            replies = ask(*retry_policy.handshake(route))
             if follow_up := retry_policy.handshake_follow_up(replies[-1]):
                 slots = ask(follow_up, 1)
                 replies = [*replies[:-1], *slots]

@@ -16,7 +16,7 @@ from raftkv import Client
 from raftkv.cli.target import Access, Target
 from raftkv.client.protocol import encode_request
 from raftkv.deploy.cluster_files import RoleCounts
-from raftkv.errors import ConnectFailedError
+from raftkv.errors import CommandError, ConnectFailedError
 from tests.support.cli.runner import run_command
 from tests.support.cluster import tls
 from tests.support.cluster.processes import PATIENT, WAIT_S, Cluster
@@ -153,20 +153,36 @@ def test_the_cli_waits_for_an_election_that_delays_its_login(tmp_path):
             replace(plain, addresses=(tls.address_of(node),), access=with_tls),
         ]
         node.stop()
-        node.start("timing.leader_wait_ms=3500", "timing.election_timeout_ms=[3500, 4000]")
+        node.start("timing.leader_wait_ms=3000", "timing.election_timeout_ms=[3000, 3500]")
 
         def get(target):
             with target.open() as client:
                 return client.get("key")
 
-        with ThreadPoolExecutor() as threads:
+        with plain.open() as client, ThreadPoolExecutor() as threads:
             calls = [threads.submit(get, target) for target in targets]
+            assert client.node(node.client).ping()
         assert [call.exception() or call.result() for call in calls] == [b"value"] * 3
 
         # The kernel accepts connections for a frozen node too.
         node.pause()
         with pytest.raises(ConnectFailedError, match="no node answers"):
             get(plain)
+
+
+def test_a_client_that_fails_fast_gets_the_delayed_refusal_of_a_wrong_password(tmp_path):
+    with Cluster(tmp_path, size=1) as cluster:
+        cluster.start()
+        (node,) = cluster.nodes
+        # Enough failures for the longest delay.
+        with ThreadPoolExecutor(10) as threads:
+            refusals = threads.map(lambda _: node.call("AUTH", "ann", "wrong"), range(10))
+            assert all(str(one).startswith("WRONGPASS") for one in refusals)
+        with (
+            Client(node.client, user="ann", password="wrong", reach_s_max=2.0) as client,
+            pytest.raises(CommandError, match="WRONGPASS"),
+        ):
+            client.get("key")
 
 
 def test_every_role_answers_over_tls_and_a_certificate_is_provisional_without_a_leader(tmp_path):

@@ -330,8 +330,7 @@ def test_a_majority_is_waited_for_as_long_as_was_said(command: tuple[bytes, ...]
 @pytest.mark.parametrize(("is_alive", "waits_s", "down"), [(True, 10, []), (False, 3, [A, B, C])])
 def test_a_login_timeout_counts_as_down_only_for_a_silent_node(is_alive, waits_s, down) -> None:
     route = Route([A, B, C], patience_s=2.5)
-    late = ExchangeResult(ExchangeStatus.TIMED_OUT, detail="no reply in time")
-    detail = retry_policy.handshake_failure(route, late, is_alive=is_alive)
+    detail = retry_policy.SLOW_LOGIN if is_alive else "no reply in time"
     talk = Talk(SET, route=route, reach_s_max=2.5)
     while talk.wait().results is None:
         talk.now_s += min(1.0, talk.exchange.reply_s_max)
