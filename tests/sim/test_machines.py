@@ -116,6 +116,21 @@ def test_a_write_during_a_sync_is_not_covered_by_it() -> None:
     assert disk.is_all_durable("wal")
 
 
+@pytest.mark.parametrize("is_synced", [True, False])
+def test_a_snapshot_counts_once_its_bytes_and_its_name_are_durable(is_synced) -> None:
+    disk = SimDisk(World(1), "n1")
+    name = f"snapshots/{7:020d}-{1:010d}.snapshot"
+    file = disk.open(f"{name}.tmp", create=True)
+    file.write(b"keys", 0)
+    if is_synced:
+        file.sync()
+    disk.sync_directory("snapshots")
+    disk.rename(f"{name}.tmp", name)
+    assert disk.snapshot_index == 0
+    disk.sync_directory("snapshots")
+    assert disk.snapshot_index == (7 if is_synced else 0)
+
+
 def test_a_torn_write_keeps_any_of_its_sectors() -> None:
     kept = set()
     for seed in range(300):

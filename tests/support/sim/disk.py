@@ -19,6 +19,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from raftkv.errors import DiskFailedError, DiskFullError
+from raftkv.storage.snapshots import index_of
 from tests.support.sim.world import World
 from tests.support.storage.crashing_disk import Change, Content, CrashingDisk, Write
 
@@ -45,6 +46,7 @@ class SimDisk(CrashingDisk):
         happened: Counts of `TORN_WRITE` and `TORN_BY_SECTORS`.
         wal_durable_to: All writes to WAL segments up to this number are durable, as are the
             segments' names.
+        snapshot_index: Index of the newest snapshot that was durable at the last directory sync.
     """
 
     def __init__(self, world: World, name: str) -> None:
@@ -57,7 +59,7 @@ class SimDisk(CrashingDisk):
         self._mounts_again = False
         self.failed = False
         self.rotten = self.is_ill = False
-        self.wal_durable_to = 0
+        self.wal_durable_to = self.snapshot_index = 0
         # A running sync covers the writes before its submission, and those of its own job.
         self._sync_limit: tuple[int, int] | None = None
         self.effect: Callable[[str], None] = lambda _kind: None
@@ -139,6 +141,12 @@ class SimDisk(CrashingDisk):
             self.fail("fsync of a directory failed")
         self._persist(covered)
         self.note_synced()
+        indexes = [
+            index_of(name)
+            for name, content in self.durable.items()
+            if name.endswith(".snapshot") and content.seen == content.durable
+        ]
+        self.snapshot_index = max(indexes, default=0)
 
     def _persist(self, changes: list[Change]) -> None:
         super()._persist([one._replace(created=one.created and self._find(one)) for one in changes])
@@ -232,4 +240,5 @@ class SimDisk(CrashingDisk):
     def wipe(self) -> None:
         """Delete all files."""
         self.seen, self.durable, self.changes = {}, {}, []
+        self.snapshot_index = 0
         self.rotten = self.is_ill = self._mounts_again = False

@@ -63,7 +63,7 @@ class DiskRecord:
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk
         self._writes: deque[tuple[int, int]] = deque()
-        self._durable_sequence = 0
+        self._durable_sequence = self._snapshot_index = 0
         self._terms: deque[tuple[int, int, NodeId | None]] = deque()
         self.term = 0
         self.vote: NodeId | None = None
@@ -125,6 +125,7 @@ class DiskRecord:
         """Update what is durable from the disk. A lost disk keeps its last state."""
         if self.is_lost:
             return
+        self._snapshot_index = max(self._snapshot_index, self._disk.snapshot_index)
         number, writes = self._disk.wal_durable_to, self._writes
         while writes and writes[0][1] <= number:
             self._durable_sequence = writes.popleft()[0]
@@ -150,6 +151,11 @@ class DiskRecord:
             and cell.sequence <= self._durable_sequence
             and term in (None, cell.term)
         )
+
+    def has_snapshot_of(self, index: int) -> bool:
+        """Return whether a durable snapshot covers the entry. It can be ahead of a slow WAL."""
+        self.refresh()
+        return index <= self._snapshot_index
 
     def last_durable(self) -> int:
         """Return the highest durable index."""

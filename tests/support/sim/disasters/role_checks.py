@@ -143,7 +143,8 @@ class RoleChecks:
     def _holds(self, member: Member, index: int) -> bool:
         invariants = self._cluster.invariants
         records = filter(None, map(invariants.record_of, self._disks_of(member)))
-        return any(record.holds(index, invariants.committed_term(index)) for record in records)
+        term = invariants.committed_term(index)
+        return any(one.holds(index, term) or one.has_snapshot_of(index) for one in records)
 
     def a_witness_knows_users_and_version(self, node: SimNode) -> None:
         store = node.replica.store
