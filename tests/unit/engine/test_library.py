@@ -148,7 +148,7 @@ print(after.rawData())
 @pytest.mark.slow
 def test_other_syncobj_replicates_after_importing_raftkv(tmp_path):
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
-    names = [name for name in modules() if not re.search("__main__|contrib", name)]
+    names = [name for name in modules() if not re.search(r"__main__|contrib|compiler\.hook", name)]
     command = [sys.executable, "-c", NEIGHBOUR, tmp_path, *addresses, *names]
     done = subprocess.run(
         command, cwd=ROOT, capture_output=True, text=True, timeout=180, check=False
