@@ -40,7 +40,8 @@ CHECKS = {
 CHECKS_WITH_SCRIPTS = {
     "the store, and comparisons with Redis": f"{_PYTEST} tests/differential tests/unit/kv",
     "the short sweep and the guard": f"""{_PYTEST} -m slow
-        tests/sweep/test_sweep.py::test_a_sample_of_every_command tests/unit/kv/test_guard.py
+        tests/differential/sweep/test_sweep.py::test_a_sample_of_every_command
+        tests/unit/kv/test_guard.py
         tests/unit/kv/lua/test_environment.py tests/integration/faults/test_script_memory.py
         tests/integration/faults/test_busy.py::test_long_commands_keep_the_term_and_the_links""",
     "trace hashes": "tests.tools.sim.compare_builds --seeds 4 --duration-ms 20000",

@@ -25,6 +25,8 @@ from tests.support.differential.replies import Failed
 LEFT_OUT = (
     # Without durable-pubsub, subscribers are not resumed.
     "test_keyspace_events.py",
+    # The sweep starts its own nodes.
+    "sweep/",
     # These call our modules, and send no requests.
     "test_acl.py",
     "test_lua_libraries.py",
