@@ -15,6 +15,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from raftkv.kv.algorithms.persistent_map import IRREGULAR
+from tests.support.differential.oracles import Servers, running_oracles
 from tests.support.differential.redis_process import RedisConnection, running_redis
 from tests.support.programs import require_tool
 
@@ -58,6 +59,13 @@ def redis(redis_server: str) -> Iterator[RedisConnection]:
     """A connection to a redis-server that one module has to itself."""
     with running_redis(redis_server) as connection:
         yield connection
+
+
+@pytest.fixture(scope="module")
+def oracles() -> Iterator[Servers]:
+    """Returns the connection to an `Oracle`, which one module has to itself."""
+    with running_oracles() as servers:
+        yield servers
 
 
 @pytest.fixture(scope="session")

@@ -1,11 +1,12 @@
-"""One redis-server for all comparisons, and a clean pair for each test."""
+"""Shared servers, and a clean pair for each test."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.support.differential.oracles import Oracle, Servers
 from tests.support.differential.pair import Pair
 from tests.support.differential.redis_process import RedisConnection, running_redis
 
@@ -22,3 +23,26 @@ def pair(redis_connection: RedisConnection) -> Pair:
     """Redis and a store of ours, both empty."""
     redis_connection.call(b"FLUSHALL")
     return Pair(redis_connection)
+
+
+@pytest.fixture
+def pair_of(oracles: Servers) -> Callable[[Oracle], Pair]:
+    """Returns a server and a store of the newest cluster version, both empty."""
+
+    def pair_of(oracle: Oracle) -> Pair:
+        pair = Pair(oracles(oracle))
+        pair.redis.pipeline([(b"RESET",), (b"FLUSHALL",)])
+        pair.ours.upgrade()
+        return pair
+
+    return pair_of
+
+
+@pytest.fixture
+def redis_8_pair(pair_of: Callable[[Oracle], Pair]) -> Pair:
+    return pair_of(Oracle.REDIS_8)
+
+
+@pytest.fixture
+def valkey_pair(pair_of: Callable[[Oracle], Pair]) -> Pair:
+    return pair_of(Oracle.VALKEY)

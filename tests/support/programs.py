@@ -18,6 +18,16 @@ import pytest
 from tests.support.releases import RELEASES, check_out
 from tests.support.repo import ROOT
 
+# The reason for a skip, by the variable that holds the path of a server.
+MISSING_SERVERS = {
+    variable: f"{variable} does not name a {server}"
+    for variable, server in (
+        ("REDIS_7_4_OF_TESTS", "redis-server 7.4"),
+        ("REDIS_8_OF_TESTS", "redis-server 8.8"),
+        ("VALKEY_OF_TESTS", "valkey-server 9.1"),
+    )
+}
+
 
 def require_tool(name: str) -> str:
     """Return the path of a program, or skip the test."""
@@ -28,20 +38,23 @@ def require_tool(name: str) -> str:
 
 
 def require_redis_7_4() -> str:
-    """Return the path in `REDIS_7_4_OF_TESTS`, a redis-server 7.4 or later, or skip the test."""
-    path = os.environ.get("REDIS_7_4_OF_TESTS")
-    if not path:
-        pytest.skip("REDIS_7_4_OF_TESTS does not name a redis-server 7.4 or later")
-    assert shutil.which(path), f"REDIS_7_4_OF_TESTS must name a program, not {path!r}"
-    return path
+    return _require_server("REDIS_7_4_OF_TESTS")
+
+
+def require_redis_8() -> str:
+    return _require_server("REDIS_8_OF_TESTS")
 
 
 def require_valkey() -> str:
-    """Return the path in `VALKEY_OF_TESTS`, a valkey-server 9 or later, or skip the test."""
-    path = os.environ.get("VALKEY_OF_TESTS")
+    return _require_server("VALKEY_OF_TESTS")
+
+
+def _require_server(variable: str) -> str:
+    """Return the path in an environment variable, or skip the test."""
+    path = os.environ.get(variable)
     if not path:
-        pytest.skip("VALKEY_OF_TESTS does not name a valkey-server 9 or later")
-    assert shutil.which(path), f"VALKEY_OF_TESTS must name a program, not {path!r}"
+        pytest.skip(MISSING_SERVERS[variable])
+    assert shutil.which(path), f"{variable} must name a program, not {path!r}"
     return path
 
 

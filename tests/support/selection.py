@@ -17,6 +17,7 @@ from typing import TypeVar
 import pytest
 
 from raftkv.types.build import IS_COMPILED
+from tests.support.programs import MISSING_SERVERS
 
 # Processor time above which a test should be marked `slow`.
 SLOW_S = 0.25
@@ -35,8 +36,7 @@ def expected_skips() -> set[str]:
         "compared with no other interpreter; left out: nothing",
     }
     if shutil.which("micromamba") is None:
-        reasons.add("REDIS_7_4_OF_TESTS does not name a redis-server 7.4 or later")
-        reasons.add("VALKEY_OF_TESTS does not name a valkey-server 9 or later")
+        reasons.update(MISSING_SERVERS.values())
     if platform.machine() != "x86_64" or sys.version_info >= (3, 14):
         reasons.add("atheris is not installed")
     if IS_COMPILED:

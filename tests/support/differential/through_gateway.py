@@ -30,6 +30,7 @@ LEFT_OUT = (
     # These call our modules, and send no requests.
     "test_acl.py",
     "test_lua_libraries.py",
+    "test_oracles.py",
     # These need other limits than the node's.
     "that_is_too_long",
     # These expect the consumer groups of Redis 7.0, which only older cluster versions have.
