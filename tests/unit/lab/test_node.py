@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
 
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.lab.fault_flags import FaultFlags
-from raftkv.lab.node import FaultyDisk
+from raftkv.lab.node import FaultyClock, FaultyDisk, plant
+from raftkv.node import Node
 
 
 @pytest.fixture
@@ -48,3 +50,15 @@ def test_what_fails_is_counted(disk: FaultyDisk, fault_flags: FaultFlags) -> Non
         disk.sync_directory("")
     assert (fault_flags.writes_failed, fault_flags.syncs, fault_flags.syncs_failed) == (1, 1, 2)
     file.close()
+
+
+def test_plant_replaces_the_disk_and_the_clock_in_the_module_that_builds_the_node(
+    fault_flags: FaultFlags, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    module = sys.modules[Node.__module__]
+    for name in ("RealDisk", "SystemClock"):
+        # Fails if the name is gone, and restores it afterwards.
+        monkeypatch.setattr(module, name, None)
+    plant(fault_flags)
+    assert isinstance(module.RealDisk(str(tmp_path / "data")), FaultyDisk)
+    assert isinstance(module.SystemClock(), FaultyClock)
