@@ -12,7 +12,7 @@ import sys
 def main() -> None:
     """Import the CLI and run it."""
     if sys.argv[1:2] == ["start"]:
-        from raftkv.node_signals import handle_until_serving
+        from raftkv.node.signals import handle_until_serving
 
         handle_until_serving()
     try:

@@ -6,7 +6,7 @@ from typing import Final
 
 
 def _names(text: str) -> tuple[str, ...]:
-    """Expand lines of the form `package: name name`; the top package has no name."""
+    """Expand lines of the form `package: name name`."""
     lines = [line.split(":") for line in text.strip().splitlines()]
     return tuple(
         ".".join(["raftkv", *head.split(), name]) for head, names in lines for name in names.split()
@@ -14,7 +14,6 @@ def _names(text: str) -> tuple[str, ...]:
 
 
 COMPILED: Final = _names("""
-    : node_peers
     encoding: framing
     engine: core election engine failure_detector follower leader_transfer local_node log
     engine: log_on_disk membership messages proposals read_index ready replication rounds staleness
@@ -32,6 +31,7 @@ COMPILED: Final = _names("""
     kv.state: batch buckets caches collection database_counts deadline_index edits entries
     kv.state: entry_memory event_queue history hot_loops keyspace leases memory_accounting
     kv.state: node_local recent_messages savepoints script_cache sessions system tombstones undo
+    node: peers
     observe: latencies
     replica: applier cache_manager cluster_manager context durable_log event_loop housekeeping
     replica: incremental_work peer_input read_path read_turns replica snapshot_manager tracing

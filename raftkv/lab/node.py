@@ -22,10 +22,10 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-import raftkv.node
 from raftkv.config.loader import load_config
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.lab.fault_flags import FAULT_FLAGS_VARIABLE, FaultFlags
+from raftkv.node import node
 from raftkv.replica.event_loop import SystemClock
 from raftkv.storage.disk import RealDisk, RealFile
 
@@ -124,7 +124,7 @@ def plant(fault_flags: FaultFlags, make_disk: Callable[[str], RealDisk] | None =
     def clock() -> FaultyClock:
         return FaultyClock(fault_flags)
 
-    vars(raftkv.node).update(RealDisk=disk, SystemClock=clock)
+    vars(node).update(RealDisk=disk, SystemClock=clock)
 
 
 def main() -> int:
@@ -136,7 +136,7 @@ def main() -> int:
     given = parser.parse_args()
     plant(FaultFlags(Path(os.environ[FAULT_FLAGS_VARIABLE])))
     loaded = load_config(given.config, environment=os.environ, overrides=given.set)
-    return raftkv.node.run(loaded.config)
+    return node.run(loaded.config)
 
 
 if __name__ == "__main__":

@@ -183,7 +183,7 @@ def start(path: str | None, overrides: tuple[str, ...]) -> None:
     else:
         loaded = load_file(path, overrides)
         _check_working_directory(path, loaded.config.node.data_dir)
-    from raftkv.node import run
+    from raftkv.node.node import run
 
     raise SystemExit(run(loaded.config, path))
 

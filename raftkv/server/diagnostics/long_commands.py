@@ -1,7 +1,7 @@
 """The long commands of the other nodes: keeps their reports, and asks to stop one.
 
 A report carries a random token, which stops that command and no other. Only a later report tells
-whether it did. `raftkv.node_busy` is the other side. Design: docs/adr/0086-stopping-a-command.md.
+whether it did. `raftkv.node.busy` is the other side. Design: docs/adr/0086-stopping-a-command.md.
 
 Runs only on the event loop thread.
 """

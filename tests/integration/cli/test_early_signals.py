@@ -62,8 +62,8 @@ def test_a_stop_before_the_node_serves_is_a_clean_exit(node, moment, number):
 
 def test_a_reload_while_serving_reads_the_files(tmp_path):
     (tmp_path / "patient_node.py").write_text(
-        "import runpy, raftkv.node\n"
-        "raftkv.node.RELOAD_POLL_S = 3600\n"
+        "import runpy, raftkv.node.node\n"
+        "raftkv.node.node.RELOAD_POLL_S = 3600\n"
         "runpy.run_module('raftkv', run_name='__main__')\n"
     )
     with Cluster(tmp_path, size=1) as cluster:

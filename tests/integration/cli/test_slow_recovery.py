@@ -11,15 +11,15 @@ pytestmark = pytest.mark.slow
 
 # A node whose recovery lasts until the file `go` exists.
 SLOW_NODE = """
-import os, runpy, time, raftkv.node, raftkv.admin.recovery_probes
+import os, runpy, time, raftkv.node.node, raftkv.admin.recovery_probes
 
-def slowly(*arguments, recover=raftkv.node.recover, **options):
+def slowly(*arguments, recover=raftkv.node.node.recover, **options):
     deadline = time.monotonic() + 120
     while not os.path.exists("go") and time.monotonic() < deadline:
         time.sleep(0.02)
     return recover(*arguments, **options)
 
-raftkv.node.recover = slowly
+raftkv.node.node.recover = slowly
 raftkv.admin.recovery_probes.DELAY_S = 0.1
 runpy.run_module("raftkv", run_name="__main__")
 """

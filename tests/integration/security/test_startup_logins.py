@@ -55,7 +55,7 @@ def test_a_restart_is_not_told_as_an_upgrade(tmp_path, has_snapshot):
 # A node whose admin port is made only once another node has asked it something for a page.
 LATE_NODE = """
 import asyncio, runpy
-from raftkv.node_peers import PEER_OBSERVE, AdminPort, PeerRouter
+from raftkv.node.peers import PEER_OBSERVE, AdminPort, PeerRouter
 from raftkv.admin import peer_reports
 
 peer_reports.PATIENCE_S = 3600

@@ -161,7 +161,7 @@ def _serve() -> None:
 
     def report() -> None:
         if not roots:
-            names = ("raftkv.node.Node", "raftkv.gateway.server.Gateway")
+            names = ("raftkv.node.node.Node", "raftkv.gateway.server.Gateway")
             roots.extend(one for one in gc.get_objects() if _name(one) in names)
             assert roots
             _collect()  # What the start left behind does not accumulate.

@@ -180,7 +180,7 @@ class Hosts:
             host.wait_for_boot()
         # Fills the bytecode cache, which the nodes' user cannot write.
         self.admin.type(
-            shlex.join(["env", "-C", str(ROOT), sys.executable, "-c", "import raftkv.node"])
+            shlex.join(["env", "-C", str(ROOT), sys.executable, "-c", "import raftkv.node.node"])
         )
         self.admin.type("echo 1 > /proc/sys/net/ipv4/ip_forward")
         names = "127.0.0.1 localhost\n"

@@ -10,7 +10,7 @@ import pytest
 from raftkv.errors import DiskFailedError, DiskFullError
 from raftkv.lab.fault_flags import FaultFlags
 from raftkv.lab.node import FaultyClock, FaultyDisk, plant
-from raftkv.node import Node
+from raftkv.node.node import Node
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftkv.cli.main import main
-from raftkv.node import Node
+from raftkv.node.node import Node
 from raftkv.replica.event_loop import ThreadWorker
 from raftkv.replica.replica import Replica
 from raftkv.server.listener import ClientListener

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from raftkv import node
 from raftkv.config.loader import load_config
 from raftkv.config.schema import Config
 from raftkv.deploy.cluster_files import write_cluster
+from raftkv.node import node
 from raftkv.seams import PEER_RAFT
 from tests.support.free_ports import free_base_port
 from tests.support.programs import require_tool
@@ -139,7 +139,7 @@ def test_only_a_small_read_from_the_leader_hurries_the_turn(peer, sizes, hurries
 # certificates any context has then.
 _COUNT_CERTIFICATES = """
 import gc, ssl, sys
-from raftkv import node
+from raftkv.node import node
 from raftkv.config.loader import load_config
 
 make_admin = node.AdminPort.build_server

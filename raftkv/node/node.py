@@ -30,11 +30,11 @@ from raftkv.errors import (
     StorageError,
 )
 from raftkv.kv.lua.availability import lua_problem
-from raftkv.node_admin import AdminPort
-from raftkv.node_busy import BusyWatch
-from raftkv.node_monitor import NodeMonitor
-from raftkv.node_peers import PeerRouter
-from raftkv.node_signals import handled_by
+from raftkv.node.admin import AdminPort
+from raftkv.node.busy import BusyWatch
+from raftkv.node.monitor import NodeMonitor
+from raftkv.node.peers import PeerRouter
+from raftkv.node.signals import handled_by
 from raftkv.observe.event_log import EventLog
 from raftkv.observe.last_resort import LastResort, hang_limit_s
 from raftkv.observe.latencies import Timings

@@ -10,7 +10,7 @@ from raftkv import __version__
 from raftkv.config.schema import Config
 from raftkv.engine.ready import PeerHello
 from raftkv.errors import ProtocolError
-from raftkv.node_admin import AdminPort
+from raftkv.node.admin import AdminPort
 from raftkv.observe.event_log import PEER_OBSERVE
 from raftkv.observe.logs import LogObserver
 from raftkv.observe.member_events import member_events

@@ -1,0 +1,1 @@
+"""One node's process: its parts, their wiring, and its signals."""
